@@ -16,6 +16,8 @@ import { epollIn, epollOut, errorNumbers, type SystemCalls, systemCalls } from "
 
 /** One call to the kernel: after it comes the turn of the next socket. */
 const pieceBytes = MiB;
+/** The same of a file that has been in memory so far: nothing is copied, and a reader that keeps up takes it all. */
+const warmPieceBytes = 4 * MiB;
 /** Asked of the disk at once for a stream whose file is not in memory. */
 const readAheadBytes = 8 * MiB;
 const coldRetryMs = 1;
@@ -174,7 +176,7 @@ class SenderLoop {
 
   /** Undefined: it has to wait for the disk. */
   #sendFile(stream: FileStream): number | undefined {
-    const count = Math.min(pieceBytes, stream.end - stream.at);
+    const count = Math.min(stream.advisedTo < 0 ? warmPieceBytes : pieceBytes, stream.end - stream.at);
     return this.#isWarm(stream, count) ? this.#calls.sendFile(stream.socket, stream.file, stream.at, count) : undefined;
   }
 

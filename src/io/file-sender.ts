@@ -10,7 +10,7 @@
 import { Worker } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { MiB } from "../base/units.ts";
+import { KiB, MiB } from "../base/units.ts";
 import type { SenderBell, SenderReport, SenderRequest, SenderThreadData } from "./file-sender-messages.ts";
 import type { Logger } from "./logger.ts";
 import { addBell, type SharedMemory, sharedMemoryOf } from "./shared-buffers.ts";
@@ -64,6 +64,9 @@ const atOncePieceBytes = MiB;
 /** The share of the caller's thread that may go there: of each window so much. */
 const atOnceWindowMs = 100;
 const atOnceShareMs = 40;
+
+/** Of a connection within the machine: enough to wait for the sender's next turn. */
+const localUnsentBytesMax = 128 * KiB;
 
 export class FileSender {
   readonly #calls: SystemCalls;
@@ -131,6 +134,15 @@ export class FileSender {
   /** What the socket takes of bytes in memory, now; returns how many: 0 also when it is broken, which whoever writes next hears. */
   sendNow(socket: number, bytes: Uint8Array): number {
     return Math.max(0, this.#calls.send(socket, bytes));
+  }
+
+  /**
+   * For a socket whose reader is on this machine. What waits in it unsent is sent by the reader's own thread, each time that it makes room, so little
+   * may wait. And there is no line to be kind to: pacing (BBR) would cost a timer for every few packets.
+   */
+  favourLocalReader(socket: number): void {
+    this.#calls.setUnsentMax(socket, localUnsentBytesMax);
+    this.#calls.endPacing(socket);
   }
 
   /** For threads that fill buffers. */

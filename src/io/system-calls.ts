@@ -21,6 +21,10 @@ export type SystemCalls = {
   send(socket: number, bytes: Uint8Array): number;
   /** The socket counts as readable when so many bytes are there, or none will come any more. */
   setReceiveLowWater(socket: number, bytes: number): number;
+  /** The socket takes bytes only while fewer than so many wait in it that have not left yet (`TCP_NOTSENT_LOWAT`, tcp(7)). */
+  setUnsentMax(socket: number, bytes: number): number;
+  /** Bytes leave as soon as the peer has room: by Reno, which every user may choose, whatever congestion control the system has (`TCP_CONGESTION`, tcp(7)). */
+  endPacing(socket: number): number;
   /** Undefined: it is no TCP socket. */
   arrivals(socket: number): Arrivals | undefined;
   /** Gives the room of whole pages in the middle of a file back; they read as zeros. */
@@ -92,6 +96,9 @@ const receiveLowWater = 18;
 const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
+const tcpCongestion = 13;
+const tcpUnsentLowWater = 25;
+const reno = Buffer.from("reno");
 /** `tcpi_last_data_recv` and `tcpi_rcv_space` of `struct tcp_info`. */
 const lastReceivedAt = 52;
 const receiveSpaceAt = 96;
@@ -185,6 +192,10 @@ function bind(
     view.setUint32(at, value % 2 ** 32, true);
     view.setUint32(at + 4, Math.floor(value / 2 ** 32), true);
   };
+  const setNumber = (socket: number, level: number, name: number, value: number): number => {
+    optionView.setInt32(0, value, true);
+    return setsockopt(socket, level, name, option, 4);
+  };
   /** Quick, and always false on file systems that lie over another one; true where the system has no such call. */
   const hasPage = (file: number, position: number): boolean => {
     putLong(range, 0, position);
@@ -218,10 +229,9 @@ function bind(
       (hasPage(file, position) || isResident(file, position)) &&
       preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,
     send: (socket, bytes) => send(socket, bytes, bytes.length, sendFlags),
-    setReceiveLowWater: (socket, bytes) => {
-      optionView.setInt32(0, bytes, true);
-      return setsockopt(socket, socketLevel, receiveLowWater, option, 4);
-    },
+    setReceiveLowWater: (socket, bytes) => setNumber(socket, socketLevel, receiveLowWater, bytes),
+    setUnsentMax: (socket, bytes) => setNumber(socket, tcpLevel, tcpUnsentLowWater, bytes),
+    endPacing: (socket) => setsockopt(socket, tcpLevel, tcpCongestion, reno, reno.length),
     arrivals: (socket) => {
       infoLength.writeUInt32LE(info.length);
       if (getsockopt(socket, tcpLevel, tcpInfo, info, infoLength) < 0 || ioctl(socket, askUnread, option) < 0) {

@@ -1,7 +1,7 @@
 /** One TCP (or TLS, or unix) socket as a `Connection`. Gathering small writes is the caller's business: Nagle is off. */
 
 import type net from "node:net";
-import { formatAddress } from "../base/address.ts";
+import { formatAddress, isLoopback } from "../base/address.ts";
 import type { HeadpondError } from "../base/errors.ts";
 import type { Connection, PeerCertificate } from "./network.ts";
 import { peerCertificate } from "./tls/peer-certificate.ts";
@@ -103,6 +103,12 @@ export class TcpConnection implements Connection {
     this.#closed = true;
     this.onClose(this.#error);
   }
+}
+
+/** Whether the peer has come by the loopback interface's own addresses. */
+export function isFromLoopback(socket: net.Socket): boolean {
+  const host = socket.remoteAddress?.replace(/^::ffff:/i, "");
+  return host !== undefined && isLoopback({ host, port: 0 });
 }
 
 /** `host:port` of the peer, IPv6 in brackets; `local` for unix sockets. */

@@ -4,6 +4,7 @@
  */
 
 import type { ServerResponse } from "node:http";
+import type net from "node:net";
 import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,6 +12,7 @@ import type { BufferPool } from "../aligned-buffer.ts";
 import type { Clock } from "../clock.ts";
 import type { FileSender } from "../file-sender.ts";
 import { descriptorOf } from "../low-water.ts";
+import { isFromLoopback } from "../tcp-connection.ts";
 import type { HttpLimits } from "./limits.ts";
 import { clientGone, type HttpRequest } from "./request.ts";
 
@@ -27,6 +29,9 @@ const nothing = Buffer.alloc(0);
  * a quarter of the processor time of a large body.
  */
 const encryptedWritesMax = 2;
+
+/** Connections that have been made fit for files. */
+const fitted = new WeakSet<net.Socket>();
 
 export class HttpResponse {
   readonly #request: HttpRequest;
@@ -143,8 +148,10 @@ export class HttpResponse {
     file: { readonly descriptor: number; readonly position: number; readonly lengthBytes: number },
     onSent: (bytes: number) => void,
   ): Promise<number> {
+    const socket = await this.#bareSocket();
+    if (this.#isNewLocalReader()) sender.favourLocalReader(socket);
     return sender.send({
-      socket: await this.#bareSocket(),
+      socket,
       file: file.descriptor,
       position: file.position,
       lengthBytes: file.lengthBytes,
@@ -271,6 +278,14 @@ export class HttpResponse {
     if (this.#outgoing.destroyed || descriptor === undefined) throw clientGone(this.#request.remote);
     this.#headFlushed = true;
     return descriptor;
+  }
+
+  /** True once for a connection within this machine. */
+  #isNewLocalReader(): boolean {
+    const { socket } = this.#outgoing;
+    if (socket === null || fitted.has(socket)) return false;
+    fitted.add(socket);
+    return isFromLoopback(socket) || socket.remoteAddress === socket.localAddress;
   }
 
   /** Undefined: another response is before this one (pipelining), or the connection is gone, or it is not the kernel's to write to. */

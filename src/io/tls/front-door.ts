@@ -13,9 +13,8 @@
 
 import type net from "node:net";
 import type tls from "node:tls";
-import { isLoopback } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { socketAddress } from "../tcp-connection.ts";
+import { isFromLoopback, socketAddress } from "../tcp-connection.ts";
 import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
 
@@ -102,9 +101,9 @@ export class FrontDoor {
   check(socket: net.Socket, method: string, path: string): void {
     const { tls, admits, knowsCallers } = this.#options;
     const isEncrypted = (socket as Partial<tls.TLSSocket>).encrypted === true;
-    if ((isEncrypted || isLocal(socket)) && (knowsCallers?.() === true || path.startsWith(webhooks))) return;
+    if ((isEncrypted || isFromLoopback(socket)) && (knowsCallers?.() === true || path.startsWith(webhooks))) return;
     if (admits !== "pages" || tls.mode === "accept" || this.#certified.has(socket) || openPages.includes(path)) return;
-    if (isLocal(socket) && (method === "GET" || method === "HEAD")) return;
+    if (isFromLoopback(socket) && (method === "GET" || method === "HEAD")) return;
     throw new HeadpondError(
       "unauthenticated",
       `${method} ${path.slice(0, 200)} needs a certificate of the cluster's authority. Without one this port gives ${openPages.join(", ")}, ` +
@@ -137,7 +136,7 @@ export class FrontDoor {
 
   #onPlain(socket: net.Socket): void {
     const { tls, admits, onSocket } = this.#options;
-    const mayComeIn = tls.mode === "accept" || admits === "pages" || (admits === "anyone" && isLocal(socket));
+    const mayComeIn = tls.mode === "accept" || admits === "pages" || (admits === "anyone" && isFromLoopback(socket));
     if (mayComeIn) onSocket(socket);
     else this.#refuse(socket, needsTls(), 400);
   }
@@ -166,9 +165,4 @@ function contextOf(identity: {
   const { ca, cert, key } = identity;
   // Our own parts keep their connections, and each new one is to show a certificate that is still good.
   return { ca, cert, key, minVersion: "TLSv1.2", secureOptions: constants.SSL_OP_NO_TICKET };
-}
-
-function isLocal(socket: net.Socket): boolean {
-  const host = socket.remoteAddress?.replace(/^::ffff:/i, "");
-  return host !== undefined && isLoopback({ host, port: 0 });
 }
