@@ -3,20 +3,20 @@
  * shaping. Beside it a chain of three plain relays, which receive, sum, write and send on the same bytes and decide nothing. Processor time is that of one
  * worker, for 10^9 bytes of the file; in both chains two of three pass the bytes on, and both write files that were not there before. The first load after
  * the start stands apart: it compiles the program, and those after it make its code better, so a few of them do not count. And what a GB costs one worker that
- * gets it all by HTTPS, beside curl that throws it away.
+ * gets it all by HTTPS, beside curl that throws it away. Figures that end in `_tls` have TLS between the workers; the relays have none.
  */
 
 import { execFile } from "node:child_process";
-import { truncate, writeFile } from "node:fs/promises";
+import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { MiB } from "../src/base/units.ts";
 import { ServerProcess } from "../src/cli/roles/role-process.ts";
-import { connect, type HeadpondClient } from "../src/client/connect.ts";
-import { issue, makeAuthority } from "../src/io/tls/authority.ts";
+import { connect, type HeadpondClient, type TlsOptions } from "../src/client/connect.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, type Result, round } from "./lib/benchmark.ts";
+import { makeCertificate, tlsEnvironment } from "./lib/certificates.ts";
 import { firstLine, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 import { takeFromRelay } from "./lib/take-from-relay.ts";
 import { type ThreadSeconds, threadSeconds } from "./lib/thread-seconds.ts";
@@ -55,10 +55,13 @@ async function run(context: BenchmarkContext): Promise<void> {
     only === undefined ? unasked : metrics(only);
   const isSecure = (metric: string): boolean => metric.startsWith("https_");
   const isOnDisk = (metric: string): boolean => metric.endsWith("_disk");
-  if (isWanted((metric) => !isSecure(metric) && !isOnDisk(metric))) {
+  const isByTls = (metric: string): boolean => metric.endsWith("_tls");
+  if (isWanted((metric) => !isSecure(metric) && !isOnDisk(metric) && !isByTls(metric))) {
     await withDirectory((memory) => loads(context, memory, "plain", ""), inMemory);
   }
   if (isWanted(isOnDisk, size === "full")) await withDirectory((disk) => loads(context, disk, "plain", "_disk"));
+  if (isWanted(isByTls, size === "full"))
+    await withDirectory((memory) => loads(context, memory, "plain", "_tls"), inMemory);
   if (isWanted(isSecure)) await withDirectory((disk) => loads(context, disk, "secure", ""));
 }
 
@@ -66,7 +69,7 @@ async function loads(
   context: BenchmarkContext,
   directory: string,
   origin: "plain" | "secure",
-  suffix: string,
+  suffix: "" | "_disk" | "_tls",
 ): Promise<void> {
   const { size } = context;
   const sizes = {
@@ -75,15 +78,18 @@ async function loads(
     warmUps: bySize(size, { full: 4, quick: 3, smoke: 1 }),
     runs: bySize(size, { full: 5, quick: 3, smoke: 1 }),
   };
-  const { authority, certificate, key } = await makeCertificate(directory);
+  const files = await makeCertificate(directory);
+  const { ca: authority, certificate, key } = files;
+  const tls = suffix === "_tls" ? files : undefined;
   const parts: Parts = [];
   try {
     const environment = {
       ...process.env,
       NODE_EXTRA_CA_CERTS: authority,
       HEADPOND_WORKER_THREADS: String(threadsOfWorker),
+      ...(tls === undefined ? {} : tlsEnvironment(tls)),
     };
-    const cluster = await startCluster(directory, environment, parts, origin === "plain" ? workerCount : 1);
+    const cluster = await startCluster(directory, { environment, tls }, parts, origin === "plain" ? workerCount : 1);
     const port = await startOrigin(sizes.fileBytes, origin === "plain" ? [] : [certificate, key], parts);
     const url = `${origin === "plain" ? "http" : "https"}://127.0.0.1:${port}/`;
     await cluster.client.mount("/origin", url, { readOnly: true });
@@ -113,7 +119,7 @@ async function loadBesideRelays(
     if (i > 0) plain.push(relayed);
     note(`run ${i} of ${runs}${suffix}: ${shown(ours)}; plain ${shown(relayed)}`);
   }
-  const place = suffix === "" ? "caches in memory" : "caches on disk";
+  const place = suffix === "_disk" ? "caches on disk" : `caches in memory${suffix === "" ? "" : ", TLS between them"}`;
   const conditions = `${workerCount} workers with ${threadsOfWorker} threads each way, ${fileBytes / MiB} MiB, ${place}; loopback, all processes share the machine`;
   const tell = (metric: string, unit: string, pick: (sample: Sample) => number): void => {
     if (only !== undefined && only !== `${metric}${suffix}` && only !== `first_${metric}`) return;
@@ -196,7 +202,7 @@ async function startOrigin(fileBytes: number, certificate: readonly string[], pa
 
 async function startCluster(
   directory: string,
-  environment: NodeJS.ProcessEnv,
+  { environment, tls }: { readonly environment: NodeJS.ProcessEnv; readonly tls: TlsOptions | undefined },
   parts: Parts,
   count: number,
 ): Promise<Cluster> {
@@ -208,7 +214,7 @@ async function startCluster(
     return worker.process;
   };
   const workers = await Promise.all(Array.from({ length: count }, start));
-  const client = connect({ masters: [master.address] });
+  const client = connect({ masters: [master.address], ...(tls === undefined ? {} : { tls }) });
   parts.push({ stop: () => client.close() });
   // A worker is ready a moment before its master has heard of it.
   while ((await client.workers()).workers.length < count) await sleep(20);
@@ -234,18 +240,6 @@ async function startRelays(directory: string, originPort: number, parts: Parts):
       await takeFromRelay({ host: "127.0.0.1", port }, "/plain", fileBytes);
     },
   };
-}
-
-async function makeCertificate(
-  directory: string,
-): Promise<{ readonly authority: string; readonly certificate: string; readonly key: string }> {
-  const nowMs = Date.now();
-  const authority = await makeAuthority("bench", nowMs, 2);
-  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days: 2 });
-  const files = { authority: authority.certificate, certificate: issued.certificate, key: issued.key };
-  for (const [name, text] of Object.entries(files)) await writeFile(join(directory, `${name}.pem`), text);
-  const at = (name: keyof typeof files): string => join(directory, `${name}.pem`);
-  return { authority: at("authority"), certificate: at("certificate"), key: at("key") };
 }
 
 /** User and system time of one curl; undefined where there is none. */

@@ -1,22 +1,34 @@
 /**
- * What TLS costs: durable creates of a master with it beside one without, and the processor time of a cached read beside nginx with TLS. Both sides
+ * What TLS costs: durable creates of a master with it beside one without, and the processor time of a cached read beside nginx with TLS, by a worker as it comes and by one with threads. Both sides
  * of each pair take turns in the same run, so that a slow moment of the machine hits both.
  */
 
 import { readFileSync } from "node:fs";
-import { mkdir, writeFile } from "node:fs/promises";
+import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { connect as connectTls } from "node:tls";
 import { MiB } from "../src/base/units.ts";
+import type { StartedRole } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient, type TlsOptions } from "../src/client/connect.ts";
-import { issue, makeAuthority } from "../src/io/tls/authority.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round, runOutstanding } from "./lib/benchmark.ts";
+import { makeCertificate, tlsEnvironment } from "./lib/certificates.ts";
 import { startNginx } from "./lib/nginx.ts";
-import { cpuSeconds, freePort, startMaster, startWorker, untilListening, withDirectory } from "./lib/processes.ts";
+import { freePort, startMaster, startWorker, untilListening, withDirectory } from "./lib/processes.ts";
 import { writeRandomFile } from "./lib/random-file.ts";
+import { type ThreadSeconds, threadSeconds } from "./lib/thread-seconds.ts";
 
 const outstanding = 256;
-const days = 2;
+const peer = "nginx with TLS";
+
+type Server = {
+  readonly system: string;
+  readonly port: number;
+  readonly path: string;
+  readonly used: () => ThreadSeconds;
+  /** For one GB. */
+  readonly samples: ThreadSeconds[];
+};
 
 export const tlsCost: Benchmark = {
   name: "tls",
@@ -25,37 +37,20 @@ export const tlsCost: Benchmark = {
 };
 
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
-  const tls = await makeFiles(directory);
-  const environment = {
-    ...process.env,
-    HEADPOND_TLS_CA: tls.ca,
-    HEADPOND_TLS_CERTIFICATE: tls.certificate,
-    HEADPOND_TLS_KEY: tls.key,
-  };
+  const tls = await makeCertificate(directory);
+  const environment = { ...process.env, ...tlsEnvironment(tls) };
   for (const name of ["plain", "secure"]) await mkdir(join(directory, name));
   const plain = await startMaster(join(directory, "plain"));
   const secure = await startMaster(join(directory, "secure"), environment);
   const clients = [connect({ masters: plain.address }), connect({ masters: secure.address, tls })] as const;
   try {
-    await compareCreates(context, clients);
+    if (context.only?.endsWith("_per_gb") !== true) await compareCreates(context, clients);
     if (context.only === "creates_per_s") return;
     await compareReads(context, directory, { tls, environment, master: secure.address, client: clients[1] });
   } finally {
     await Promise.all(clients.map((client) => client.close()));
     await Promise.all([plain.process.stop(), secure.process.stop()]);
   }
-}
-
-/** One certificate for all parts. */
-async function makeFiles(directory: string): Promise<TlsOptions> {
-  const nowMs = Date.now();
-  const authority = await makeAuthority("bench", nowMs, days);
-  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days });
-  const at = (name: string): string => join(directory, name);
-  await writeFile(at("ca.pem"), authority.certificate);
-  await writeFile(at("part.pem"), issued.certificate);
-  await writeFile(at("part.key"), issued.key);
-  return { ca: at("ca.pem"), certificate: at("part.pem"), key: at("part.key") };
 }
 
 async function compareCreates(
@@ -103,46 +98,61 @@ async function compareReads(
   const runs = bySize(size, { full: 5, quick: 3, smoke: 1 });
   const store = join(directory, "store");
   await writeRandomFile(store, "model.safetensors", fileBytes);
-  const worker = await startWorker(directory, master, {}, "w1", environment);
+  const start = (id: string, threads: number | "auto"): Promise<StartedRole> =>
+    startWorker(directory, master, {}, id, environment, { threads });
+  const workers = await Promise.all([start("w1", "auto"), start("w2", 2)]);
   const port = await freePort();
   const more = `listen 127.0.0.1:${port} ssl; ssl_certificate ${tls.certificate}; ssl_certificate_key ${tls.key};`;
   const nginx = await startNginx(directory, store, more);
   if (nginx === undefined) note("nginx is not installed: nothing to compare with");
   else await untilListening(port);
   try {
+    // A worker is ready a moment before its master has heard of it.
+    while ((await client.workers()).workers.length < workers.length) await sleep(20);
     await client.mount("/store", `file://${store}`, { readOnly: true });
     const done = await (await client.load("/store/model.safetensors", { to: "all" })).done();
     if (done.state !== "succeeded") throw new Error(`load ${done.state}: ${JSON.stringify(done.failed)}`);
-    const { file, holders } = await client.location("/store/model.safetensors");
-    const dataPort = Number(holders[0]?.worker.data.split(":")[1]);
-    const [mine, peers]: [number[], number[]] = [[], []];
+    const { file } = await client.location("/store/model.safetensors");
+    const servers: Server[] = workers.map(({ process, ready }, i) => ({
+      system: i === 0 ? "headpond with TLS" : "headpond with TLS, two threads",
+      port: Number(ready.endpoints["data"]?.split(":")[1]),
+      path: `/v1/files/${file.id}`,
+      used: () => threadSeconds(process),
+      samples: [],
+    }));
+    if (nginx !== undefined) {
+      const used = (): ThreadSeconds => ({ main: nginx.cpuSeconds(), others: 0 });
+      servers.push({ system: peer, port, path: "/model.safetensors", used, samples: [] });
+    }
     for (let i = 0; i <= runs; i++) {
       note(`reads, run ${i} of ${runs}`);
-      const own = await cpuPerGb(tls, dataPort, `/v1/files/${file.id}`, fileBytes, () => cpuSeconds(worker.process));
-      const peer = nginx && (await cpuPerGb(tls, port, "/model.safetensors", fileBytes, () => nginx.cpuSeconds()));
-      if (i === 0) continue;
-      mine.push(own);
-      if (peer !== undefined) peers.push(peer);
+      for (const server of servers) {
+        const sample = await cpuPerGb(tls, server, fileBytes);
+        if (i > 0) server.samples.push(sample);
+      }
     }
     const conditions = `one HTTPS stream, ${fileBytes / MiB} MiB in page cache, processor time of the server`;
-    const value = median(mine);
-    const beside = peers.length === 0 ? {} : { ratio: round(value / median(peers)), against: "nginx with TLS" };
-    const metric = { metric: "cpu_s_per_gb", unit: "s/GB", runs, conditions };
-    emit({ system: "headpond with TLS", value: round(value), ...metric, ...beside });
-    if (peers.length > 0) emit({ system: "nginx with TLS", value: round(median(peers)), ...metric });
+    const tell = (metric: string, pick: (sample: ThreadSeconds) => number): void => {
+      const values = new Map(servers.map(({ system, samples }) => [system, median(samples.map(pick))]));
+      for (const [system, value] of values) {
+        const other = system === peer ? undefined : values.get(peer);
+        const beside = other === undefined ? {} : { ratio: round(value / other), against: peer };
+        emit({ system, metric, value: round(value), unit: "s/GB", ...beside, runs, conditions });
+      }
+    };
+    tell("cpu_s_per_gb", ({ main, others }) => main + others);
+    tell("main_thread_s_per_gb", ({ main }) => main);
   } finally {
     await nginx?.close();
-    await worker.process.stop();
+    await Promise.all(workers.map(({ process }) => process.stop()));
   }
 }
 
 async function cpuPerGb(
   { ca, certificate, key }: TlsOptions,
-  port: number,
-  path: string,
+  { port, path, used }: Server,
   bytes: number,
-  used: () => number,
-): Promise<number> {
+): Promise<ThreadSeconds> {
   const files = { ca: readFileSync(ca), cert: readFileSync(certificate), key: readFileSync(key) };
   const began = used();
   const got = await new Promise<number>((done, fail) => {
@@ -156,5 +166,6 @@ async function cpuPerGb(
     socket.on("secureConnect", () => socket.write(`GET ${path} HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n`));
   });
   if (got < bytes) throw new Error(`GET ${path}: ${got} bytes, not ${bytes}`);
-  return (used() - began) / (bytes / 1e9);
+  const { main, others } = used();
+  return { main: (main - began.main) / (bytes / 1e9), others: (others - began.others) / (bytes / 1e9) };
 }

@@ -30,7 +30,7 @@ const built = join(root, "dist");
 const packFirst = 'npm install --global "$(npm pack --silent GIT_URL)"';
 
 /** Where the program begins, and its threads, which it looks for beside itself. */
-const entries = ["src/cli/main.ts", "src/io/*-thread.ts", "src/io/http/*-thread.ts"];
+const entries = ["src/cli/main.ts", "src/io/**/*-thread.ts"];
 /** Packages with compiled code: they are looked for in node_modules. */
 const native = ["koffi", "lmdb"];
 

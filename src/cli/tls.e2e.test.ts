@@ -195,6 +195,43 @@ async function joinByToken({ directory: place, masterAddress, json }: TestCluste
   }
 }
 
+/** Runs in each thread before the thread's own code. Only those that speak TLS count what they have `taken`. */
+const inTlsThreads = (code: string): string => {
+  const module = `import { parentPort, workerData } from "node:worker_threads"; if (workerData?.taken) { ${code} }`;
+  return `--import data:text/javascript,${encodeURIComponent(module)}`;
+};
+const dies = `let left = 3; parentPort.on("message", () => { if (left-- === 0) throw new Error("planted"); });`;
+const threadFaults = [
+  { what: "threads speak it", code: "", complaints: 0 },
+  { what: "its threads die again and again", code: dies, complaints: 1 },
+  { what: "no thread can be started for it", code: 'throw new Error("planted");', complaints: 1 },
+];
+
+for (const { what, code, complaints } of threadFaults) {
+  test(`a model is loaded and read by TLS where ${what}`, async (context) => {
+    context.after(clearEnvironment);
+    const tls = await readyMade("threads");
+    const environment = { ...environmentOf(tls, "require"), NODE_OPTIONS: inTlsThreads(code) };
+    const use = async (cluster: TestCluster): Promise<void> => {
+      await loadModel(cluster);
+      await using client = connect({ masters: cluster.masterAddress, tls, timeoutMs: 60_000 });
+      for (let i = 0; i < 8; i++) {
+        assert.ok(Buffer.from(await readModel({ masters: cluster.masterAddress, tls })).equals(weights));
+      }
+      const logs = cluster.workers.map(({ process }) => process.log).join("\n");
+      assert.equal(Math.min(1, logs.split("a thread that speaks TLS has failed").length - 1), complaints, logs);
+      assert.ok(cluster.workers.every(({ process }) => !process.hasExited));
+      if (complaints > 0) return;
+      await (await client.open(modelFile)).read({ position: 0, length: 10 });
+      const pages = cluster.workers.map(async ({ ready }) =>
+        (await fetch(`${ready.endpoints["http"]}/metrics`)).text(),
+      );
+      assert.match((await Promise.all(pages)).join(""), /^headpond_worker_tls_thread_connections [1-9]/m);
+    };
+    await withCluster(2, use, { environment, worker: () => ({ threads: 2 }) });
+  });
+}
+
 test("three masters replicate by TLS, and one that is killed is no loss", async (context) => {
   context.after(clearEnvironment);
   environmentOf(await readyMade("three"), "require");

@@ -5,6 +5,7 @@
 
 import { assert, present } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
+import type { CardNodes } from "./card-nodes.ts";
 import type { Clock, Timer } from "./clock.ts";
 import { registerMemory } from "./in-place-hash.ts";
 import { makeSharedBuffers } from "./shared-buffers.ts";
@@ -39,6 +40,8 @@ export type BufferPoolOptions = {
   readonly waitersMax?: number;
   /** Whether other threads work on them, too (`shared-buffers.ts`). */
   readonly isShared?: boolean;
+  /** They are dealt out to the nodes of these. */
+  readonly cards?: Pick<CardNodes, "settle"> | undefined;
   /** Memory beyond so many buffers goes back to the system when it is idle (where `systemCalls` are). Absent: all is kept. */
   readonly keptMax?: { readonly count: number; readonly clock: Clock };
 };
@@ -52,6 +55,8 @@ export class BufferPool {
   readonly #waitersMax: number;
   readonly #keptMax: BufferPoolOptions["keptMax"];
   readonly #isShared: boolean;
+  readonly #cards: BufferPoolOptions["cards"];
+  readonly #nodes = new Map<Buffer, number | undefined>();
   /** The last one given back is the first to be used again. */
   readonly #free: Buffer[] = [];
   /** Free ones that take up no memory. */
@@ -72,6 +77,7 @@ export class BufferPool {
     this.countMax = options.countMax;
     this.#waitersMax = options.waitersMax ?? 10_000;
     this.#keptMax = options.keptMax;
+    this.#cards = options.cards;
     this.#isShared = options.isShared ?? false;
     if (options.keptMax !== undefined) void systemCalls().then((calls) => (this.#calls = calls));
   }
@@ -89,25 +95,32 @@ export class BufferPool {
     return this.#waiters.size;
   }
 
-  /** A buffer with arbitrary old content, or `undefined` if all are in use. */
-  tryTake(): Buffer | undefined {
+  /** The NUMA node of its memory, if it was given one. */
+  nodeOf(buffer: Buffer): number | undefined {
+    return this.#nodes.get(buffer);
+  }
+
+  /** A buffer with arbitrary old content, of that node if one is free; `undefined` if all are in use. */
+  tryTake(node?: number): Buffer | undefined {
     if (this.#free.length === 0) this.#make();
-    const buffer = this.#free.pop();
+    const near = node === undefined ? -1 : this.#free.findLastIndex((free) => this.nodeOf(free) === node);
+    const at = near < 0 ? this.#free.length - 1 : near;
+    const [buffer] = this.#free.splice(at, 1);
     if (buffer === undefined) return undefined;
-    this.#untouchedCount = Math.min(this.#untouchedCount, this.#free.length);
+    if (at < this.#untouchedCount) this.#untouchedCount--;
     this.#empty.delete(buffer);
     this.#taken.add(buffer);
     return buffer;
   }
 
   /** A buffer, as soon as one is free. Rejects with the signal's reason, or `overloaded`. */
-  take(signal?: AbortSignal): Promise<Buffer> {
+  take(signal?: AbortSignal, node?: number): Promise<Buffer> {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) {
         reject(signal.reason as Error);
         return;
       }
-      const buffer = this.tryTake();
+      const buffer = this.tryTake(node);
       if (buffer !== undefined) {
         resolve(buffer);
         return;
@@ -156,6 +169,7 @@ export class BufferPool {
       const buffer = memory.subarray(i * this.bufferBytes, (i + 1) * this.bufferBytes);
       this.#free.push(buffer);
       this.#empty.add(buffer);
+      this.#nodes.set(buffer, this.#cards?.settle(buffer, this.#madeCount + i));
     }
     this.#madeCount += count;
   }

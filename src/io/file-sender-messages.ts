@@ -1,5 +1,6 @@
 /** What the main thread and a thread that sends files (`file-sender.ts`, `file-sender-thread.ts`) say to each other. */
 
+import type { Seat } from "./card-nodes.ts";
 import type { SharedMemory } from "./shared-buffers.ts";
 
 type Send = {
@@ -37,6 +38,7 @@ export type SenderReport =
 export type SenderThreadData = {
   /** Its counter is raised after each request: the thread may be waiting for sockets. */
   readonly bell: SenderBell;
+  readonly seat: Seat | undefined;
 };
 
 /** How threads that fill buffers wake one that sends from them (`Bell` in shared-buffers.ts). */

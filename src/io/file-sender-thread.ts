@@ -263,5 +263,7 @@ class SenderLoop {
 
 const port = present(parentPort, "the main thread");
 const calls = present(await systemCalls(), "system calls, which the main thread has found");
-const loop = new SenderLoop(calls, port, (workerData as SenderThreadData).bell);
+const { bell, seat } = workerData as SenderThreadData;
+if (seat !== undefined) calls.keepTo(seat.processors);
+const loop = new SenderLoop(calls, port, bell);
 port.on("message", (request: SenderRequest) => loop.run(request));

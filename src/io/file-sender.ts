@@ -3,7 +3,7 @@
  * here. Blocks that are still arriving go out of the buffer that they arrive in, as soon as there is more of them. The thread of the caller does nothing per
  * piece; what decides who gets what stays with it.
  *
- * Only for plain TCP sockets, on Linux, with the optional package `koffi` (`FileSender.open` says whether).
+ * Only for sockets that carry plain text (of TLS: `tls/tls-threads.ts`), on Linux, with the optional package `koffi` (`FileSender.open` says whether).
  * docs/worker.md has the hazards and how each is met.
  */
 
@@ -11,6 +11,7 @@ import { Worker } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { KiB, MiB } from "../base/units.ts";
+import { CardNodes, leastBusy, type Seat } from "./card-nodes.ts";
 import type { SenderBell, SenderReport, SenderRequest, SenderThreadData } from "./file-sender-messages.ts";
 import type { Logger } from "./logger.ts";
 import { addBell, type SharedMemory, sharedMemoryOf } from "./shared-buffers.ts";
@@ -19,6 +20,8 @@ import { type SystemCalls, systemCalls } from "./system-calls.ts";
 type Send = {
   /** Of the socket, which must have nothing queued; nobody writes to it until the send has ended. */
   readonly socket: number;
+  /** The address of this machine that the connection has: a thread near its card sends. */
+  readonly localAddress?: string | undefined;
   /** How long the reader may take no bytes. */
   readonly stallTimeoutMs: number;
   readonly signal?: AbortSignal;
@@ -52,7 +55,9 @@ type SenderThread = {
   readonly bell: SenderBell;
   readonly memories: Map<SharedMemory, number>;
   readonly endBell: () => void;
-  streams: number;
+  readonly seat: Seat | undefined;
+  /** Its sends. */
+  load: number;
 };
 
 /** Sends at once, over all threads; more wait for none, they are refused: readers are bounded before they come here. */
@@ -71,6 +76,7 @@ const localUnsentBytesMax = 128 * KiB;
 export class FileSender {
   readonly #calls: SystemCalls;
   readonly #logger: Logger;
+  readonly #cards: CardNodes;
   readonly #threads: SenderThread[] = [];
   readonly #pending = new Map<number, Pending>();
   /** Keys of epoll: from 1, because 0 is the wake-up. */
@@ -80,17 +86,22 @@ export class FileSender {
   #windowUsedMs = 0;
   #onIdle: () => void = () => {};
 
-  private constructor(calls: SystemCalls, logger: Logger) {
+  private constructor(calls: SystemCalls, logger: Logger, cards: CardNodes) {
+    this.#cards = cards;
     this.#calls = calls;
     this.#logger = logger;
   }
 
   /** Undefined where the system, or the package, is not there. */
-  static async open(options: { readonly threads: number; readonly logger: Logger }): Promise<FileSender | undefined> {
+  static async open(options: {
+    readonly threads: number;
+    readonly logger: Logger;
+    readonly cards?: CardNodes;
+  }): Promise<FileSender | undefined> {
     const calls = await systemCalls();
     if (calls === undefined) return undefined;
-    const sender = new FileSender(calls, options.logger);
-    for (let i = 0; i < options.threads; i++) sender.#start();
+    const sender = new FileSender(calls, options.logger, options.cards ?? CardNodes.none);
+    for (let i = 0; i < options.threads; i++) sender.#start(options.threads);
     return sender;
   }
 
@@ -176,7 +187,7 @@ export class FileSender {
       if (this.#pending.size >= sendsMax) {
         return reject(new HeadpondError("overloaded", `${sendsMax} bodies are being sent already`));
       }
-      const thread = this.#leastBusy();
+      const thread = present(leastBusy(this.#threads, this.#cards.nodeOf(request.localAddress)), "a thread");
       // A number of our own: the owner may close the socket meanwhile, and its number would be somebody else's.
       const socket = this.#calls.duplicate(request.socket);
       if (socket < 0) return reject(new HeadpondError("cancelled", "the reader's connection is closed"));
@@ -184,7 +195,7 @@ export class FileSender {
       const onAbort = (): void => this.#tell(thread, { kind: "cancel", id });
       const ended = (): void => {
         this.#pending.delete(id);
-        thread.streams--;
+        thread.load--;
         signal?.removeEventListener("abort", onAbort);
       };
       this.#pending.set(id, {
@@ -207,7 +218,7 @@ export class FileSender {
           } else reject(new HeadpondError("cancelled", "the reader left before the end"));
         },
       });
-      thread.streams++;
+      thread.load++;
       signal?.addEventListener("abort", onAbort, { once: true });
       this.#tell(thread, orderOf(thread, { id, socket, stallTimeoutMs }));
       return undefined;
@@ -225,10 +236,11 @@ export class FileSender {
     return memory;
   }
 
-  #start(): void {
+  #start(threadsMax: number): void {
+    const seat = this.#cards.seatBeside(this.#threads, threadsMax);
     const counter = this.#calls.eventCounter();
     const bell = { counter, flag: new Int32Array(new SharedArrayBuffer(4)) };
-    const data: SenderThreadData = { bell };
+    const data: SenderThreadData = { bell, seat };
     // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     const worker = new Worker(new URL(`./file-sender-thread${suffix}`, import.meta.url), { workerData: data });
@@ -236,7 +248,7 @@ export class FileSender {
     worker.on("message", (report: SenderReport) => this.#take(report));
     worker.on("error", (error) => this.#fail(error as Error));
     const endBell = addBell({ flag: bell.flag, ring: () => this.#calls.raise(counter) });
-    const thread = { worker, bell, memories: new Map(), endBell, streams: 0 };
+    const thread = { worker, bell, memories: new Map(), endBell, seat, load: 0 };
     // Only then it has stopped, and everything that it said has been heard.
     worker.on("exit", () => this.#cut(thread));
     this.#threads.push(thread);
@@ -291,10 +303,6 @@ export class FileSender {
     }
     this.#windowUsedMs += performance.now() - beganMs;
     return done;
-  }
-
-  #leastBusy(): SenderThread {
-    return this.#threads.reduce((least, thread) => (thread.streams < least.streams ? thread : least));
   }
 
   #tell(thread: SenderThread, request: SenderRequest): void {

@@ -41,6 +41,12 @@ export type SystemCalls = {
   willNeed(file: number, position: number, lengthBytes: number): void;
   /** Gives whole pages of anonymous memory back to the system; they read as zeros then. */
   discard(bytes: Uint8Array): void;
+  /** Pages of the memory that are touched from now on come from that NUMA node, while it has any (`MPOL_PREFERRED`, mbind(2)). */
+  preferNode(bytes: Uint8Array, node: number): number;
+  /** The thread that calls runs on these processors only (sched_setaffinity(2)). */
+  keepTo(processors: readonly number[]): number;
+  /** Two local sockets that are connected, and never wait; the first one holds up to `bytes` for the other. Undefined: no descriptors are left. */
+  socketPair(bytes: number): readonly [number, number] | undefined;
   epoll(): number;
   /** A counter that can be waited for with `epoll`. */
   eventCounter(): number;
@@ -92,7 +98,11 @@ const punchHole = 2;
 /** Do not wait, and no signal when the other end has gone. */
 const sendFlags = 0x40 | 0x4000;
 const socketLevel = 1;
+const sendBuffer = 7;
 const receiveLowWater = 18;
+const localSockets = 1;
+const streamSocket = 1;
+const preferredNode = 1;
 const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
@@ -105,10 +115,11 @@ const receiveSpaceAt = 96;
 const epollChange = { add: 1, delete: 2, modify: 3 } as const;
 const eventsMax = 256;
 
-/** The kernel packs its events on x64 only. */
-const eventLayouts: Readonly<Record<string, { readonly bytes: number; readonly keyAt: number }>> = {
-  x64: { bytes: 12, keyAt: 4 },
-  arm64: { bytes: 16, keyAt: 8 },
+/** Of an event of epoll, which the kernel packs on x64 only; and the number of `mbind`, for which the C library has no word. */
+type Layout = { readonly bytes: number; readonly keyAt: number; readonly mbindCall: number };
+const layouts: Readonly<Record<string, Layout>> = {
+  x64: { bytes: 12, keyAt: 4, mbindCall: 237 },
+  arm64: { bytes: 16, keyAt: 8, mbindCall: 235 },
 };
 
 let loaded: Promise<SystemCalls | undefined> | undefined;
@@ -120,7 +131,7 @@ export function systemCalls(): Promise<SystemCalls | undefined> {
 }
 
 async function load(): Promise<SystemCalls | undefined> {
-  const layout = eventLayouts[process.arch];
+  const layout = layouts[process.arch];
   if (process.platform !== "linux" || layout === undefined) return undefined;
   try {
     const { default: koffi } = await import("koffi");
@@ -131,10 +142,14 @@ async function load(): Promise<SystemCalls | undefined> {
   }
 }
 
-function bind(
-  koffi: typeof import("koffi").default,
-  layout: { readonly bytes: number; readonly keyAt: number },
-): SystemCalls {
+/** One bit for each number, in words of 64. */
+function maskOf(numbers: readonly number[]): Buffer {
+  const mask = Buffer.alloc(((Math.max(...numbers) >> 6) + 1) * 8);
+  for (const number of numbers) mask[number >> 3] = (mask[number >> 3] as number) | (1 << (number & 7));
+  return mask;
+}
+
+function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCalls {
   const library = koffi.load(null);
   type Call = (...values: readonly unknown[]) => number;
   const call = (prototype: string): Call => {
@@ -157,6 +172,9 @@ function bind(
   const ioctl = call("int ioctl(int, unsigned long, void *)");
   const madvise = call("int madvise(void *, size_t, int)");
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
+  const mbind = call("int64_t syscall(int64_t, void *, size_t, int64_t, void *, size_t, size_t)");
+  const setAffinity = call("int sched_setaffinity(int, size_t, void *)");
+  const socketpair = call("int socketpair(int, int, int, void *)");
   // Addresses of mappings are numbers here: there is no buffer behind them.
   const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
   const unmap = call("int munmap(int64_t, size_t)");
@@ -255,6 +273,21 @@ function bind(
       fadvise(file, position, lengthBytes, adviceWillNeed);
     },
     discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
+    preferNode: (bytes, node) => {
+      const mask = maskOf([node]);
+      // The kernel reads one bit less than it is told.
+      return mbind(layout.mbindCall, bytes, bytes.length, preferredNode, mask, mask.length * 8 + 1, 0);
+    },
+    keepTo: (processors) => {
+      const mask = maskOf(processors);
+      return setAffinity(0, mask.length, mask);
+    },
+    socketPair: (bytes) => {
+      const pair = Buffer.alloc(8);
+      if (socketpair(localSockets, streamSocket | nonBlocking | closeOnExec, 0, pair) < 0) return undefined;
+      setNumber(pair.readInt32LE(0), socketLevel, sendBuffer, bytes);
+      return [pair.readInt32LE(0), pair.readInt32LE(4)];
+    },
     epoll: () => epollCreate(closeOnExec),
     eventCounter: () => eventfd(0, closeOnExec | nonBlocking),
     raise: (counter) => void write(counter, one, 8),

@@ -4,14 +4,14 @@ import type net from "node:net";
 import { formatAddress, isLoopback } from "../base/address.ts";
 import type { HeadpondError } from "../base/errors.ts";
 import type { Connection, PeerCertificate } from "./network.ts";
-import { peerCertificate } from "./tls/peer-certificate.ts";
+import { handshakeOf } from "./tls/handshake.ts";
 import { refusalIn } from "./tls/reasons.ts";
 
 /**
  * Silence after which the kernel begins to probe the peer; it gives up about ten seconds later. So a peer that vanished
  * without a word is noticed in half a minute even if nobody waits for it.
  */
-const keepAliveDelayMs = 15_000;
+export const keepAliveDelayMs = 15_000;
 
 export type Refused = (refusal: HeadpondError) => HeadpondError;
 
@@ -42,7 +42,7 @@ export class TcpConnection implements Connection {
   }
 
   get certificate(): PeerCertificate | undefined {
-    return peerCertificate(this.#socket);
+    return handshakeOf(this.#socket)?.certificate;
   }
 
   get onData(): (chunk: Uint8Array) => void {

@@ -112,6 +112,8 @@ export class WorkerMetrics {
 }
 
 export type MeasuredParts = {
+  readonly tlsThreads?: { readonly connectionCount: number } | undefined;
+  readonly cards?: { readonly seats: readonly unknown[] };
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
   readonly server: DataServer;
@@ -120,7 +122,8 @@ export type MeasuredParts = {
   readonly links: MasterLinks;
 };
 
-export function addWorkerGauges(metrics: Metrics, { cache, files, server, fetcher, pace, links }: MeasuredParts): void {
+export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
+  const { cache, files, server, fetcher, pace, links, tlsThreads, cards } = parts;
   metrics.gauge(name("used_bytes"), "Bytes held.", () => cache.usage().usedBytes);
   metrics.gauge(
     name("capacity_bytes"),
@@ -140,6 +143,16 @@ export function addWorkerGauges(metrics: Metrics, { cache, files, server, fetche
   );
   metrics.gauge(name("open_streams"), "Bodies on their way to readers and peers.", () => server.openStreams);
   metrics.gauge(name("active_fills"), "Blocks on their way in.", () => fetcher.activeFills);
+  metrics.gauge(
+    name("tls_thread_connections"),
+    "Connections whose TLS is on threads of their own.",
+    () => tlsThreads?.connectionCount ?? 0,
+  );
+  metrics.gauge(
+    name("card_nodes"),
+    "NUMA nodes with network cards that threads and buffers keep to.",
+    () => cards?.seats.length ?? 0,
+  );
   metrics.gauge(name("slow"), "1 while others get blocks much faster: none pass through here.", () =>
     Number(pace.isSlow),
   );

@@ -13,6 +13,7 @@ import type { Place } from "../base/place.ts";
 import { spotOfPlace } from "../base/prices.ts";
 import type { Random } from "../base/random.ts";
 import { BufferPool } from "../io/aligned-buffer.ts";
+import type { CardNodes } from "../io/card-nodes.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk.ts";
 import type { FileSender } from "../io/file-sender.ts";
@@ -23,6 +24,7 @@ import type { Logger } from "../io/logger.ts";
 import type { MachineLoad } from "../io/machine-load.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
+import type { TlsThreads } from "../io/tls/tls-threads.ts";
 import { partHeader } from "../rpc/access-news.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
 import { Bottleneck } from "./bottleneck.ts";
@@ -113,6 +115,9 @@ export type WorkerOptions = {
   /** Threads that move bytes, where the system has them; they stay their maker's. */
   readonly sender?: FileSender | undefined;
   readonly lanes?: Lanes | undefined;
+  readonly tlsThreads?: TlsThreads | undefined;
+  /** What is near the network cards; absent: all is. */
+  readonly cards?: CardNodes;
   /** How much of the machine is in use; absent: nobody knows what the worker's limit is. */
   readonly machine?: { read(): MachineLoad };
   /** How the parts of the cluster speak TLS, if they do. */
@@ -158,7 +163,7 @@ export function makeWorker(given: Given) {
     handler: (request, response) => admin.serve(request, response),
   });
   tellOfCache(cache, { ...others, ...fetching, files: given.files, damage, metrics });
-  addWorkerGauges(given.metrics, { cache, files: given.files, ...others, ...fetching, ...serving });
+  addWorkerGauges(given.metrics, { ...given, ...others, ...fetching, ...serving });
   return { ...others, ...fetching, ...serving, status, http };
 }
 
@@ -395,7 +400,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, others: Others) {
   return { buffers, claims, fetcher, digests, scrub, reports, loads };
 }
 
-function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
+function makeBuffers({ cache, clock, limits, lanes, cards }: Given): FillBuffers {
   const countMax = readsKept(limits.fetcher) + limits.warmBlocksMax;
   return new FillBuffers({
     bufferBytes: cache.limits.blockSizeBytesMax,
@@ -404,6 +409,7 @@ function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax, clock },
     isShared: lanes !== undefined,
+    cards,
   });
 }
 
@@ -493,6 +499,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     rpc: workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
     connectionsMax: limits.connectionsMax,
     tls: given.tls,
+    tlsThreads: given.tlsThreads,
     httpLimits: limits.http,
   });
   return { reader, server, written, copies };

@@ -1,7 +1,7 @@
 /** A worker with its gateways, wired to the real world. */
 
 import { randomBytes } from "node:crypto";
-import { availableParallelism, totalmem } from "node:os";
+import { totalmem } from "node:os";
 import { type Address, formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -16,13 +16,10 @@ import { DoorCallers } from "../../gateway/door-callers.ts";
 import { FilesGateway } from "../../gateway/files.ts";
 import { HuggingFaceGateway } from "../../gateway/hugging-face.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
-import { FileSender } from "../../io/file-sender.ts";
-import { HttpLanes } from "../../io/http/lanes.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { shownTokens } from "../../io/http/shown-tokens.ts";
 import { NodeLinks } from "../../io/links.ts";
-import type { Logger } from "../../io/logger.ts";
 import { MachineMeter } from "../../io/machine-load.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fetch/reception.ts";
@@ -34,6 +31,7 @@ import { version } from "../version.ts";
 import { advertisedHost, type Doors, makeAudit, makeMetrics, openUnderStoreWith, type Served } from "./serve.ts";
 import { openS3 } from "./serve-s3.ts";
 import { modelCatalogue } from "./shown-models.ts";
+import { closeThreads, openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
 
@@ -43,13 +41,7 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
   const { clock, network, logger } = doors;
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
-  const sender = await FileSender.open({ threads: threadCount(config["worker.threads"]), logger });
-  const lanes = openLanes(config["worker.threads"], sender, logger);
-  const closeThreads = async (): Promise<void> => {
-    // Lanes ring at the sender's door.
-    await lanes?.close();
-    await sender?.close();
-  };
+  const threads = await openThreads(config["worker.threads"], [host, ...config["worker.cards"]], logger);
   // The doors' client reads by the worker, which has to be there first.
   const known: { callers?: DoorCallers } = {};
   const admits = async (request: HttpRequest): Promise<void> => {
@@ -64,10 +56,10 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
       if (!isUnheard) throw error;
     }
   };
-  const worker = await startWorker(config, doors, { sender, lanes, host, gateways: () => addresses, admits }).catch(
+  const worker = await startWorker(config, doors, { threads, host, gateways: () => addresses, admits }).catch(
     async (error: unknown) => {
       // Its threads would keep the process.
-      await closeThreads();
+      await closeThreads(threads);
       throw error;
     },
   );
@@ -79,7 +71,7 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
     await audit.close();
     await client?.close();
     await worker.close();
-    await closeThreads();
+    await closeThreads(threads);
   };
   try {
     client = connect({
@@ -97,7 +89,13 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
     const callers = new DoorCallers({ client, clock, rates });
     known.callers = callers;
     warnIfOpen(config, doors, callers);
-    for await (const gateway of openGateways(config, doors, { client, callers, worker: worker.id, sender, audit })) {
+    for await (const gateway of openGateways(config, doors, {
+      client,
+      callers,
+      worker: worker.id,
+      ...threads,
+      audit,
+    })) {
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
     }
@@ -126,8 +124,7 @@ async function startWorker(
   config: Config,
   doors: Doors,
   parts: {
-    readonly sender: FileSender | undefined;
-    readonly lanes: HttpLanes | undefined;
+    readonly threads: WorkerThreads;
     readonly host: string;
     readonly gateways: () => Readonly<Record<string, string>>;
     readonly admits: (request: HttpRequest) => Promise<void>;
@@ -135,7 +132,10 @@ async function startWorker(
 ): Promise<Worker> {
   const { clock, disk, room, network, logger } = doors;
   const metrics = makeMetrics(doors);
-  const openUnderStore = openUnderStoreWith(doors, metrics, { place: config["worker.place"], lanes: parts.lanes });
+  const openUnderStore = openUnderStoreWith(doors, metrics, {
+    place: config["worker.place"],
+    lanes: parts.threads.lanes,
+  });
   const id = config["worker.id"];
   const { partToken: token } = doors;
   const self = { software: version, role: "worker", name: id ?? "worker", ...(token === undefined ? {} : { token }) };
@@ -146,8 +146,7 @@ async function startWorker(
   const connectMaster = (text: string): RpcMaster =>
     new RpcMaster({ address: parseAddressSetting(text), network, clock, logger, self, refuses });
   const worker = await Worker.start({
-    sender: parts.sender,
-    lanes: parts.lanes,
+    ...parts.threads,
     ...(id === undefined ? {} : { id: id as WorkerId }),
     incarnation: randomBytes(16).toString("hex"),
     place: config["worker.place"],
@@ -185,22 +184,22 @@ async function startWorker(
 async function* openGateways(
   config: Config,
   doors: Doors,
-  parts: {
+  parts: WorkerThreads & {
     readonly client: HeadpondClient;
     readonly callers: DoorCallers;
     readonly worker: WorkerId;
-    readonly sender: FileSender | undefined;
     readonly audit: AuditLog;
   },
 ): AsyncGenerator<RunningGateway> {
   const { clock, logger } = doors;
-  const { client, callers, sender, audit } = parts;
+  const { client, callers, sender, tlsThreads, audit } = parts;
   const open = async (name: string, listen: Address, handler: HttpHandler): Promise<RunningGateway> => {
     const server = new HttpServer({
       clock,
       logger: logger.child({ gateway: name }),
       handler: audited(name, handler, audit),
       tls: doors.network.tls,
+      tlsThreads,
       admits: "anyone",
     });
     const { port } = await server.listen(listen);
@@ -246,18 +245,6 @@ function warnIfOpen(config: Config, { network, logger }: Doors, callers: DoorCal
     // Masters that are away say it themselves when they start.
     () => {},
   );
-}
-
-const processorsForLanesMin = 4;
-
-function threadCount(setting: number | "auto"): number {
-  return setting === "auto" ? Math.max(1, Math.floor(availableParallelism() / 2)) : setting;
-}
-
-/** On a small machine the worker's own thread receives, too: another one would only take its processor. */
-function openLanes(setting: number | "auto", sender: FileSender | undefined, logger: Logger): HttpLanes | undefined {
-  if (setting === "auto" && availableParallelism() < processorsForLanesMin) return undefined;
-  return new HttpLanes({ threads: threadCount(setting), bells: sender?.bells ?? [], logger });
 }
 
 function writeBehindBytes(): number {

@@ -1,12 +1,13 @@
 /** What the owner of lanes (`lanes.ts`) and a lane (`lane-thread.ts`) say to each other. */
 
 import type { ErrorDocument } from "../../base/errors.ts";
+import type { Seat } from "../card-nodes.ts";
 import type { SenderBell } from "../file-sender-messages.ts";
 import type { SharedMemory } from "../shared-buffers.ts";
 import type { PostableClientOptions } from "./client.ts";
 
 /** What a lane is begun with. */
-export type LaneData = { readonly bells: readonly SenderBell[] };
+export type LaneData = { readonly bells: readonly SenderBell[]; readonly seat: Seat | undefined };
 
 /** A part of a buffer that both sides see. */
 export type LanePlace = { readonly memory: number; readonly offset: number; readonly lengthBytes: number };

@@ -213,10 +213,11 @@ class HttpLane {
   }
 }
 
-const { bells } = workerData as LaneData;
-if (bells.length > 0) {
+const { bells, seat } = workerData as LaneData;
+if (bells.length > 0 || seat !== undefined) {
   const calls = present(await systemCalls(), "system calls, which the main thread has found");
   for (const { counter, flag } of bells) addBell({ flag, ring: () => calls.raise(counter) });
+  if (seat !== undefined) calls.keepTo(seat.processors);
 }
 const port = present(parentPort, "the main thread");
 const lane = new HttpLane(port);

@@ -10,6 +10,7 @@ import { Worker } from "node:worker_threads";
 import { present } from "../../base/assert.ts";
 import { errorFromDocument, HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
+import { CardNodes, isNear, leastBusy, type Seat } from "../card-nodes.ts";
 import type { SenderBell } from "../file-sender-messages.ts";
 import type { Logger } from "../logger.ts";
 import { noteWriter, type SharedMemory, sharedMemoryOf } from "../shared-buffers.ts";
@@ -31,6 +32,7 @@ export class HttpLanes implements Lanes {
   #threads: number;
   readonly #bells: readonly SenderBell[];
   readonly #logger: Logger;
+  readonly #cards: CardNodes;
   readonly #lanes: Lane[] = [];
   readonly #clients = new Map<number, LaneClient>();
   #lastClient = 0;
@@ -41,7 +43,9 @@ export class HttpLanes implements Lanes {
     readonly logger: Logger;
     /** Of threads that send from buffers while the lanes fill them. */
     readonly bells?: readonly SenderBell[];
+    readonly cards?: CardNodes;
   }) {
+    this.#cards = options.cards ?? CardNodes.none;
     this.#threads = options.threads;
     this.#bells = options.bells ?? [];
     this.#logger = options.logger;
@@ -79,7 +83,8 @@ export class HttpLanes implements Lanes {
     if (known === undefined || this.#isClosed) {
       return Promise.reject(new HeadpondError("cancelled", "the HTTP client was closed"));
     }
-    return this.#laneFor(client, known, request).request(client, known, request);
+    const url = typeof request.url === "string" ? new URL(request.url) : request.url;
+    return this.#laneFor(client, known, url).request(client, known, request, url.origin);
   }
 
   async close(): Promise<void> {
@@ -87,23 +92,24 @@ export class HttpLanes implements Lanes {
     await Promise.all(this.#lanes.splice(0).map((lane) => lane.end()));
   }
 
-  #laneFor(client: number, { options }: LaneClient, { url }: HttpClientRequest): Lane {
-    const idle = this.#lanes.find(({ load }) => load === 0);
+  #laneFor(client: number, { options }: LaneClient, { origin, hostname }: URL): Lane {
+    const node = this.#cards.nodeOf(hostname);
+    const idle = this.#lanes.find(({ load, seat }) => load === 0 && isNear(seat, node));
     if (idle !== undefined) return idle;
-    const started = this.#lanes.length < this.#threads ? this.#start() : undefined;
+    const started = this.#lanes.length < this.#threads ? this.#start(node) : undefined;
     if (started !== undefined) return started;
     if (this.#lanes.length === 0) throw new HeadpondError("unavailable", "there is no thread to receive the response");
     // In another one it would wait for a connection, behind a whole body.
     const { connectionsPerOriginMax = Number.POSITIVE_INFINITY } = options.limits;
-    const origin = originOf(url);
     const ready = this.#lanes.filter((lane) => lane.loadOf(client, origin) < connectionsPerOriginMax);
-    return (ready.length > 0 ? ready : this.#lanes).reduce((least, lane) => (lane.load < least.load ? lane : least));
+    return leastBusy(ready.length > 0 ? ready : this.#lanes, node) as Lane;
   }
 
   /** Undefined: the system gives no thread. */
-  #start(): Lane | undefined {
+  #start(node: number | undefined): Lane | undefined {
+    const seat = this.#cards.seatBeside(this.#lanes, this.#threads, node);
     try {
-      const lane: Lane = new Lane({ bells: this.#bells }, (error) => {
+      const lane: Lane = new Lane({ bells: this.#bells, seat }, (error) => {
         this.#lanes.splice(this.#lanes.indexOf(lane), 1);
         this.#noteFailure(error, lane.hasAnswered);
       });
@@ -125,6 +131,7 @@ export class HttpLanes implements Lanes {
 }
 
 class Lane {
+  readonly seat: Seat | undefined;
   readonly #worker: Worker;
   readonly #onGone: (error: Error) => void;
   readonly #exchanges = new Map<number, LaneExchange>();
@@ -138,6 +145,7 @@ class Lane {
   hasAnswered = false;
 
   constructor(data: LaneData, onGone: (error: Error) => void) {
+    this.seat = data.seat;
     this.#onGone = onGone;
     // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
@@ -164,13 +172,13 @@ class Lane {
     return count;
   }
 
-  request(client: number, known: LaneClient, request: HttpClientRequest): Promise<HttpClientResponse> {
+  request(client: number, known: LaneClient, request: HttpClientRequest, origin: string): Promise<HttpClientResponse> {
     if (!this.#clients.has(client)) {
       this.#clients.add(client);
       this.#tell({ kind: "client", client, options: known.options });
     }
     const id = ++this.#lastId;
-    const exchange = new LaneExchange(id, client, request, {
+    const exchange = new LaneExchange({ id, client, origin }, request, {
       tell: (order) => {
         if (order.kind === "abort") this.#aborted.set(id, exchange);
         this.#tell(order);
@@ -258,10 +266,14 @@ class LaneExchange {
   /** The reader has a piece in his hands: how much of it he takes is known afterwards. */
   #isHanding = false;
 
-  constructor(id: number, client: number, request: HttpClientRequest, lane: LaneDoor) {
+  constructor(
+    { id, client, origin }: { readonly id: number; readonly client: number; readonly origin: string },
+    request: HttpClientRequest,
+    lane: LaneDoor,
+  ) {
     this.#id = id;
     this.client = client;
-    this.origin = originOf(request.url);
+    this.origin = origin;
     this.#request = request;
     this.#lane = lane;
   }
@@ -403,10 +415,6 @@ class LaneExchange {
     const untakenBytes = this.#placedBytes - this.#handedBytes + this.#piece.length;
     if (untakenBytes > 0) this.#response?.onLost?.(untakenBytes);
   }
-}
-
-function originOf(url: string | URL): string {
-  return (typeof url === "string" ? new URL(url) : url).origin;
 }
 
 function closed(): HeadpondError {

@@ -1,12 +1,11 @@
 /** One request as a handler sees it. The body is read at most once, and never without a limit. */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
-import type tls from "node:tls";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import type { PeerCertificate } from "../network.ts";
 import { socketAddress } from "../tcp-connection.ts";
-import { peerCertificate } from "../tls/peer-certificate.ts";
+import { handshakeOf } from "../tls/handshake.ts";
 import type { HttpLimits } from "./limits.ts";
 
 export class HttpRequest {
@@ -47,13 +46,14 @@ export class HttpRequest {
 
   /** Whom the client's certificate names; undefined: it has shown none that counts. */
   get certificate(): PeerCertificate | undefined {
-    return peerCertificate(this.#incoming.socket);
+    return handshakeOf(this.#incoming.socket)?.certificate;
   }
 
   /** It came by TLS, or by a proxy that says so. */
   get isEncrypted(): boolean {
-    const { encrypted } = this.#incoming.socket as Partial<tls.TLSSocket>;
-    return encrypted === true || /^https\b/i.test(this.headers["x-forwarded-proto"] ?? "");
+    return (
+      handshakeOf(this.#incoming.socket) !== undefined || /^https\b/i.test(this.headers["x-forwarded-proto"] ?? "")
+    );
   }
 
   /** Fires when the client leaves before the response is out. */

@@ -134,7 +134,7 @@ export class HttpResponse {
     return descriptor === undefined ? 0 : sender.sendNow(descriptor, bytes);
   }
 
-  /** Whether `sendFile` can be used: a plain connection of which it is this response's turn. After `head`, and with a length. */
+  /** Whether `sendFile` can be used: a connection whose socket takes plain text, and of which it is this response's turn. After `head`, and with a length. */
   get canSendFile(): boolean {
     return this.#descriptor() !== undefined && !this.#outgoing.chunkedEncoding;
   }
@@ -152,6 +152,7 @@ export class HttpResponse {
     if (this.#isNewLocalReader()) sender.favourLocalReader(socket);
     return sender.send({
       socket,
+      localAddress: this.#outgoing.socket?.localAddress,
       file: file.descriptor,
       position: file.position,
       lengthBytes: file.lengthBytes,
@@ -172,6 +173,7 @@ export class HttpResponse {
   ): Promise<void> {
     await sender.sendShared({
       socket: await this.#bareSocket(),
+      localAddress: this.#outgoing.socket?.localAddress,
       bytes,
       stallTimeoutMs: this.#limits.stallTimeoutMs,
       signal: options.signal,

@@ -13,6 +13,7 @@ import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import { type Admission, FrontDoor } from "../tls/front-door.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
+import type { TlsThreads } from "../tls/tls-threads.ts";
 import { browserHeaders } from "./browser-headers.ts";
 import { defaultHttpLimits, type HttpLimits } from "./limits.ts";
 import { refuseUnparsed } from "./refusal.ts";
@@ -33,6 +34,7 @@ export type HttpServerOptions = {
   readonly limits?: Partial<HttpLimits>;
   /** How the parts of the cluster speak TLS, if they do. Of a server that listens itself. */
   readonly tls?: MutualTls | undefined;
+  readonly tlsThreads?: TlsThreads | undefined;
   /** Who is let in when TLS is on. */
   readonly admits?: Admission;
   /** Of one that admits `pages`: whether `handler` judges who asks, so that a certificate is not the only way in. */
@@ -83,6 +85,8 @@ export class HttpServer {
         : new FrontDoor({
             tls,
             admits,
+            threads: options.tlsThreads,
+            connectionsMax: this.#limits.connectionsMax,
             knowsCallers: options.knowsCallers,
             onSocket: (socket) => this.handleConnection(socket),
           });
@@ -103,7 +107,6 @@ export class HttpServer {
       return boundAddress(this.#server);
     }
     const front = net.createServer({ noDelay: true }, (socket) => door.receive(socket));
-    front.maxConnections = this.#limits.connectionsMax;
     await listenOn(front, { ...address, ...options });
     this.#front = front;
     return boundAddress(front);

@@ -12,6 +12,7 @@ import { TcpConnection } from "../tcp-connection.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import { FrontDoor } from "../tls/front-door.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
+import type { TlsThreads } from "../tls/tls-threads.ts";
 import type { HttpServer } from "./server.ts";
 
 const methods = ["GET ", "HEAD ", "PUT ", "POST ", "DELETE ", "OPTIONS ", "PATCH ", "CONNECT ", "TRACE "];
@@ -27,6 +28,7 @@ export type SharedPortOptions = {
   readonly reusePort?: boolean;
   /** How the parts of the cluster speak TLS, if they do: then only they come in. */
   readonly tls?: MutualTls | undefined;
+  readonly tlsThreads?: TlsThreads | undefined;
 };
 
 /** Closing the listener stops accepting; connections and the HTTP server live on. */
@@ -62,13 +64,14 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     socket.on("close", decided);
     socket.on("readable", onReadable);
   };
-  const { tls } = options;
-  const door = tls === undefined ? undefined : new FrontDoor({ tls, admits: "parts", onSocket });
+  const { tls, tlsThreads: threads, connectionsMax = 20_000 } = options;
+  const door =
+    tls === undefined ? undefined : new FrontDoor({ tls, admits: "parts", onSocket, threads, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
     if (door === undefined) onSocket(socket);
     else door.receive(socket);
   });
-  server.maxConnections = options.connectionsMax ?? 20_000;
+  server.maxConnections = connectionsMax;
   await listenOn(server, { ...address, reusePort: options.reusePort ?? false });
   return {
     address: boundAddress(server),

@@ -12,11 +12,14 @@
  */
 
 import type net from "node:net";
-import type tls from "node:tls";
+import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isFromLoopback, socketAddress } from "../tcp-connection.ts";
+import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./acceptor.ts";
+import { handshakeOf } from "./handshake.ts";
 import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
+import type { ThreadDoor, TlsThreads } from "./tls-threads.ts";
 
 export type Admission = "parts" | "anyone" | "pages";
 
@@ -27,6 +30,10 @@ export type FrontDoorOptions = {
   readonly knowsCallers?: (() => boolean) | undefined;
   /** Whoever may come in; its first byte is still to be read. */
   readonly onSocket: (socket: net.Socket) => void;
+  /** Where TLS is taken off and put on; absent: on this thread. */
+  readonly threads?: TlsThreads | undefined;
+  /** Counted here, because a listener does not know of those that have gone to threads. */
+  readonly connectionsMax?: number;
   /** For the first byte, and for the handshake. */
   readonly greetingTimeoutMs?: number;
 };
@@ -42,35 +49,34 @@ const webhooks = "/hooks/";
 
 export class FrontDoor {
   readonly #options: FrontDoorOptions;
-  readonly #tlsServer: tls.Server;
+  readonly #acceptor: TlsAcceptor;
+  readonly #threads: ThreadDoor | undefined;
   readonly #undecided = new Set<net.Socket>();
-  readonly #certified = new WeakSet<net.Socket>();
   readonly #greetingTimeoutMs: number;
-  #version: number;
+  /** Connections that this thread has itself. */
+  #ownCount = 0;
+  #isClosed = false;
 
   constructor(options: FrontDoorOptions) {
     this.#options = options;
     this.#greetingTimeoutMs = options.greetingTimeoutMs ?? greetingTimeoutMsDefault;
-    const tlsModule = process.getBuiltinModule("node:tls");
-    const { version, ...identity } = options.tls.identity();
-    this.#version = version;
-    this.#tlsServer = tlsModule.createServer({
-      ...contextOf(identity),
-      handshakeTimeout: this.#greetingTimeoutMs,
-      requestCert: options.admits !== "anyone",
-      // Looked at here, so that who is refused hears the reason.
-      rejectUnauthorized: false,
-    });
-    this.#tlsServer.on("secureConnection", (socket) => this.#onSecure(socket));
-    this.#tlsServer.on("tlsClientError", (error, socket) => {
-      this.#note(socket, error.message);
-      // Node leaves the socket open when the handshake took too long.
-      socket.destroy();
-    });
+    const events: AcceptorEvents = {
+      onSecure: (socket) => this.#onSecure(socket),
+      onFailed: (remote, reason) => this.#note(remote, reason),
+    };
+    this.#acceptor = new TlsAcceptor(this.#settings(), events);
+    this.#threads = options.threads?.addDoor(events);
   }
 
   /** A connection that was just accepted. */
   receive(socket: net.Socket): void {
+    const { connectionsMax = Number.POSITIVE_INFINITY } = this.#options;
+    if (this.#ownCount + (this.#threads?.connectionCount() ?? 0) >= connectionsMax) {
+      socket.destroy();
+      return;
+    }
+    this.#ownCount++;
+    socket.once("close", () => this.#ownCount--);
     const timer = this.#options.tls.clock.timer(this.#greetingTimeoutMs, () => socket.destroy());
     const onError = (): void => void socket.destroy();
     const decided = (): void => {
@@ -83,10 +89,12 @@ export class FrontDoor {
       const first = socket.read() as Buffer | null;
       if (first === null) return;
       decided();
+      const isTls = first[0] === handshake;
+      if (isTls && this.#threads?.accept(socket, first, this.#settings()) === true) return;
       socket.unshift(first);
       // A stream goes on to flow by itself only after it has noticed, a tick later, that nobody waits for "readable" any more.
       process.nextTick(() => {
-        if (first[0] === handshake) this.#unwrap(socket);
+        if (isTls) this.#acceptor.accept(socket, this.#options.tls.identity());
         else this.#onPlain(socket);
         socket.off("error", onError);
       });
@@ -100,9 +108,11 @@ export class FrontDoor {
   /** Throws `unauthenticated` unless whoever is behind the socket may ask for this page. Of a port that admits `pages`. */
   check(socket: net.Socket, method: string, path: string): void {
     const { tls, admits, knowsCallers } = this.#options;
-    const isEncrypted = (socket as Partial<tls.TLSSocket>).encrypted === true;
-    if ((isEncrypted || isFromLoopback(socket)) && (knowsCallers?.() === true || path.startsWith(webhooks))) return;
-    if (admits !== "pages" || tls.mode === "accept" || this.#certified.has(socket) || openPages.includes(path)) return;
+    const secure = handshakeOf(socket);
+    if ((secure !== undefined || isFromLoopback(socket)) && (knowsCallers?.() === true || path.startsWith(webhooks)))
+      return;
+    if (admits !== "pages" || tls.mode === "accept" || secure?.certificate !== undefined || openPages.includes(path))
+      return;
     if (isFromLoopback(socket) && (method === "GET" || method === "HEAD")) return;
     throw new HeadpondError(
       "unauthenticated",
@@ -113,25 +123,25 @@ export class FrontDoor {
 
   /** Ends the connections that have not come in yet. */
   close(): void {
+    this.#isClosed = true;
     for (const socket of this.#undecided) socket.destroy();
   }
 
-  #unwrap(socket: net.Socket): void {
-    const { version, ...identity } = this.#options.tls.identity();
-    if (version !== this.#version) this.#tlsServer.setSecureContext(contextOf(identity));
-    this.#version = version;
-    this.#tlsServer.emit("connection", socket);
+  #settings(): AcceptorSettings {
+    const { tls, admits } = this.#options;
+    return {
+      identity: tls.identity(),
+      asksForCertificate: admits !== "anyone",
+      handshakeTimeoutMs: this.#greetingTimeoutMs,
+    };
   }
 
-  #onSecure(socket: tls.TLSSocket): void {
+  #onSecure(socket: net.Socket): void {
     const { admits, onSocket } = this.#options;
-    if (socket.authorized) this.#certified.add(socket);
-    else if (admits === "parts") {
-      const hasCertificate = socket.getPeerX509Certificate() !== undefined;
-      this.#refuse(socket, whyNotTaken(String(socket.authorizationError), hasCertificate), 403);
-      return;
-    }
-    onSocket(socket);
+    const { certificate, hasShownCertificate, doubt } = present(handshakeOf(socket), "a handshake");
+    if (this.#isClosed) socket.destroy();
+    else if (certificate !== undefined || admits !== "parts") onSocket(socket);
+    else this.#refuse(socket, whyNotTaken(doubt, hasShownCertificate), 403);
   }
 
   #onPlain(socket: net.Socket): void {
@@ -142,7 +152,7 @@ export class FrontDoor {
   }
 
   #refuse(socket: net.Socket, error: HeadpondError, status: 400 | 403): void {
-    this.#note(socket, error.message);
+    this.#note(socketAddress(socket), error.message);
     socket.on("error", () => {});
     // What the client has sent is read: a close with unread bytes would take the reason with it.
     socket.resume();
@@ -151,18 +161,7 @@ export class FrontDoor {
     socket.once("close", () => timer.clear());
   }
 
-  #note(socket: net.Socket, reason: string): void {
-    this.#options.tls.logger.info("a connection was refused", { remote: socketAddress(socket), reason });
+  #note(remote: string, reason: string): void {
+    this.#options.tls.logger.info("a connection was refused", { remote, reason });
   }
-}
-
-function contextOf(identity: {
-  readonly ca: string;
-  readonly cert: string;
-  readonly key: string;
-}): tls.SecureContextOptions {
-  const { constants } = process.getBuiltinModule("node:crypto");
-  const { ca, cert, key } = identity;
-  // Our own parts keep their connections, and each new one is to show a certificate that is still good.
-  return { ca, cert, key, minVersion: "TLSv1.2", secureOptions: constants.SSL_OP_NO_TICKET };
 }

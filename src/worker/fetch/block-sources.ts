@@ -101,14 +101,14 @@ export class BlockSources {
     }
     const mayWait = question.claimant !== undefined || question.elsewhere !== undefined;
     const slots = question.isOwn === true ? this.#deps.room.ownReads : this.#deps.room.peerReads;
-    if (!mayWait) await this.#makeRoom(reception, slots);
+    if (!mayWait) await this.#makeRoom(reception, slots, address);
     askAgainForTheLastByte(fill);
     const domain = question.elsewhere?.domain;
     let end: (() => void) | undefined;
     // Until then the peer may wait itself, for long.
     const onHead = async (): Promise<void> => {
       if (domain !== undefined) end = await this.#beginCount(fill, domain, false);
-      await this.#makeRoom(reception, slots);
+      await this.#makeRoom(reception, slots, address);
     };
     let checksum: Uint8Array = new Uint8Array(0);
     await this.#ask([fill], address, question, async (request, signal) => {
@@ -133,7 +133,7 @@ export class BlockSources {
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
     await this.#ask(fills, address, question, (request, signal) =>
       peers.readRun(request, fills, signal, {
-        onComing: (at) => this.#makeRoom(receptions[at] as Reception, this.#deps.room.peerReads),
+        onComing: (at) => this.#makeRoom(receptions[at] as Reception, this.#deps.room.peerReads, address),
         onBlock: (at, claimed) => {
           const reception = receptions[at] as Reception;
           const { fill } = reception;
@@ -148,12 +148,13 @@ export class BlockSources {
     );
   }
 
-  async #makeRoom(reception: Reception, slots: Slots): Promise<void> {
+  /** For bytes from `address`, which is `host:port`. */
+  async #makeRoom(reception: Reception, slots: Slots, address: string): Promise<void> {
     const { fill } = reception;
     fill.awaitsRoom = true;
     try {
       await reception.takeSlot(slots);
-      await reception.takeBuffer();
+      await reception.takeBuffer(address.slice(0, address.lastIndexOf(":")));
     } finally {
       fill.awaitsRoom = false;
     }

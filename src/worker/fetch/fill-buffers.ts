@@ -7,6 +7,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { BufferPool } from "../../io/aligned-buffer.ts";
+import type { CardNodes } from "../../io/card-nodes.ts";
 import type { Clock } from "../../io/clock.ts";
 import { sharedMemoryOf, untilQuiet } from "../../io/shared-buffers.ts";
 import { smallBytes } from "../cache/index-file.ts";
@@ -25,6 +26,7 @@ export class FillBuffers {
   readonly countMax: number;
   readonly #pool: BufferPool;
   readonly #lentMax: number;
+  readonly #cards: Pick<CardNodes, "nodeOf"> | undefined;
   readonly #warm: Warm = new Map();
   readonly #smallPool = new BufferPool({ bufferBytes: smallBytes, countMax: smallCountMax });
   readonly #smallWarm: Warm = new Map();
@@ -44,13 +46,16 @@ export class FillBuffers {
     readonly surge?: { readonly countMax: number; readonly clock: Clock };
     /** Whether threads fill them. */
     readonly isShared?: boolean;
+    readonly cards?: Pick<CardNodes, "nodeOf" | "settle"> | undefined;
   }) {
-    const { bufferBytes, countMax, surge } = options;
+    const { bufferBytes, countMax, surge, cards } = options;
+    this.#cards = cards;
     this.countMax = countMax;
     this.#pool = new BufferPool({
       bufferBytes,
       countMax: countMax + (surge?.countMax ?? 0),
       isShared: options.isShared ?? false,
+      cards,
       ...(surge === undefined ? {} : { keptMax: { count: countMax, clock: surge.clock } }),
     });
     this.#lentMax = Math.min(options.lentMax ?? 0, countMax - 1);
@@ -69,14 +74,15 @@ export class FillBuffers {
     return this.#lent.size;
   }
 
-  /** A buffer; the oldest warm block makes room if it must. */
-  take(signal?: AbortSignal, isSmall = false): Promise<Buffer> {
+  /** A buffer, near the card that reaches the host `from` if that can be; the oldest warm block makes room if it must. */
+  take(signal?: AbortSignal, isSmall = false, from?: string): Promise<Buffer> {
     if (isSmall && smallBytes < this.#pool.bufferBytes) {
       if (this.#smallPool.takenCount >= smallCountMax) this.#retireOldest(this.#smallWarm);
       return this.#smallPool.take(signal);
     }
-    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm);
-    return this.#pool.take(signal);
+    const node = this.#cards?.nodeOf(from);
+    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm, node);
+    return this.#pool.take(signal, node);
   }
 
   give(buffer: Buffer): void {
@@ -150,10 +156,13 @@ export class FillBuffers {
     return buffer.length === this.#pool.bufferBytes ? this.#pool : this.#smallPool;
   }
 
-  #retireOldest(warm: Warm): void {
+  /** Of that node, if it has one. */
+  #retireOldest(warm: Warm, node?: number): void {
     for (const [key, { buffer }] of warm) {
-      if (!this.#lent.has(buffer)) return this.#retire(key);
+      const isNear = node === undefined || this.#pool.nodeOf(buffer) === node;
+      if (isNear && !this.#lent.has(buffer)) return this.#retire(key);
     }
+    if (node !== undefined) this.#retireOldest(warm);
   }
 
   #retire(key: string): void {

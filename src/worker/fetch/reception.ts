@@ -100,10 +100,10 @@ export class Reception {
     this.#slots.set(slots, await slots.take(() => this.fill.urgency, this.#room.signal));
   }
 
-  /** Waits for a buffer, unless it has one. */
-  async takeBuffer(): Promise<Buffer> {
+  /** Waits for a buffer, unless it has one. `from`: the host that the bytes come from, if that is known. */
+  async takeBuffer(from?: string): Promise<Buffer> {
     if (this.#buffer === undefined) {
-      this.#buffer = await this.#room.buffers.take(this.#room.signal, this.fill.file.isSmall);
+      this.#buffer = await this.#room.buffers.take(this.#room.signal, this.fill.file.isSmall, from);
       this.fill.begin(this.#buffer);
     }
     return this.#buffer;

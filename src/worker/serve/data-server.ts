@@ -14,6 +14,7 @@ import { listenShared } from "../../io/http/shared-port.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Listener } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
+import type { TlsThreads } from "../../io/tls/tls-threads.ts";
 import { partHeader, ticketHeader } from "../../rpc/access-news.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
@@ -39,6 +40,7 @@ export type DataServerOptions = {
   readonly rpc: Handlers<WorkerMethods>;
   readonly connectionsMax: number;
   readonly tls?: MutualTls | undefined;
+  readonly tlsThreads?: TlsThreads | undefined;
   readonly httpLimits?: Partial<HttpLimits>;
 };
 
@@ -74,6 +76,7 @@ export class DataServer {
       clock: this.#options.clock,
       connectionsMax: this.#options.connectionsMax,
       tls: this.#options.tls,
+      tlsThreads: this.#options.tlsThreads,
     });
     return this.#listener.address;
   }

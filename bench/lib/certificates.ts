@@ -1,0 +1,25 @@
+/** One certificate for all parts of a benchmark, by an authority of its own. */
+
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { issue, makeAuthority } from "../../src/io/tls/authority.ts";
+import type { TlsOptions } from "../../src/io/tls/options.ts";
+
+const days = 2;
+
+/** The paths of its files, in `directory`. */
+export async function makeCertificate(directory: string): Promise<TlsOptions> {
+  const nowMs = Date.now();
+  const authority = await makeAuthority("bench", nowMs, days);
+  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days });
+  const at = (name: string): string => join(directory, name);
+  await writeFile(at("ca.pem"), authority.certificate);
+  await writeFile(at("part.pem"), issued.certificate);
+  await writeFile(at("part.key"), issued.key);
+  return { ca: at("ca.pem"), certificate: at("part.pem"), key: at("part.key") };
+}
+
+/** What turns TLS on in a master or worker. */
+export function tlsEnvironment({ ca, certificate, key }: TlsOptions): NodeJS.ProcessEnv {
+  return { HEADPOND_TLS_CA: ca, HEADPOND_TLS_CERTIFICATE: certificate, HEADPOND_TLS_KEY: key };
+}
