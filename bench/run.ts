@@ -24,6 +24,7 @@ import { metaRestart } from "./meta-restart.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
+import { readThreads } from "./read-threads.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
 import { permissionsCost } from "./secure.ts";
@@ -38,6 +39,7 @@ const benchmarks: readonly Benchmark[] = [
   readCached,
   readMiss,
   readPeer,
+  readThreads,
   filesRead,
   filesOpen,
   s3Read,

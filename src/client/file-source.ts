@@ -110,12 +110,16 @@ export class FileSource {
         sinkFailure ??= { error };
         throw error;
       };
-      const counting: ByteSink = {
-        write: (bytes) => {
+      const counted =
+        (give: ByteSink["write"]): ByteSink["write"] =>
+        (bytes) => {
           offset += bytes.length;
           attempts.progress(worker);
-          return sink.write(bytes).catch(failed);
-        },
+          return give(bytes).catch(failed);
+        };
+      const counting: ByteSink = {
+        write: counted((bytes) => sink.write(bytes)),
+        ...(sink.sendShared === undefined ? {} : { sendShared: counted(sink.sendShared) }),
         ...(sink.sendFile === undefined
           ? {}
           : {

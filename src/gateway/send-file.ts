@@ -61,14 +61,7 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
       begin();
       await response.write(bytes);
     },
-    ...(sender?.isUsable === true && response.canSendFile
-      ? {
-          sendFile: async (range, onSent) => {
-            begin();
-            return response.sendFile(sender, range, onSent);
-          },
-        }
-      : {}),
+    ...response.pastThisThread(sender, begin),
   };
   try {
     const sending = file.sendTo(sink, { position, length, signal: limit?.signal ?? request.signal, patienceMs });

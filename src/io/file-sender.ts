@@ -29,6 +29,14 @@ type Send = {
   readonly onSent: (bytes: number) => void;
 };
 
+export type FileSenderOptions = {
+  readonly threads: number;
+  readonly logger: Logger;
+  readonly cards?: CardNodes;
+  /** The threads have processors of their own, so the caller's thread is what has to be spared. */
+  readonly haveProcessors?: boolean;
+};
+
 export type FileSend = Send & {
   /** Of the file; stays open until the send has ended. */
   readonly file: number;
@@ -63,8 +71,9 @@ type SenderThread = {
 /** Sends at once, over all threads; more wait for none, they are refused: readers are bounded before they come here. */
 const sendsMax = 16_384;
 
-/** A short range that a socket takes at once is not worth the way to another thread and back. */
+/** A short range that a socket takes at once is not worth the way to another thread and back. That is long where the other thread waits for a processor. */
 const atOnceBytesMax = 4 * MiB;
+const atOnceBytesMaxWithProcessors = 512 * KiB;
 const atOncePieceBytes = MiB;
 /** The share of the caller's thread that may go there: of each window so much. */
 const atOnceWindowMs = 100;
@@ -77,6 +86,7 @@ export class FileSender {
   readonly #calls: SystemCalls;
   readonly #logger: Logger;
   readonly #cards: CardNodes;
+  readonly #atOnceBytesMax: number;
   readonly #threads: SenderThread[] = [];
   readonly #pending = new Map<number, Pending>();
   /** Keys of epoll: from 1, because 0 is the wake-up. */
@@ -86,21 +96,18 @@ export class FileSender {
   #windowUsedMs = 0;
   #onIdle: () => void = () => {};
 
-  private constructor(calls: SystemCalls, logger: Logger, cards: CardNodes) {
+  private constructor(calls: SystemCalls, { logger, cards = CardNodes.none, haveProcessors }: FileSenderOptions) {
     this.#cards = cards;
+    this.#atOnceBytesMax = haveProcessors === true ? atOnceBytesMaxWithProcessors : atOnceBytesMax;
     this.#calls = calls;
     this.#logger = logger;
   }
 
   /** Undefined where the system, or the package, is not there. */
-  static async open(options: {
-    readonly threads: number;
-    readonly logger: Logger;
-    readonly cards?: CardNodes;
-  }): Promise<FileSender | undefined> {
+  static async open(options: FileSenderOptions): Promise<FileSender | undefined> {
     const calls = await systemCalls();
     if (calls === undefined) return undefined;
-    const sender = new FileSender(calls, options.logger, options.cards ?? CardNodes.none);
+    const sender = new FileSender(calls, options);
     for (let i = 0; i < options.threads; i++) sender.#start(options.threads);
     return sender;
   }
@@ -286,7 +293,7 @@ export class FileSender {
 
   /** What the socket takes without anybody waiting, neither for it nor for the disk. Returns how many bytes. */
   #sendAtOnce({ socket, file, position, lengthBytes }: FileSend): number {
-    if (lengthBytes > atOnceBytesMax) return 0;
+    if (lengthBytes > this.#atOnceBytesMax) return 0;
     const beganMs = performance.now();
     if (beganMs - this.#windowBeganMs > atOnceWindowMs) {
       this.#windowBeganMs = beganMs;

@@ -14,6 +14,7 @@ import { Random } from "../base/random.ts";
 import type { Disk } from "../io/disk.ts";
 import type { FileSender } from "../io/file-sender.ts";
 import { digestHex } from "../io/hash.ts";
+import type { Lanes } from "../io/http/client.ts";
 import { HttpClient } from "../io/http/client.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { Links } from "../io/links.ts";
@@ -224,6 +225,7 @@ export type TestWorkerOptions = {
   readonly logger?: Logger;
   readonly place?: Place;
   readonly sender?: FileSender | undefined;
+  readonly lanes?: Lanes;
   readonly links?: Links;
   readonly showsModels?: boolean;
 };
@@ -344,6 +346,7 @@ export class TestCluster {
       http: { host: "127.0.0.1", port: 0 },
       software: "test",
       sender: options.sender,
+      lanes: options.lanes,
       limits: { ...testLimits, ...options.limits },
     });
   }

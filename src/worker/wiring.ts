@@ -311,6 +311,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, others: Others) {
     logger,
     members,
     buffers,
+    sum: given.lanes?.sum.bind(given.lanes),
     peers,
     limits: limits.fetcher,
     holders,

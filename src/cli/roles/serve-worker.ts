@@ -34,6 +34,8 @@ import { modelCatalogue } from "./shown-models.ts";
 import { closeThreads, openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
+/** Each lane checks a block that is read back, up to so many: the thread pool has others to serve, too. */
+const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
 
@@ -174,7 +176,7 @@ async function startWorker(
     partToken: doors.partToken,
     onRestored: doors.onFatal,
     software: version,
-    limits: limitsOf(config),
+    limits: limitsOf(config, parts.threads),
   });
   running.worker = worker;
   return worker;
@@ -254,11 +256,15 @@ function writeBehindBytes(): number {
 }
 
 /** What the configuration says about reads at once and their memory, as the worker's limits. */
-function limitsOf(config: Config): Pick<WorkerLimits, "fetcher" | "claims" | "warmBlocksMax" | "surgeBlocksMax"> {
+function limitsOf(
+  config: Config,
+  { threadCount }: WorkerThreads,
+): Pick<WorkerLimits, "fetcher" | "claims" | "warmBlocksMax" | "surgeBlocksMax"> {
   const fetcher = {
     ...workerLimits.fetcher,
     originReadsMax: config["worker.originConcurrency"],
     peerReadsMax: config["worker.peerConcurrency"],
+    diskReadsMax: Math.max(workerLimits.fetcher.diskReadsMax, Math.min(threadCount, diskReadsMax)),
   };
   const blockBytes = workerLimits.cache.blockSizeBytesMax;
   const warmBlocksMax = Math.floor(config["worker.fillBuffers"] / blockBytes) - readsKept(fetcher);

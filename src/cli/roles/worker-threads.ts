@@ -13,6 +13,8 @@ export type WorkerThreads = {
   readonly lanes: HttpLanes | undefined;
   readonly tlsThreads: TlsThreads | undefined;
   readonly cards: CardNodes;
+  /** Of each kind. */
+  readonly threadCount: number;
 };
 
 /** On a smaller machine the worker's own thread receives and encrypts: another one would only take its processor. */
@@ -30,12 +32,13 @@ export async function openThreads(
   const cards = await CardNodes.find(hosts);
   const nodes = cards.seats.map(({ node }) => node);
   if (nodes.length > 0) logger.info("threads and buffers keep to the NUMA nodes of the network cards", { nodes });
-  const sender = await FileSender.open({ threads, logger, cards });
-  if (setting === "auto" && availableParallelism() < processorsForLanesMin) {
-    return { sender, lanes: undefined, tlsThreads: undefined, cards };
+  const haveProcessors = setting !== "auto" || availableParallelism() >= processorsForLanesMin;
+  const sender = await FileSender.open({ threads, logger, cards, haveProcessors });
+  if (!haveProcessors) {
+    return { sender, lanes: undefined, tlsThreads: undefined, cards, threadCount: threads };
   }
   const lanes = new HttpLanes({ threads, bells: sender?.bells ?? [], logger, cards });
-  return { sender, lanes, tlsThreads: await TlsThreads.open({ threads, logger, cards }), cards };
+  return { sender, lanes, tlsThreads: await TlsThreads.open({ threads, logger, cards }), cards, threadCount: threads };
 }
 
 export async function closeThreads({ sender, lanes, tlsThreads }: WorkerThreads): Promise<void> {

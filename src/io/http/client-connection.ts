@@ -287,8 +287,10 @@ export class HttpClientConnection {
 
   #nextRoom(own: Uint8Array, first: Uint8Array): Uint8Array {
     if (this.#gatheredBytes > 0) return this.#room.subarray(this.#gatheredBytes);
+    // One place is followed by another as a rule, and what comes before that is known has to be copied there.
+    const beside = this.#isInPlace ? first : own;
     this.#isInPlace = false;
-    this.#room = this.#chooseRoom(own, first);
+    this.#room = this.#chooseRoom(beside, first);
     return this.#room;
   }
 

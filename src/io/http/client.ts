@@ -68,6 +68,8 @@ export type Lanes = {
   addClient(options: PostableClientOptions): number;
   removeClient(client: number): void;
   request(client: number, request: HttpClientRequest): Promise<HttpClientResponse>;
+  /** xxh64 of bytes that stay as they are meanwhile. */
+  sum(bytes: Uint8Array): Promise<Uint8Array>;
 };
 
 export type HttpClientRequest = {

@@ -33,6 +33,8 @@ export type LaneOrder =
   | { readonly kind: "read"; readonly id: number; readonly place: LanePlace }
   /** The next bytes of the body are wanted as a piece of their own. */
   | { readonly kind: "take"; readonly id: number }
+  /** The xxh64 of the bytes there is wanted. */
+  | { readonly kind: "sum"; readonly id: number; readonly place: LanePlace }
   | { readonly kind: "abort"; readonly id: number }
   | { readonly kind: "go-on"; readonly id: number; readonly goesOn: boolean };
 
@@ -55,6 +57,7 @@ export type LaneReport =
   | { readonly kind: "piece"; readonly id: number; readonly piece: Uint8Array; readonly trailers?: HttpTrailers }
   /** The lane has let go of everything that belongs to the request. */
   | { readonly kind: "failed"; readonly id: number; readonly error: ErrorDocument }
+  | { readonly kind: "summed"; readonly id: number; readonly sum: Uint8Array }
   | { readonly kind: "silent"; readonly id: number }
   /** The answer to `abort`: so many bytes came, or were about to come, and will not be told of otherwise. */
   | { readonly kind: "lost"; readonly id: number; readonly bytes: number };

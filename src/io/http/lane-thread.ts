@@ -8,6 +8,7 @@ import { present } from "../../base/assert.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import { AddressGuard } from "../address-guard.ts";
+import { InPlaceHash } from "../in-place-hash.ts";
 import { NodeClock } from "../node-clock.ts";
 import { addBell, joinMemory, SharedBuffer } from "../shared-buffers.ts";
 import { systemCalls } from "../system-calls.ts";
@@ -68,6 +69,11 @@ class HttpLane {
       case "take":
         void this.#attempt(order.id, (response) => this.#take(order.id, response, pieceBytes));
         break;
+      case "sum": {
+        const bytes = this.#bytesAt(order.place);
+        this.#tell({ kind: "summed", id: order.id, sum: new InPlaceHash(bytes).digest(bytes.length) });
+        break;
+      }
       case "abort":
         this.#abort(order.id);
         break;
@@ -149,8 +155,12 @@ class HttpLane {
     this.#tell({ kind: "lost", id, bytes: exchange?.lostBytes ?? 0 });
   }
 
-  async #read(id: number, response: HttpClientResponse, { memory, offset, lengthBytes }: LanePlace): Promise<void> {
-    const target = present(this.#memories.get(memory), "the memory of a place").subarray(offset, offset + lengthBytes);
+  #bytesAt({ memory, offset, lengthBytes }: LanePlace): Uint8Array {
+    return present(this.#memories.get(memory), "the memory of a place").subarray(offset, offset + lengthBytes);
+  }
+
+  async #read(id: number, response: HttpClientResponse, place: LanePlace): Promise<void> {
+    const target = this.#bytesAt(place);
     const buffer = new SharedBuffer(target);
     const begin = target.byteOffset - buffer.bytes.byteOffset;
     let toldBytes = 0;
@@ -172,7 +182,7 @@ class HttpLane {
         cameBytes += bytes.length;
         buffer.hash.update(begin + cameBytes);
         buffer.grow(begin + cameBytes);
-        if (cameBytes === lengthBytes) return;
+        if (cameBytes === target.length) return;
         if (buffer.takeAwaited() || performance.now() - toldMs >= newsMs) tellNews();
       });
     } catch (error) {

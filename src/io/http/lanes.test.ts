@@ -104,6 +104,26 @@ test("a body arrives byte for byte through every way of reading, and in shared m
   }
 });
 
+test("lanes sum bytes in shared memory; those of lanes that end meanwhile, and other bytes, are summed all the same", async () => {
+  const lanes = new HttpLanes({ threads: 2, logger: silentLogger });
+  const buffers = makeSharedBuffers(4, 4 * MiB);
+  const parts = [0, 1, 2, 3].map((i) => {
+    buffers.set(content.subarray(i), i * 4 * MiB);
+    return buffers.subarray(i * 4 * MiB, i * 4 * MiB + content.length - i);
+  });
+  const sums = async (all: readonly Uint8Array[]): Promise<string[]> =>
+    (await Promise.all(all.map((bytes) => lanes.sum(bytes)))).map((sum) => Buffer.from(sum).toString("hex"));
+  // Lanes keep no process alive.
+  const alive = setInterval(() => {}, 1000);
+  const summing = sums([...parts, content]);
+  assert.equal(lanes.activeRequests, parts.length);
+  assert.deepEqual(await summing, [...parts, content].map(xxh64Hex));
+  const cut = sums(Array.from({ length: 20 }, () => parts).flat());
+  await lanes.close();
+  assert.deepEqual((await cut).slice(-parts.length), parts.map(xxh64Hex));
+  clearInterval(alive);
+});
+
 test("what has come is handed over, also when the peer pauses then or the connection breaks", async (context) => {
   const [first, second] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
   const url = await serve(context, async (_request, response) => {

@@ -12,6 +12,7 @@ import { errorFromDocument, HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import { CardNodes, isNear, leastBusy, type Seat } from "../card-nodes.ts";
 import type { SenderBell } from "../file-sender-messages.ts";
+import { xxh64 } from "../hash.ts";
 import type { Logger } from "../logger.ts";
 import { noteWriter, type SharedMemory, sharedMemoryOf } from "../shared-buffers.ts";
 import type { HttpClientRequest, Lanes, PostableClientOptions } from "./client.ts";
@@ -55,7 +56,7 @@ export class HttpLanes implements Lanes {
     return this.#threads > 0;
   }
 
-  /** Requests under way. */
+  /** Requests and sums under way. */
   get activeRequests(): number {
     return this.#lanes.reduce((count, { load }) => count + load, 0);
   }
@@ -87,6 +88,13 @@ export class HttpLanes implements Lanes {
     return this.#laneFor(client, known, url).request(client, known, request, url.origin);
   }
 
+  /** By this thread where a lane cannot: the bytes are not in shared memory, there is no lane, or it dies. */
+  async sum(bytes: Uint8Array): Promise<Uint8Array> {
+    const isForLane = !this.#isClosed && sharedMemoryOf(bytes) !== undefined;
+    const lane = isForLane ? (this.#freeLane(undefined) ?? leastBusy(this.#lanes, undefined)) : undefined;
+    return (await lane?.sum(bytes)) ?? xxh64(bytes);
+  }
+
   async close(): Promise<void> {
     this.#isClosed = true;
     await Promise.all(this.#lanes.splice(0).map((lane) => lane.end()));
@@ -94,15 +102,19 @@ export class HttpLanes implements Lanes {
 
   #laneFor(client: number, { options }: LaneClient, { origin, hostname }: URL): Lane {
     const node = this.#cards.nodeOf(hostname);
-    const idle = this.#lanes.find(({ load, seat }) => load === 0 && isNear(seat, node));
-    if (idle !== undefined) return idle;
-    const started = this.#lanes.length < this.#threads ? this.#start(node) : undefined;
-    if (started !== undefined) return started;
+    const free = this.#freeLane(node);
+    if (free !== undefined) return free;
     if (this.#lanes.length === 0) throw new HeadpondError("unavailable", "there is no thread to receive the response");
     // In another one it would wait for a connection, behind a whole body.
     const { connectionsPerOriginMax = Number.POSITIVE_INFINITY } = options.limits;
     const ready = this.#lanes.filter((lane) => lane.loadOf(client, origin) < connectionsPerOriginMax);
     return leastBusy(ready.length > 0 ? ready : this.#lanes, node) as Lane;
+  }
+
+  /** One that has nothing to do, near that node or new. */
+  #freeLane(node: number | undefined): Lane | undefined {
+    const idle = this.#lanes.find(({ load, seat }) => load === 0 && isNear(seat, node));
+    return idle ?? (this.#lanes.length < this.#threads ? this.#start(node) : undefined);
   }
 
   /** Undefined: the system gives no thread. */
@@ -137,6 +149,7 @@ class Lane {
   readonly #exchanges = new Map<number, LaneExchange>();
   /** Given up; the lane has not said yet what that has lost. */
   readonly #aborted = new Map<number, LaneExchange>();
+  readonly #sums = new Map<number, (sum: Uint8Array | undefined) => void>();
   readonly #clients = new Set<number>();
   readonly #memories = new Map<SharedMemory, number>();
   #lastId = 0;
@@ -160,7 +173,7 @@ class Lane {
   }
 
   get load(): number {
-    return this.#exchanges.size;
+    return this.#exchanges.size + this.#sums.size;
   }
 
   /** Requests of one client to one origin. */
@@ -191,6 +204,13 @@ class Lane {
     return exchange.run();
   }
 
+  /** Of bytes in shared memory. Undefined: the lane has died. */
+  sum(bytes: Uint8Array): Promise<Uint8Array | undefined> {
+    const id = ++this.#lastId;
+    this.#tell({ kind: "sum", id, place: present(this.#placeOf(bytes), "shared memory") });
+    return new Promise((resolve) => this.#sums.set(id, resolve));
+  }
+
   forget(client: number): void {
     if (!this.#clients.delete(client)) return;
     for (const exchange of this.#exchanges.values()) if (exchange.client === client) exchange.abort(closed());
@@ -204,6 +224,11 @@ class Lane {
 
   #hear(report: LaneReport): void {
     const { id } = report;
+    if (report.kind === "summed") {
+      this.#sums.get(id)?.(report.sum);
+      this.#sums.delete(id);
+      return;
+    }
     (report.kind === "lost" ? this.#aborted : this.#exchanges).get(id)?.hear(report);
     if (report.kind === "lost") this.#aborted.delete(id);
   }
@@ -232,6 +257,7 @@ class Lane {
       cause: error,
     });
     for (const exchange of [...this.#exchanges.values()]) exchange.fail(failure);
+    for (const resolve of this.#sums.values()) resolve(undefined);
   }
 }
 
@@ -313,7 +339,7 @@ class LaneExchange {
     this.#finish(this.#aborted ?? error);
   }
 
-  hear(report: LaneReport): void {
+  hear(report: Exclude<LaneReport, { readonly kind: "summed" }>): void {
     switch (report.kind) {
       case "head":
         this.#isAsked = false;

@@ -21,6 +21,14 @@ export type HttpHeaders = Readonly<Record<string, string | number | readonly str
 /** What a body is read from: a `DiskFile`, or anything with the same call. */
 export type ByteSource = { read(buffer: Uint8Array, position: number): Promise<number> };
 
+type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
+
+/** `sendFile` and `sendShared` of one response. */
+export type ThreadOutlets = {
+  readonly sendFile: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
+  readonly sendShared: (bytes: Uint8Array) => Promise<void>;
+};
+
 /** Buffers that one response keeps in flight: one read, one written, one in between (more brings nothing). */
 const buffersPerPump = 3;
 const nothing = Buffer.alloc(0);
@@ -143,11 +151,7 @@ export class HttpResponse {
    * A range of a file as (a part of) the body, past this process. Everything written before must have resolved. Resolves with how many
    * bytes left: fewer than asked for if the file did not give more. Rejects as `write` does; nothing can follow then.
    */
-  async sendFile(
-    sender: FileSender,
-    file: { readonly descriptor: number; readonly position: number; readonly lengthBytes: number },
-    onSent: (bytes: number) => void,
-  ): Promise<number> {
+  async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
     const socket = await this.#bareSocket();
     if (this.#isNewLocalReader()) sender.favourLocalReader(socket);
     return sender.send({
@@ -179,6 +183,21 @@ export class HttpResponse {
       signal: options.signal,
       onSent: options.onSent,
     });
+  }
+
+  /** What a reader's body may leave by beside `write`: nothing without threads, or on this connection. `begin` is called before each, and makes the head. */
+  pastThisThread(sender: FileSender | undefined, begin: () => void): ThreadOutlets | undefined {
+    if (sender?.isUsable !== true || !this.canSendFile) return undefined;
+    return {
+      sendFile: async (range, onSent) => {
+        begin();
+        return this.sendFile(sender, range, onSent);
+      },
+      sendShared: async (bytes) => {
+        begin();
+        await this.sendShared(sender, bytes, { signal: this.#request.signal, onSent: () => {} });
+      },
+    };
   }
 
   /** The end of a body. Trailers need a body in chunks, announced by the header `trailer`. */

@@ -278,8 +278,12 @@ export class CachedFile {
     return true;
   }
 
-  /** A present block, compared with its checksum, in `buffer`. Throws `corrupt` when it was damaged; it is dropped then. */
-  async readBlock(block: BlockIndex, buffer: Uint8Array): Promise<Uint8Array> {
+  /** A present block, compared with its checksum, in `buffer`. Throws `corrupt` when it was damaged; it is dropped then. `sum`: its xxh64. */
+  async readBlock(
+    block: BlockIndex,
+    buffer: Uint8Array,
+    sum: (bytes: Uint8Array) => Uint8Array | Promise<Uint8Array> = xxh64,
+  ): Promise<Uint8Array> {
     const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
     const expected = Uint8Array.from(this.checksum(block));
     const bytes = buffer.subarray(0, length);
@@ -295,15 +299,16 @@ export class CachedFile {
         return 0;
       }
     });
+    const isRight = count === length && equalBytes(await sum(bytes), expected);
     if (this.isGone) throw this.goneError();
-    if (count === length && equalBytes(xxh64(bytes), expected)) {
+    if (isRight) {
       // If all are to be checked again since, this one is, too.
       if (this.#present.has(block)) checked.add(block);
       return bytes;
     }
     if (this.#drops.get(block) !== drops && this.#present.has(block)) {
       // Another reader has found it, and it has come again: those are not the bytes that were read here.
-      return this.readBlock(block, buffer);
+      return this.readBlock(block, buffer, sum);
     }
     this.drop(block);
     this.#deps.onDamaged(this, block);

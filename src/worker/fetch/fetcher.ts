@@ -52,6 +52,7 @@ export const fetcherLimits: FetcherLimits = {
   peerReadsMax: 32,
   peerReadsKept: 13,
   diskReadsMax: 2,
+  diskReadsKept: 2,
   diskWritesMax: 12,
   sourcesMax: 12,
   listWaitMs: 500,
@@ -92,6 +93,8 @@ export type FetcherDependencies = {
   readonly logger: Logger;
   readonly members: Members;
   readonly buffers: FillBuffers;
+  /** xxh64 of a block, by another thread; absent: by this one. */
+  readonly sum?: ((bytes: Uint8Array) => Promise<Uint8Array>) | undefined;
   readonly holders: Holders;
   readonly claims: FileClaims;
   readonly peers: PeerClient;
@@ -502,7 +505,7 @@ export class Fetcher {
     await reception.takeSlot(this.#room.diskReads);
     const buffer = await reception.takeBuffer();
     try {
-      await file.readBlock(block, buffer);
+      await file.readBlock(block, buffer, this.#deps.sum);
     } catch (error) {
       if (!isHeadpondError(error, "corrupt")) throw error;
       reception.giveUp();

@@ -18,14 +18,20 @@ export type ReceptionLimits = {
   readonly peerReadsKept: number;
   /** Blocks read back from the disk at once, to compare them with their checksums. */
   readonly diskReadsMax: number;
+  /** So many of them, at most, have memory that is kept. */
+  readonly diskReadsKept: number;
   /** Blocks that the disk is given at once. */
   readonly diskWritesMax: number;
 };
 
 /** Blocks whose reads have memory that is kept. */
 export function readsKept(limits: ReceptionLimits): number {
-  const { originReadsMax, originReadsKept, peerReadsMax, peerReadsKept, diskReadsMax } = limits;
-  return Math.min(originReadsMax, originReadsKept) + Math.min(peerReadsMax, peerReadsKept) + diskReadsMax;
+  return ownReadsKept(limits) + Math.min(limits.peerReadsMax, limits.peerReadsKept);
+}
+
+/** Those of them that do not come from peers. */
+function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReadsKept }: ReceptionLimits): number {
+  return Math.min(originReadsMax, originReadsKept) + Math.min(diskReadsMax, diskReadsKept);
 }
 
 /** Kept for peers that give nothing now. */
@@ -63,8 +69,7 @@ export class ReceptionRoom {
    * disk that hangs cannot take all memory. If so, it counts until `endWriteBeside`.
    */
   beginWriteBeside({ urgency }: Fill): boolean {
-    const { originReadsMax, originReadsKept, diskReadsMax } = this.#limits;
-    const reads = Math.min(originReadsMax, originReadsKept) + diskReadsMax;
+    const reads = ownReadsKept(this.#limits);
     const needed = reads + Math.max(peerBuffersMin, this.peerReads.takenCount + this.ownReads.takenCount);
     const countMax = urgency === readerUrgency ? this.buffers.surgeCountMax : this.buffers.countMax;
     if (this.#writesBeside >= countMax - needed) return false;

@@ -88,20 +88,15 @@ export class FileRoutes {
     this.#streams++;
     try {
       // The head waits for the first checked bytes: an error before them still has a status of its own.
-      const sender = this.#sender;
+      const begin = (): void => {
+        if (!response.headSent) sendHead();
+      };
       const sink: ByteSink = {
         write: (bytes) => {
-          if (!response.headSent) sendHead();
+          begin();
           return response.write(bytes);
         },
-        ...(sender?.isUsable === true && response.canSendFile
-          ? {
-              sendFile: (range, onSent) => {
-                if (!response.headSent) sendHead();
-                return response.sendFile(sender, range, onSent);
-              },
-            }
-          : {}),
+        ...response.pastThisThread(this.#sender, begin),
       };
       await this.#reader.read(file, { ...range, signal: request.signal }, sink);
       response.end();

@@ -12,6 +12,7 @@ import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { BufferPool } from "../../io/aligned-buffer.ts";
 import type { Clock } from "../../io/clock.ts";
+import { sharedMemoryOf } from "../../io/shared-buffers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -55,6 +56,8 @@ export type ByteSink = {
    * asked for if the file did not give more. Absent: the sink takes bytes only.
    */
   readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
+  /** As `write`, by a thread, for bytes in a shared buffer (`io/shared-buffers.ts`); nothing else is on its way meanwhile. */
+  readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
 };
 
 export type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
@@ -166,12 +169,12 @@ export class Reader {
           }
         }
         if (pieces.count >= limits.piecesMax) await pieces.fewerThan(limits.piecesMax);
-        const piece = await this.#take(file, block, at, blockEnd, spare, signal);
+        const piece = await this.#take(file, block, at, blockEnd, spare, signal, sink);
         if (!passed) passing?.update(piece.bytes);
         this.#count(file, at, piece.bytes.length, missed);
         at += piece.bytes.length;
         onSent(at);
-        pieces.add(piece, sink.write(piece.bytes));
+        await this.#give(piece, pieces, sink);
       }
     } finally {
       await pieces.all();
@@ -179,9 +182,19 @@ export class Reader {
     pieces.throwIfFailed();
   }
 
+  /** Resolves when the next piece may follow. */
+  async #give(piece: Loan, pieces: PiecesUnderWay, sink: ByteSink): Promise<void> {
+    const send = piece.bytes.length >= this.#deps.limits.sendFileBytesMin ? threadFor(piece.bytes, sink) : undefined;
+    if (send === undefined) return pieces.add(piece, sink.write(piece.bytes));
+    await pieces.all();
+    if (pieces.hasFailed) return piece.giveBack();
+    pieces.add(piece, send(piece.bytes));
+    return pieces.all();
+  }
+
   /**
    * The next checked bytes from `at` on, at most up to `blockEnd`: where they lie in memory if they may be lent, else copied out of there
-   * or off the disk. `spare`: small buffers of this stream, to be used again.
+   * or off the disk. `spare`: small buffers of this stream, to be used again. `sink`: who is to get them.
    */
   async #take(
     file: CachedFile,
@@ -190,13 +203,17 @@ export class Reader {
     blockEnd: number,
     spare: Uint8Array[],
     signal: AbortSignal | undefined,
+    sink?: ByteSink,
   ): Promise<Loan> {
     const { fetcher, buffers, pool } = this.#deps;
     const options = { urgency: readerUrgency, ...(signal === undefined ? {} : { signal }) };
     const offset = at - block * file.descriptor.blockSizeBytes;
     if (!fetcher.isReady(file, block)) await untilAborted(fetcher.start(file, block, options).verified, signal);
     const fill = fetcher.current(file, block);
-    const loan = fill?.isReadable ? buffers.lend(fill, offset, Math.min(pool.bufferBytes, blockEnd - at)) : undefined;
+    // A thread watches the reader's progress by itself.
+    const lentMax =
+      threadFor(fill?.buffer, sink) === undefined ? Math.min(pool.bufferBytes, blockEnd - at) : blockEnd - at;
+    const loan = fill?.isReadable ? buffers.lend(fill, offset, lentMax) : undefined;
     if (loan !== undefined) return loan;
     const pooled = pool.tryTake();
     const buffer = pooled ?? spare.pop() ?? new Uint8Array(privatePieceBytes);
@@ -307,6 +324,11 @@ export class Reader {
     }
     return block;
   }
+}
+
+/** How a thread sends bytes that lie there; undefined: none can. */
+function threadFor(bytes: Uint8Array | undefined, sink: ByteSink | undefined): ByteSink["sendShared"] {
+  return bytes !== undefined && sharedMemoryOf(bytes) !== undefined ? sink?.sendShared : undefined;
 }
 
 function noRoomHalfway(file: CachedFile): HeadpondError {

@@ -5,6 +5,7 @@ import fs from "node:fs";
 import { type TestContext, test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
 import { FileSender } from "../../io/file-sender.ts";
+import { HttpLanes } from "../../io/http/lanes.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
@@ -99,5 +100,32 @@ test("a data file that was cut short under us: what is missing is fetched again,
     fs.truncateSync(`${cluster.directory}/w1/versions/${file.id}.data`, 7 * testBlockBytes + 1000);
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
     assert.ok(cluster.origin.originBytes(file.key) > bytes.length, "the origin was asked again");
+  });
+});
+
+test("with lanes, threads send a reader what has just come, and check what is read back", { skip }, async (context) => {
+  const lanes = new HttpLanes({ threads: 2, logger: silentLogger });
+  context.after(() => lanes.close());
+  await withCluster(async (cluster) => {
+    const { sender } = await countingSender(context);
+    const shared = context.mock.method(sender, "sendShared");
+    const summed = context.mock.method(lanes, "sum");
+    const worker = await cluster.addWorker("w1", { sender, lanes, limits });
+    const { file, bytes } = cluster.addFile(80 * testBlockBytes + 77);
+    const from = testBlockBytes + 5;
+    assert.ok((await cluster.getBytes(worker, file.id, { range: `bytes=${from}-` })).equals(bytes.subarray(from)));
+    assert.ok(shared.mock.callCount() > 0);
+
+    const held = worker.cache.get(file.id) ?? assert.fail();
+    const damaged = 3 as BlockIndex;
+    const other = cluster.addFile(64 * testBlockBytes);
+    await cluster.getBytes(worker, other.file.id);
+    await cluster.until("it is on the disk", () => held.has(damaged) && worker.status().activeFills === 0);
+    const descriptor = fs.openSync(held.dataPath, "r+");
+    fs.writeSync(descriptor, "damage", damaged * testBlockBytes + 9);
+    fs.closeSync(descriptor);
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    assert.ok(summed.mock.callCount() > 40);
+    assert.equal(cluster.origin.originBytes(file.key), bytes.length + testBlockBytes);
   });
 });
