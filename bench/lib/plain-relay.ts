@@ -11,6 +11,7 @@ import { promisify } from "node:util";
 import { MiB } from "../../src/base/units.ts";
 import { alignedBuffer } from "../../src/io/aligned-buffer.ts";
 import { InPlaceHash } from "../../src/io/in-place-hash.ts";
+import { systemCalls } from "../../src/io/system-calls.ts";
 
 const blockBytes = 4 * MiB;
 /** One comes, one is written, one leaves. */
@@ -23,6 +24,7 @@ const last = "LAST ";
 type Block = { readonly bytes: Buffer; position: number; users: number };
 
 const [upstreamHost = "127.0.0.1", upstreamPort, file = "", ownHost = "127.0.0.1"] = process.argv.slice(2);
+const calls = await systemCalls();
 const descriptor = await openPastCache(file);
 
 /** File systems in memory refuse O_DIRECT. */
@@ -38,6 +40,7 @@ function relay(asker: Socket, asked: string): void {
   let position = Number(from);
   const end = Number(to) + 1;
   const memory = alignedBuffer(blocksOfConnection * blockBytes);
+  calls?.useHugePages(memory);
   const free: Block[] = Array.from({ length: blocksOfConnection }, (_, i) => ({
     bytes: memory.subarray(i * blockBytes, (i + 1) * blockBytes),
     position: 0,

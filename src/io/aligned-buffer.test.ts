@@ -1,6 +1,7 @@
 /** The pool's budget, its order, and that its memory is fit for O_DIRECT (`disk.test.ts` writes with it). */
 
 import assert from "node:assert/strict";
+import fs from "node:fs";
 import { test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { alignedBuffer, BufferPool } from "./aligned-buffer.ts";
@@ -91,4 +92,16 @@ test("memory beyond what is kept goes back to the system when it is idle, and ca
   const again = Array.from({ length: 10 }, () => pool.tryTake() ?? assert.fail());
   assert.equal(new Set(again).size, 10);
   assert.equal(pool.tryTake(), undefined);
+});
+
+test("buffers of blocks ask for large pages", async (context) => {
+  const isOffered = (await systemCalls()) !== undefined && fs.existsSync("/sys/kernel/mm/transparent_hugepage");
+  if (!isOffered) return context.skip("this system has no large pages");
+  const advised = (): number => fs.readFileSync("/proc/self/smaps", "utf8").match(/^VmFlags:.* hg\b/gm)?.length ?? 0;
+  const before = advised();
+  const pool = new BufferPool({ bufferBytes: 4 * 1024 * 1024, countMax: 2 });
+  await systemCalls();
+  await pool.take();
+  assert.ok(advised() > before);
+  return undefined;
 });

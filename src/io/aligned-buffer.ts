@@ -9,7 +9,7 @@ import type { CardNodes } from "./card-nodes.ts";
 import type { Clock, Timer } from "./clock.ts";
 import { registerMemory } from "./in-place-hash.ts";
 import { makeSharedBuffers } from "./shared-buffers.ts";
-import { type SystemCalls, systemCalls } from "./system-calls.ts";
+import { hugePageBytes, type SystemCalls, systemCalls } from "./system-calls.ts";
 
 /** TypeScript knows it only together with everything else of a browser. */
 declare const WebAssembly: {
@@ -79,7 +79,8 @@ export class BufferPool {
     this.#keptMax = options.keptMax;
     this.#cards = options.cards;
     this.#isShared = options.isShared ?? false;
-    if (options.keptMax !== undefined) void systemCalls().then((calls) => (this.#calls = calls));
+    const needsCalls = options.keptMax !== undefined || options.bufferBytes >= hugePageBytes;
+    if (needsCalls) void systemCalls().then((calls) => (this.#calls = calls));
   }
 
   get takenCount(): number {
@@ -165,6 +166,8 @@ export class BufferPool {
     const memory = this.#isShared
       ? makeSharedBuffers(count, this.bufferBytes)
       : alignedBuffer(count * this.bufferBytes);
+    // A disk takes a request of only so many pieces of memory: of small pages a block is many requests.
+    if (this.bufferBytes >= hugePageBytes) this.#calls?.useHugePages(memory);
     for (let i = count - 1; i >= 0; i--) {
       const buffer = memory.subarray(i * this.bufferBytes, (i + 1) * this.bufferBytes);
       this.#free.push(buffer);

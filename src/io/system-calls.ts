@@ -39,6 +39,8 @@ export type SystemCalls = {
    * back to its event loop.
    */
   willNeed(file: number, position: number, lengthBytes: number): void;
+  /** Anonymous memory that is touched from now on comes in pages of 2 MiB, where the system has them (`MADV_HUGEPAGE`, madvise(2)). */
+  useHugePages(bytes: Uint8Array): void;
   /** Gives whole pages of anonymous memory back to the system; they read as zeros then. */
   discard(bytes: Uint8Array): void;
   /** Pages of the memory that are touched from now on come from that NUMA node, while it has any (`MPOL_PREFERRED`, mbind(2)). */
@@ -92,7 +94,7 @@ const shared = 1;
 /** One number on all processors. */
 const cachestatCall = 451;
 /** Reads that begin and end at its multiples can have the largest pages. */
-const hugePageBytes = 2 * MiB;
+export const hugePageBytes = 2 * MiB;
 const keepSize = 1;
 const punchHole = 2;
 /** Do not wait, and no signal when the other end has gone. */
@@ -272,6 +274,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
       if (address >= 0) unmap(address, bytes);
       fadvise(file, position, lengthBytes, adviceWillNeed);
     },
+    useHugePages: (bytes) => void madvise(bytes, bytes.length, memoryHugePage),
     discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
     preferNode: (bytes, node) => {
       const mask = maskOf([node]);
