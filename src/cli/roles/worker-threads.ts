@@ -20,7 +20,7 @@ export type WorkerThreads = {
 /** On a smaller machine the worker's own thread receives and encrypts: another one would only take its processor. */
 const processorsForLanesMin = 4;
 /** For the ends of answers that are still to be encrypted. */
-const closeGraceMs = 2000;
+const closeGraceMs = 5000;
 
 /** `setting`: `worker.threads`. `hosts`: of the worker's cards. */
 export async function openThreads(

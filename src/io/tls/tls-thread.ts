@@ -66,9 +66,11 @@ class Relay {
   /** Nothing more is read until the client's socket has it. */
   #toClient(count: number): false {
     const room = this.#room;
-    this.#room = count < ownBytes ? this.#own : (sparePieces.pop() ?? Buffer.allocUnsafeSlow(pieceBytes));
+    // An idle connection keeps the room that it has last.
+    this.#room = count < room.length ? this.#own : (sparePieces.pop() ?? Buffer.allocUnsafeSlow(pieceBytes));
     this.#client.write(room.subarray(0, count), (error) => {
-      if (error !== null && error !== undefined) return;
+      // As a reset: what the client has sent is of no use any more, and the owner may never read it.
+      if (error !== null && error !== undefined) return void this.#owner.destroy();
       if (room !== this.#own && sparePieces.length < sparePiecesMax) sparePieces.push(room);
       this.#linger?.refresh();
       this.#owner.resume();

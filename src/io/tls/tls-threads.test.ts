@@ -213,14 +213,25 @@ test("readers that stall or leave, and strangers that say nonsense, leave nothin
   await until("their sockets are closed", () => openSockets() <= before);
 });
 
-test("who is refused in the middle of an upload reads why", { skip }, async (context) => {
-  const port = await serve(context, await openThreads(context), async (request) => void (await request.bytes(10)));
+test("a server hears that its client is gone, also while neither of them reads", { skip }, async (context) => {
+  const threads = await openThreads(context);
+  let signal: AbortSignal | undefined;
+  const port = await serve(context, threads, async (request, response) => {
+    signal = request.signal;
+    response.bytes(200, Buffer.concat([content, content, content]));
+  });
+  const before = openSockets();
   const socket = await dial(
     context,
     port,
-    `PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: ${MiB}\r\n\r\nthe first bytes`,
+    `PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: ${4 * content.length}\r\n\r\n`,
   );
-  assert.match(Buffer.concat(await socket.toArray()).toString(), /^HTTP\/1.1 400 .*larger than 10 bytes/s);
+  socket.write(content);
+  await until("it is answered", () => signal !== undefined);
+  // Until all that lies between them is full.
+  await clock.sleep(300);
+  socket.destroy();
+  await until("all sockets are closed", () => openSockets() <= before);
 });
 
 test("connections on threads count for the limit of their port", { skip }, async (context) => {
