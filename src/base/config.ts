@@ -151,7 +151,7 @@ export const settings = {
   "worker.threads": integerOrAuto(
     1,
     256,
-    "Threads that receive and send bytes; sending needs Linux and the package koffi. auto: half of the processors, and with fewer than four the worker's own thread receives.",
+    "Threads of each kind: that receive bytes, send them, and speak TLS; the last two need Linux and the package koffi. auto: half of the processors, and with fewer than four the worker's own thread receives and speaks TLS.",
   ),
   "worker.fillBuffers": size(
     "96MiB",
