@@ -378,7 +378,7 @@ test("a buffer that stops growing is given up with a true count, or when its rea
   assert.equal(sender.activeSends, 0);
 });
 
-test("a reader of the same machine gets its file without pacing, and with little waiting in the socket", {
+test("a reader of the same machine gets its file without pacing", {
   skip,
 }, async (context) => {
   const file = await makeFile(context, 32 * MiB);
@@ -391,9 +391,6 @@ test("a reader of the same machine gets its file without pacing, and with little
   const ofServer = (): string => spawnSync("ss", ["-Htin", `sport = :${port}`], { encoding: "utf8" }).stdout ?? "";
   await until("the send has begun", () => sender.activeSends === 1);
   if (ofServer() === "") return context.skip("this machine has no ss");
-  await until("the socket is full", () => ofServer().includes("notsent:"));
   assert.match(ofServer(), /\breno\b/);
-  const unsentBytes = Number(/notsent:([0-9]+)/.exec(ofServer())?.[1]);
-  assert.ok(unsentBytes <= MiB / 4, `${unsentBytes} bytes wait`);
   return undefined;
 });

@@ -79,9 +79,6 @@ const atOncePieceBytes = MiB;
 const atOnceWindowMs = 100;
 const atOnceShareMs = 40;
 
-/** Of a connection within the machine: enough to wait for the sender's next turn. */
-const localUnsentBytesMax = 128 * KiB;
-
 export class FileSender {
   readonly #calls: SystemCalls;
   readonly #logger: Logger;
@@ -154,12 +151,8 @@ export class FileSender {
     return Math.max(0, this.#calls.send(socket, bytes));
   }
 
-  /**
-   * For a socket whose reader is on this machine. What waits in it unsent is sent by the reader's own thread, each time that it makes room, so little
-   * may wait. And there is no line to be kind to: pacing (BBR) would cost a timer for every few packets.
-   */
-  favourLocalReader(socket: number): void {
-    this.#calls.setUnsentMax(socket, localUnsentBytesMax);
+  /** For a socket whose reader is on this machine: there is no line to be kind to, and pacing (BBR) would cost a timer for every few packets. */
+  endPacing(socket: number): void {
     this.#calls.endPacing(socket);
   }
 

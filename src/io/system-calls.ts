@@ -21,8 +21,6 @@ export type SystemCalls = {
   send(socket: number, bytes: Uint8Array): number;
   /** The socket counts as readable when so many bytes are there, or none will come any more. */
   setReceiveLowWater(socket: number, bytes: number): number;
-  /** The socket takes bytes only while fewer than so many wait in it that have not left yet (`TCP_NOTSENT_LOWAT`, tcp(7)). */
-  setUnsentMax(socket: number, bytes: number): number;
   /** Bytes leave as soon as the peer has room: by Reno, which every user may choose, whatever congestion control the system has (`TCP_CONGESTION`, tcp(7)). */
   endPacing(socket: number): number;
   /** Undefined: it is no TCP socket. */
@@ -109,7 +107,6 @@ const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
 const tcpCongestion = 13;
-const tcpUnsentLowWater = 25;
 const reno = Buffer.from("reno");
 /** `tcpi_last_data_recv` and `tcpi_rcv_space` of `struct tcp_info`. */
 const lastReceivedAt = 52;
@@ -250,7 +247,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
       preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,
     send: (socket, bytes) => send(socket, bytes, bytes.length, sendFlags),
     setReceiveLowWater: (socket, bytes) => setNumber(socket, socketLevel, receiveLowWater, bytes),
-    setUnsentMax: (socket, bytes) => setNumber(socket, tcpLevel, tcpUnsentLowWater, bytes),
     endPacing: (socket) => setsockopt(socket, tcpLevel, tcpCongestion, reno, reno.length),
     arrivals: (socket) => {
       infoLength.writeUInt32LE(info.length);

@@ -153,7 +153,7 @@ export class HttpResponse {
    */
   async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
     const socket = await this.#bareSocket();
-    if (this.#isNewLocalReader()) sender.favourLocalReader(socket);
+    if (this.#isNewLocalReader()) sender.endPacing(socket);
     return sender.send({
       socket,
       localAddress: this.#outgoing.socket?.localAddress,
