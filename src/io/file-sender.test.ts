@@ -1,7 +1,6 @@
 /** Files past this process, through the HTTP server as workers use it. */
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
 import fs from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
@@ -376,21 +375,4 @@ test("a buffer that stops growing is given up with a true count, or when its rea
   left.destroy();
   while (outcomes.length < 2) await clock.sleep(5);
   assert.equal(sender.activeSends, 0);
-});
-
-test("a reader of the same machine gets its file without pacing", {
-  skip,
-}, async (context) => {
-  const file = await makeFile(context, 32 * MiB);
-  const sender = await openSender(context);
-  const port = await serve(
-    context,
-    partsOf(file, sender, (sent) => void sent.catch(() => {})),
-  );
-  deafClient(context, port, `0-${32 * MiB}`);
-  const ofServer = (): string => spawnSync("ss", ["-Htin", `sport = :${port}`], { encoding: "utf8" }).stdout ?? "";
-  await until("the send has begun", () => sender.activeSends === 1);
-  if (ofServer() === "") return context.skip("this machine has no ss");
-  assert.match(ofServer(), /\breno\b/);
-  return undefined;
 });

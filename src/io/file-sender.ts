@@ -151,11 +151,6 @@ export class FileSender {
     return Math.max(0, this.#calls.send(socket, bytes));
   }
 
-  /** For a socket whose reader is on this machine: there is no line to be kind to, and pacing (BBR) would cost a timer for every few packets. */
-  endPacing(socket: number): void {
-    this.#calls.endPacing(socket);
-  }
-
   /** For threads that fill buffers. */
   get bells(): readonly SenderBell[] {
     return this.#threads.map(({ bell }) => bell);

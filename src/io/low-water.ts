@@ -91,9 +91,9 @@ export class LowWaterMark {
 }
 
 /** Node keeps it in a property without a promise: whatever else is found there counts as none. */
-export function descriptorOf(socket: net.Socket): number | undefined {
-  const inside = socket as net.Socket & { readonly encrypted?: boolean; _handle?: unknown };
-  if (socket.destroyed || inside.encrypted === true) return undefined;
+export function descriptorOf(socket: net.Socket | net.Server): number | undefined {
+  const inside = socket as { readonly destroyed?: boolean; readonly encrypted?: boolean; _handle?: unknown };
+  if (inside.destroyed === true || inside.encrypted === true) return undefined;
   const descriptor = (inside._handle as { readonly fd?: unknown } | null | undefined)?.fd;
   return typeof descriptor === "number" && descriptor > 2 ? descriptor : undefined;
 }

@@ -4,7 +4,6 @@
  */
 
 import type { ServerResponse } from "node:http";
-import type net from "node:net";
 import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,7 +11,6 @@ import type { BufferPool } from "../aligned-buffer.ts";
 import type { Clock } from "../clock.ts";
 import type { FileSender } from "../file-sender.ts";
 import { descriptorOf } from "../low-water.ts";
-import { isFromLoopback } from "../tcp-connection.ts";
 import type { HttpLimits } from "./limits.ts";
 import { clientGone, type HttpRequest } from "./request.ts";
 
@@ -37,9 +35,6 @@ const nothing = Buffer.alloc(0);
  * a quarter of the processor time of a large body.
  */
 const encryptedWritesMax = 2;
-
-/** Connections that have been made fit for files. */
-const fitted = new WeakSet<net.Socket>();
 
 export class HttpResponse {
   readonly #request: HttpRequest;
@@ -152,10 +147,8 @@ export class HttpResponse {
    * bytes left: fewer than asked for if the file did not give more. Rejects as `write` does; nothing can follow then.
    */
   async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
-    const socket = await this.#bareSocket();
-    if (this.#isNewLocalReader()) sender.endPacing(socket);
     return sender.send({
-      socket,
+      socket: await this.#bareSocket(),
       localAddress: this.#outgoing.socket?.localAddress,
       file: file.descriptor,
       position: file.position,
@@ -299,14 +292,6 @@ export class HttpResponse {
     if (this.#outgoing.destroyed || descriptor === undefined) throw clientGone(this.#request.remote);
     this.#headFlushed = true;
     return descriptor;
-  }
-
-  /** True once for a connection within this machine. */
-  #isNewLocalReader(): boolean {
-    const { socket } = this.#outgoing;
-    if (socket === null || fitted.has(socket)) return false;
-    fitted.add(socket);
-    return isFromLoopback(socket) || socket.remoteAddress === socket.localAddress;
   }
 
   /** Undefined: another response is before this one (pipelining), or the connection is gone, or it is not the kernel's to write to. */

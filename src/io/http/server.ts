@@ -9,6 +9,7 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { errorTable, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import { listenForReaders } from "../local-readers.ts";
 import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import { type Admission, FrontDoor } from "../tls/front-door.ts";
@@ -99,17 +100,16 @@ export class HttpServer {
     });
   }
 
-  /** Port 0: any free one. `reusePort`: several threads or processes share it, and the kernel deals connections out. */
-  async listen(address: Address, options: { readonly reusePort?: boolean } = {}): Promise<Address> {
+  /** Port 0: any free one. `reusePort`: several threads or processes share it, and the kernel deals connections out. `forReaders`: files leave through it. */
+  async listen(
+    address: Address,
+    { reusePort = false, forReaders = false }: { readonly reusePort?: boolean; readonly forReaders?: boolean } = {},
+  ): Promise<Address> {
     const door = this.#door;
-    if (door === undefined) {
-      await listenOn(this.#server, { ...address, ...options });
-      return boundAddress(this.#server);
-    }
-    const front = net.createServer({ noDelay: true }, (socket) => door.receive(socket));
-    await listenOn(front, { ...address, ...options });
-    this.#front = front;
-    return boundAddress(front);
+    if (door !== undefined) this.#front = net.createServer({ noDelay: true }, (socket) => door.receive(socket));
+    const listener = this.#front ?? this.#server;
+    await (forReaders ? listenForReaders : listenOn)(listener, { ...address, reusePort });
+    return boundAddress(listener);
   }
 
   /** Serves HTTP on a connection that somebody else accepted; bytes already read must have been unshifted. */

@@ -7,9 +7,10 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import { listenForReaders } from "../local-readers.ts";
 import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
-import { boundAddress, listenOn } from "../tcp-network.ts";
+import { boundAddress } from "../tcp-network.ts";
 import { FrontDoor } from "../tls/front-door.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import type { TlsThreads } from "../tls/tls-threads.ts";
@@ -72,7 +73,7 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     else door.receive(socket);
   });
   server.maxConnections = connectionsMax;
-  await listenOn(server, { ...address, reusePort: options.reusePort ?? false });
+  await listenForReaders(server, { ...address, reusePort: options.reusePort ?? false });
   return {
     address: boundAddress(server),
     close: async () => {
