@@ -1,18 +1,27 @@
 /**
  * A cached object through the S3 gateway by the clients that engines and people use, beside versitygw and nginx with the same file. nginx looks at
- * no signature. The client is the limit of most of these figures: what they show is that Headpond does not slow it down.
+ * no signature. The client is the limit of most of these figures: what they show is whether a server slows it down.
  */
 
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { MiB } from "../src/base/units.ts";
 import { connect } from "../src/client/connect.ts";
-import { findS3Clients, runS3Client, type S3Clients, type S3Keys } from "../src/testing/processes/s3-clients.ts";
+import {
+  findS3Clients,
+  headpondKeys,
+  runS3Client,
+  type S3Clients,
+  type S3Keys,
+  startS3Client,
+} from "../src/testing/processes/s3-clients.ts";
 import { findS3Server, startS3Server } from "../src/testing/processes/s3-server.ts";
-import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median, round } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
+import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { startNginx } from "./lib/nginx.ts";
-import { freePort, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
+import { congestionControl, freePort, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 import { writeRandomTensors } from "./lib/random-file.ts";
 import { rangeRequests, readRanges, signedHead } from "./lib/range-readers.ts";
 
@@ -27,9 +36,10 @@ const [bucket, key] = ["models", "model.safetensors"];
 const tensors = 16;
 const warmUpRequests = 3000;
 const warmUpBytes = 64 * 1024;
+const readTimeoutMs = 120_000;
 const script = fileURLToPath(new URL("lib/s3-get.py", import.meta.url));
 
-type Server = { readonly endpoint: string; readonly keys?: S3Keys };
+type Server = { readonly endpoint: string; readonly keys: S3Keys };
 type Client = {
   readonly metric: string;
   readonly what: string;
@@ -66,8 +76,8 @@ const clients: readonly Client[] = [
 ];
 
 async function run({ size, only, emit, note }: BenchmarkContext, directory: string): Promise<void> {
-  const rounds = bySize(size, { full: 5, quick: 1, smoke: 1 });
-  const times = bySize(size, { full: 3, quick: 2, smoke: 1 });
+  const turns = bySize(size, { full: 48, quick: 6, smoke: 1 });
+  const warmUpTurns = bySize(size, { full: 2, quick: 1, smoke: 0 });
   const tensorBytes = bySize(size, { full: 64, quick: 16, smoke: 1 }) * MiB;
   const chosen = clients.filter(({ metric }) => only === undefined || metric === only);
   if (chosen.length === 0)
@@ -80,18 +90,19 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
   const port = await freePort();
   const worker = await startWorker(directory, master.address, { s3: `127.0.0.1:${port}` });
   const client = connect({ masters: [master.address] });
-  const servers = new Map<string, Server>([["headpond", { endpoint: `http://127.0.0.1:${port}` }]]);
+  const own = { endpoint: `http://127.0.0.1:${port}`, keys: headpondKeys };
+  const servers = new Map<string, Server>([["headpond", own]]);
   const peers: { close(): Promise<void> }[] = [];
   try {
     await client.mount(`/${bucket}`, `file://${store}`);
-    await upload(environments, join(directory, key), { endpoint: `http://127.0.0.1:${port}` });
+    await upload(environments, join(directory, key), own);
     const { state, failed } = await (await client.load(`/${bucket}/${key}`, { to: "all" })).done();
     if (state !== "succeeded") throw new Error(`load ${state}: ${JSON.stringify(failed)}`);
     const nginx = await startNginx(directory, join(directory, "served"));
     if (nginx === undefined) note("nginx is left out: it is not installed");
     else {
       peers.push(nginx);
-      servers.set("nginx", { endpoint: `http://127.0.0.1:${nginx.port}` });
+      servers.set("nginx", { endpoint: `http://127.0.0.1:${nginx.port}`, keys: headpondKeys });
     }
     const found = await findS3Server("versitygw");
     if ("missing" in found) note(`versitygw is left out: ${found.missing}`);
@@ -112,24 +123,22 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
         continue;
       }
       const rates = new Map([...servers.keys()].map((name) => [name, [] as number[]]));
-      // Interleaved, so that a slow moment of the machine hits all alike.
-      for (let round = 0; round < rounds; round++) {
-        for (const [name, { endpoint, keys }] of servers) {
-          const args = [script, way, bucket, key, String(times)];
-          const { exitCode, stdout, stderr } = await runS3Client(join(python.bin, "python"), args, endpoint, keys);
-          if (exitCode !== 0) throw new Error(`${what} of ${name}: ${stderr.slice(-2000)}`);
-          for (const seconds of JSON.parse(stdout) as number[]) {
-            rates.get(name)?.push((tensors * tensorBytes) / seconds);
+      const reader = startReader(python.bin, way, own);
+      try {
+        // The first turns load what the client needs, and let the worker's engine compile for its requests.
+        for (let turn = 0; turn < warmUpTurns + turns; turn++) {
+          if (turn % 10 === 0) note(`${what}: turn ${turn + 1} of ${warmUpTurns + turns}`);
+          for (const [name, server] of inTurn(servers, turn)) {
+            const seconds = await reader.read(server);
+            if (turn >= warmUpTurns) rates.get(name)?.push((tensors * tensorBytes) / seconds);
           }
         }
+      } finally {
+        await reader.stop();
       }
-      const medians = new Map([...rates].map(([name, values]) => [name, median(values)]));
-      note(`${what}: ${[...medians].map(([name, rate]) => `${name} ${round(rate / 1e9)} GB/s`).join(", ")}`);
-      const conditions = `${what}; ${(tensors * tensorBytes) / MiB} MiB in the page cache, client on the same machine`;
-      const common = { metric, unit: "B/s", runs: rounds * times, conditions };
-      const { headpond = Number.NaN, ...others } = Object.fromEntries(medians);
-      emitBeside(emit, { ...common, system: "headpond", value: headpond }, new Map(Object.entries(others)));
-      for (const [system, value] of Object.entries(others)) emit({ ...common, system, value: round(value) });
+      const held = `${(tensors * tensorBytes) / MiB} MiB in the page cache`;
+      const conditions = `${what}; ${held}, client on the same machine, ${congestionControl()}`;
+      emitTurns(emit, { metric, unit: "B/s", conditions }, rates, ["nginx", "versitygw"]);
     }
   } finally {
     await client.close();
@@ -137,6 +146,27 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
     await worker.process.stop();
     await master.process.stop();
   }
+}
+
+/** A client that stays, and reads the object whenever it is told to. `read` resolves with the seconds that it took. */
+function startReader(
+  bin: string,
+  way: string,
+  first: Server,
+): { readonly read: (from: Server) => Promise<number>; readonly stop: () => Promise<void> } {
+  const running = startS3Client(join(bin, "python"), [script, way, bucket, key], first.endpoint);
+  const lines = createInterface({ input: running.stdout })[Symbol.asyncIterator]();
+  // That it has ended is told by its output.
+  running.child.stdin?.on("error", () => {});
+  const read = async ({ endpoint, keys }: Server): Promise<number> => {
+    const limit = setTimeout(() => running.child.kill("SIGKILL"), readTimeoutMs);
+    running.child.stdin?.write(`${endpoint} ${keys.accessKeyId} ${keys.secretAccessKey}\n`);
+    const line = await lines.next();
+    clearTimeout(limit);
+    if (line.done === true) throw new Error(`${way} gave up at ${endpoint}: ${running.log.slice(-2000)}`);
+    return Number(line.value);
+  };
+  return { read, stop: () => running.stop() };
 }
 
 /** Both S3 servers get the object as their users bring it, and know its checksum. */

@@ -9,9 +9,18 @@ import { fileURLToPath } from "node:url";
 import { MiB } from "../src/base/units.ts";
 import { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect } from "../src/client/connect.ts";
-import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
+import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { startNginx } from "./lib/nginx.ts";
-import { cpuSeconds, firstLine, freePort, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
+import {
+  congestionControl,
+  cpuSeconds,
+  firstLine,
+  freePort,
+  startMaster,
+  startWorker,
+  withDirectory,
+} from "./lib/processes.ts";
 import { writeRandomFile } from "./lib/random-file.ts";
 import { type MakeHead, plainHead, rangeRequests, readRanges, signedHead } from "./lib/range-readers.ts";
 import { threadSeconds } from "./lib/thread-seconds.ts";
@@ -36,8 +45,8 @@ type Figures = Readonly<Record<"streams" | "ranges" | "cpu" | "mainThread", numb
 
 async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const fileBytes = bySize(size, { full: 1024, quick: 512, smoke: 16 }) * MiB;
-  const runs = bySize(size, { full: 5, quick: 3, smoke: 1 });
-  const requests = bySize(size, { full: 1000, quick: 300, smoke: 8 });
+  const runs = bySize(size, { full: 30, quick: 6, smoke: 1 });
+  const requests = bySize(size, { full: 400, quick: 200, smoke: 8 });
   const connections = bySize(size, { full: 32, quick: 32, smoke: 4 });
   const store = join(directory, "store");
   await writeRandomFile(store, "model.safetensors", fileBytes);
@@ -66,12 +75,11 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     const figures = new Map<string, Figures>(
       [...servers.keys()].map((name) => [name, { streams: [], ranges: [], cpu: [], mainThread: [] }]),
     );
-    // Interleaved, so that a slow moment of the machine hits all alike. The first round warms up: a server runs for days, and the engine
-    // has compiled all that a request needs after some thousands.
+    // The first turn warms up: a server runs for days, and the engine has compiled all that a request needs after some thousands.
     for (let i = 0; i <= runs; i++) {
-      note(`run ${i} of ${runs}`);
+      note(`turn ${i} of ${runs}`);
       const isWarmUp = i === 0 && runs > 1;
-      for (const [name, server] of servers) {
+      for (const [name, server] of inTurn(servers, i)) {
         const { port, head } = server;
         const whole = rangeRequests(head, 1, fileBytes, fileBytes);
         const parts = rangeRequests(head, isWarmUp ? warmUpRequests : requests, rangeBytes, fileBytes);
@@ -99,15 +107,9 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       ["main_thread_s_per_gb", "s/GB", "mainThread", `ranges of 8 MiB, ${connections} connections`],
     ] as const;
     for (const [metric, unit, of, what] of measured) {
-      const conditions = `${what}; page cache, client on the same machine`;
-      const peer = figures.get("nginx")?.[of] ?? [];
-      for (const [system, own] of figures) {
-        if (own[of].length === 0) continue;
-        const value = median(own[of]);
-        const isAlone = system === "nginx" || peer.length === 0;
-        const ratio = isAlone ? {} : { ratio: round(value / median(peer)), against: "nginx" };
-        emit({ system, metric, value: round(value), unit, ...ratio, runs, conditions });
-      }
+      const conditions = `${what}; page cache, client on the same machine, ${congestionControl()}`;
+      const turns = new Map([...figures].map(([system, own]) => [system, own[of]]));
+      emitTurns(emit, { metric, unit, conditions }, turns, ["nginx"]);
     }
   } finally {
     await client.close();

@@ -9,6 +9,8 @@ export type Result = {
   readonly value: number;
   readonly unit: string;
   readonly ratio?: number;
+  /** Where systems took turns (`in-turns.ts`), `ratio` is the mean over them, and this its 95 % confidence interval. */
+  readonly ratioBetween?: readonly [number, number];
   readonly against?: string;
   readonly runs: number;
   readonly conditions: string;

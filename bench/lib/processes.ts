@@ -48,6 +48,11 @@ export function residentBytes({ pid }: ServerProcess): number {
   return Number(match?.[1]) * 1024;
 }
 
+/** For the conditions of a figure: over loopback it matters whether the system paces (`src/io/local-readers.ts`). */
+export function congestionControl(): string {
+  return `TCP by ${readFileSync("/proc/sys/net/ipv4/tcp_congestion_control", "utf8").trim()}`;
+}
+
 /** The first line that a process prints; rejects with the end of its log if it ends before. */
 export function firstLine(process: ServerProcess): Promise<string> {
   return new Promise((done, fail) => {

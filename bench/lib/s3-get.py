@@ -1,12 +1,15 @@
 """One object through a real S3 client, thrown away as it comes.
 
-    s3-get.py boto3|boto3-parts|s5cmd|streamer BUCKET KEY TIMES
+    s3-get.py boto3|boto3-parts|s5cmd|streamer BUCKET KEY
 
 `boto3`: one GetObject. `boto3-parts`: in parts over several connections, as its downloads are. `s5cmd`: `s5cmd cat`, its start included. `streamer`: the
-Run:ai model streamer, as vLLM and SGLang load with it. Prints one JSON line, the seconds of each time. One more goes before them, for what the client only loads then.
+Run:ai model streamer, as vLLM and SGLang load with it.
+
+Each line of its input names a server: `ENDPOINT ACCESS-KEY-ID SECRET`. It reads the object from there once, and prints the seconds that it took. One process
+reads from all servers, because one process is a few percent faster than the next.
 """
 
-import json
+import os
 import subprocess
 import sys
 import time
@@ -36,7 +39,7 @@ def boto3_client():
     from botocore.config import Config
 
     # To compare SHA-256 takes it several times as long as to read, and not every server here sends one.
-    s3 = boto3.client("s3", config=Config(response_checksum_validation="when_required"))
+    s3 = boto3.Session().client("s3", config=Config(response_checksum_validation="when_required"))
     size = s3.head_object(Bucket=bucket, Key=key)["ContentLength"]
     return s3, size
 
@@ -84,12 +87,15 @@ ways = {
     "streamer": (streamer_class, load),
 }
 
-way, bucket, key, times = sys.argv[1:]
+way, bucket, key = sys.argv[1:]
 prepare, get = ways[way]
-prepared = prepare()
-spent = []
-for _ in range(int(times) + 1):
+prepared = {}
+for line in sys.stdin:
+    endpoint, key_id, secret = line.split()
+    # boto3 looks there when a client is made, the others at each read.
+    os.environ.update(AWS_ENDPOINT_URL=endpoint, S3_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID=key_id, AWS_SECRET_ACCESS_KEY=secret)
+    if endpoint not in prepared:
+        prepared[endpoint] = prepare()
     began = time.perf_counter()
-    get(*prepared)
-    spent.append(time.perf_counter() - began)
-print(json.dumps(spent[1:]))
+    get(*prepared[endpoint])
+    print(time.perf_counter() - began, flush=True)

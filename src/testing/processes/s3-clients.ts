@@ -5,6 +5,7 @@
  */
 
 import { fileURLToPath } from "node:url";
+import { ServerProcess } from "../../cli/roles/role-process.ts";
 import { condaClient, type PythonClient, pythonClient, type RunResult, run } from "./hf-clients.ts";
 
 export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer" | "torch", PythonClient>>;
@@ -12,7 +13,7 @@ export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer" | "torch",
 export type S3Keys = { readonly accessKeyId: string; readonly secretAccessKey: string };
 
 /** Of a worker on loopback. */
-const headpondKeys: S3Keys = { accessKeyId: "headpond", secretAccessKey: "headpond" };
+export const headpondKeys: S3Keys = { accessKeyId: "headpond", secretAccessKey: "headpond" };
 
 export async function findS3Clients(): Promise<S3Clients> {
   // The last one is what s3torchconnector speaks S3 with: it is tried also where there is no PyTorch.
@@ -40,15 +41,23 @@ export async function findS3Clients(): Promise<S3Clients> {
   };
 }
 
-/** Runs one of them. An empty value is an error to some, and the machine's own certificates to others: these variables must be gone. */
+/** An empty value is an error to some, and the machine's own certificates to others: these variables must be gone. */
+const without = ["AWS_CA_BUNDLE", "AWS_SESSION_TOKEN", "AWS_PROFILE"].flatMap((name) => ["-u", name]);
+
+/** Runs one of them. */
 export function runS3Client(
   command: string,
   args: readonly string[],
   endpoint: string,
   keys: S3Keys = headpondKeys,
 ): Promise<RunResult> {
-  const without = ["AWS_CA_BUNDLE", "AWS_SESSION_TOKEN", "AWS_PROFILE"].flatMap((name) => ["-u", name]);
   return run("env", [...without, command, ...args], { env: s3ClientEnvironment(endpoint, keys), timeoutMs: 120_000 });
+}
+
+/** Starts one of them that listens to its standard input. */
+export function startS3Client(command: string, args: readonly string[], endpoint: string): ServerProcess {
+  const environment = { ...process.env, ...s3ClientEnvironment(endpoint, headpondKeys) };
+  return new ServerProcess("an S3 client", "env", [...without, command, ...args], environment, { standardInput: true });
 }
 
 /** The surroundings of clients that know this endpoint and nothing else: no configuration of the machine's, no address for metadata. */
