@@ -164,7 +164,9 @@ function startReader(
     const line = await lines.next();
     clearTimeout(limit);
     if (line.done === true) throw new Error(`${way} gave up at ${endpoint}: ${running.log.slice(-2000)}`);
-    return Number(line.value);
+    const seconds = Number(line.value);
+    if (!(seconds > 0)) throw new Error(`${way} printed no time: ${line.value}`);
+    return seconds;
   };
   return { read, stop: () => running.stop() };
 }

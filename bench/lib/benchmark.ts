@@ -9,7 +9,7 @@ export type Result = {
   readonly value: number;
   readonly unit: string;
   readonly ratio?: number;
-  /** Where systems took turns (`in-turns.ts`), `ratio` is the mean over them, and this its 95 % confidence interval. */
+  /** Where systems took turns (`in-turns.ts`), `value` is their median, `ratio` the geometric mean of their ratios, and this its 95 % confidence interval. */
   readonly ratioBetween?: readonly [number, number];
   readonly against?: string;
   readonly runs: number;

@@ -1,6 +1,8 @@
 /**
  * Systems that differ by a few percent, on a machine whose speed changes by more than that. They take turns, each turn is short, and what counts is the
  * ratio within each turn.
+ *
+ * Leaves out: what differs from one start of a server to the next. The interval is that of one run.
  */
 
 import { type BenchmarkContext, median, type Result, round } from "./benchmark.ts";
@@ -11,23 +13,23 @@ const normalWidth = 1.96;
 /** Each system once, in an order that changes with `turn`: nobody always follows the same one. */
 export function inTurn<T>(systems: Iterable<T>, turn: number): T[] {
   const all = [...systems];
-  const first = Math.floor(turn / 2) % all.length;
+  const first = turn % all.length;
   const rotated = [...all.slice(first), ...all.slice(0, first)];
-  return turn % 2 === 0 ? rotated : rotated.reverse();
+  return Math.floor(turn / all.length) % 2 === 0 ? rotated : rotated.reverse();
 }
 
 /** The geometric mean of `own[i] / peer[i]`, and its 95 % confidence interval if there are three turns or more. */
-export function ratioOfTurns(own: readonly number[], peer: readonly number[]): Pick<Result, "ratio" | "ratioBetween"> {
+function ratioOfTurns(own: readonly number[], peer: readonly number[]): Pick<Result, "ratio" | "ratioBetween"> {
   const logs = own.map((value, i) => Math.log(value / (peer[i] as number)));
   const count = logs.length;
   const mean = logs.reduce((sum, log) => sum + log, 0) / count;
   // A turn can be too short for the clock of the processor's time.
   if (!Number.isFinite(mean)) return {};
-  const ratio = round(Math.exp(mean));
+  const ratio = ratioOf(mean);
   if (count < 3) return { ratio };
   const variance = logs.reduce((sum, log) => sum + (log - mean) ** 2, 0) / (count - 1);
   const width = widthOf(count - 1) * Math.sqrt(variance / count);
-  return { ratio, ratioBetween: [round(Math.exp(mean - width)), round(Math.exp(mean + width))] };
+  return { ratio, ratioBetween: [ratioOf(mean - width), ratioOf(mean + width)] };
 }
 
 /** For each system the median of its turns: a line for each of `peers` that it is compared with. Peers themselves are compared with nobody. */
@@ -44,6 +46,11 @@ export function emitTurns(
     if (others.length === 0) emit(result);
     for (const against of others) emit({ ...result, ...ratioOfTurns(own, turns.get(against) ?? []), against });
   }
+}
+
+/** To a tenth of a percent. */
+function ratioOf(log: number): number {
+  return Number(Math.exp(log).toPrecision(4));
 }
 
 /** Student's t for 95 %, by the first terms of its series (Abramowitz and Stegun, 26.7.5): 3 % short with two degrees, within 1 % from three on. */

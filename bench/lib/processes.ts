@@ -50,7 +50,8 @@ export function residentBytes({ pid }: ServerProcess): number {
 
 /** For the conditions of a figure: over loopback it matters whether the system paces (`src/io/local-readers.ts`). */
 export function congestionControl(): string {
-  return `TCP by ${readFileSync("/proc/sys/net/ipv4/tcp_congestion_control", "utf8").trim()}`;
+  const name = readFileSync("/proc/sys/net/ipv4/tcp_congestion_control", "utf8").trim();
+  return `the system's TCP is ${name}${name.startsWith("bbr") ? ", in whose place Headpond takes reno" : ""}`;
 }
 
 /** The first line that a process prints; rejects with the end of its log if it ends before. */

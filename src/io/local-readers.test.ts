@@ -68,7 +68,10 @@ test("a system that does not pace is left as it is", { skip: without("cubic") },
   }
 });
 
-test("a congestion control that is not there cannot be chosen", { skip: without("reno") }, () => {
+test("Reno can be chosen, and a congestion control that is not there cannot", {
+  skip: calls === undefined && "this machine has no koffi, or is no Linux",
+}, () => {
+  assert.equal(calls?.mayChooseCongestionControl("reno"), true);
   assert.equal(calls?.mayChooseCongestionControl("none-such"), false);
 });
 
