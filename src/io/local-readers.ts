@@ -2,10 +2,10 @@
  * Readers on the same machine get their bytes without pacing. BBR sends by a timer for every few packets, also where there is no line to be kind to, and
  * the timer often interrupts the reader.
  *
- * A connection that has once had BBR stays paced, whatever it is given later (`sk_pacing_status`, which `bbr_init` of Linux sets and nothing clears). So
+ * A connection that has once had BBR stays paced, whatever it is given later (`sk_pacing_status`, which `bbr_init` of Linux sets). So
  * all connections begin with Reno, which they take from their listener (`tcp_ca_openreq_child`), and those of other machines get BBR when they are accepted.
  *
- * Leaves out: every other congestion control. None of them paces, and some must be there for the handshake (DCTCP).
+ * Leaves out: every other congestion control. The usual ones do not pace, and some must be there for the handshake (DCTCP).
  */
 
 import type net from "node:net";
