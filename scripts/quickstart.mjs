@@ -2,4 +2,4 @@
 
 import { run } from "./run.mjs";
 
-run("src/cli/quickstart.ts", process.argv.slice(2));
+run("src/testing/quickstart/quickstart.ts", process.argv.slice(2));

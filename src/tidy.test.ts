@@ -97,7 +97,7 @@ test("an import across a border is caught in every form, and only then", () => {
 });
 
 test("the machine and the packages behind doors are touched only where they may be", () => {
-  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, fuse, cli/);
+  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, cli/);
   assert.equal(verdict("src/io/b.ts", `${header}import fs from "node:fs";\n`), "");
   assert.equal(verdict("src/base/b.test.ts", `${header}import { test } from "node:test";\n`), "");
   assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /door of its own/);

@@ -4,10 +4,10 @@
  */
 
 import { openSync } from "node:fs";
-import { FileSender } from "../../src/io/file-sender.ts";
 import { HttpServer } from "../../src/io/http/server.ts";
 import { silentLogger } from "../../src/io/logger.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
+import { FileSender } from "../../src/io/sendfile/file-sender.ts";
 
 const [file = ""] = process.argv.slice(2);
 const descriptor = openSync(file, "r");

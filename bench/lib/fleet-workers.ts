@@ -24,7 +24,7 @@ const filesEach = 500;
 const reportMs = 100;
 /** Workers that are on their way to the masters at the same time, while the fleet starts. */
 const startingMax = 50;
-/** Versions of lists in one term (`master/worker-registry.ts`). */
+/** Versions of lists in one term (`master/workers/worker-registry.ts`). */
 const listsPerTerm = 2 ** 22;
 
 const [firstText, countText, totalText, masters = "", filesPath = ""] = process.argv.slice(2);

@@ -9,9 +9,9 @@ import { close, constants, open, write } from "node:fs";
 import { connect, createServer, type Socket } from "node:net";
 import { promisify } from "node:util";
 import { MiB } from "../../src/base/units.ts";
-import { alignedBuffer } from "../../src/io/aligned-buffer.ts";
-import { InPlaceHash } from "../../src/io/in-place-hash.ts";
-import { systemCalls } from "../../src/io/system-calls.ts";
+import { alignedBuffer } from "../../src/io/system/aligned-buffer.ts";
+import { InPlaceHash } from "../../src/io/system/in-place-hash.ts";
+import { systemCalls } from "../../src/io/system/system-calls.ts";
 
 const blockBytes = 4 * MiB;
 /** One comes, one is written, one leaves. */

@@ -1,7 +1,7 @@
 /** Masters, workers, jobs and models as the outside sees them, and what masters and workers tell each other. */
 
 import type { Static } from "typebox";
-import { EgressBudget } from "./egress-budget.ts";
+import { EgressBudget } from "./egress/budget.ts";
 import { FileDescriptor } from "./file.ts";
 import { MasterList } from "./masters.ts";
 import {
@@ -360,7 +360,7 @@ export const ShownModel = Type.Object({
 });
 export type ShownModel = Static<typeof ShownModel>;
 
-/** A repository with weights, or the topmost directory that holds some (model-roots.ts). */
+/** A repository with weights, or the topmost directory that holds some (base/models/model-roots.ts). */
 export const ModelStatus = Type.Object({
   path: PathSchema,
   /** The commit of its content: 40 hexadecimal digits. */

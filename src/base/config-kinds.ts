@@ -1,6 +1,5 @@
 /** The kinds of settings (config.ts): what a value may be written as, and what it becomes. */
 
-import type { TokenIssuer } from "./access.ts";
 import {
   type Address,
   formatAddress,
@@ -8,6 +7,7 @@ import {
   parseMasterAddress,
   parseMasterAddresses,
 } from "./address.ts";
+import type { TokenIssuer } from "./auth/access.ts";
 import { HeadpondError } from "./errors.ts";
 import { parseMasterId } from "./ids.ts";
 import { type Place, parsePlace } from "./place.ts";

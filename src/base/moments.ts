@@ -1,7 +1,7 @@
 /** Points in time as people write them: `7d` ago, `2026-12`, `2026-12-01`, `2026-12-01T14:00Z`. What names no zone is UTC. */
 
+import { dayMs, periodAt, periodStartMs } from "./egress/periods.ts";
 import { HeadpondError } from "./errors.ts";
-import { dayMs, periodAt, periodStartMs } from "./periods.ts";
 import { parseDurationMs } from "./units.ts";
 
 /**

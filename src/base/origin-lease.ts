@@ -1,6 +1,6 @@
 /**
  * What a worker and the leader say to each other about reads from an under store: the worker what it wants and does, the leader what
- * it may do until when. The sum of all leases of a mount never exceeds what its options allow (`master/origin-budget.ts`).
+ * it may do until when. The sum of all leases of a mount never exceeds what its options allow (`master/origin/rate-limit.ts`).
  */
 
 import type { Static } from "typebox";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { HeadpondError } from "./errors.ts";
-import { hubRootDefault } from "./model-roots.ts";
+import { hubRootDefault } from "./models/model-roots.ts";
 import type { Path } from "./path.ts";
 import { PathPattern } from "./path-pattern.ts";
 

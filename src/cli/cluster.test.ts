@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { MasterStatus } from "../base/cluster.ts";
 import { memberColumns } from "./cluster.ts";
-import { Output } from "./output.ts";
+import { Output } from "./core/output.ts";
 
 const output = new Output({ json: false, streams: { out: process.stdout, err: process.stderr }, noColour: true });
 const shown = (title: string, row: Partial<MasterStatus>): string | undefined =>

@@ -6,12 +6,12 @@ import type { ClusterStatus, DrainStatus, MasterStatus, WorkerStatus } from "../
 import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
-import { askMasters } from "./ask-masters.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import type { Context } from "./context.ts";
+import { askMasters } from "./core/ask-masters.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
+import { answerOfClusters } from "./core/many-clusters.ts";
+import type { Column, Output } from "./core/output.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
-import { answerOfClusters } from "./many-clusters.ts";
-import type { Column, Output } from "./output.ts";
 
 /** How often a drain is looked at. */
 const drainPollMs = 300;

@@ -3,8 +3,8 @@
 import type { Command } from "commander";
 import { HeadpondError } from "../base/errors.ts";
 import { parsePath } from "../base/path.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import type { Context } from "./context.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
 
 /** Names that one Tab is offered: nobody reads more. */
 const pathsMax = 500;

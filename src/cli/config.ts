@@ -1,7 +1,7 @@
 /** `config show|check|docs`. */
 
 import { configurationReference, environmentName, type SettingKey } from "../base/config.ts";
-import { action, type Commands, leaf } from "./command.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
 
 export function addConfig({ program, signal }: Commands): void {
   const config = program.command("config").description("settings and where they come from");

@@ -2,17 +2,17 @@
 
 import { parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
-import { formatAmount } from "../base/egress-budget.ts";
+import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { daysLeft, isOverdue, shownCertificate } from "../io/tls/expiry.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { JournalStatus } from "../journal/journal.ts";
-import { slewRatio } from "../master/leader-clock.ts";
+import { slewRatio } from "../master/state/leader-clock.ts";
 import type { ServerInfo } from "../rpc/master-service.ts";
-import { askMasters, askTimeoutMs } from "./ask-masters.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import type { Context } from "./context.ts";
+import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
 import { version } from "./version.ts";
 
 type Finding = {

@@ -5,11 +5,11 @@ import type { Command } from "commander";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { formatDuration } from "../base/units.ts";
 import type { HookStatus, NewHook } from "../client/connect.ts";
-import { digestHex } from "../io/hash.ts";
+import { digestHex } from "../io/hash/hash.ts";
 import { newWebhookSecret } from "../io/http/webhook-signature.ts";
 import { type HookKind, hookFormats, noticeKinds } from "../rpc/hook-schemas.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import type { Context } from "./context.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
 
 /** By the stores that they tell of. */
 const kinds: Readonly<Record<string, HookKind>> = { s3: "s3", gs: "gcs", az: "azure", hf: "hub" };

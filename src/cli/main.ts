@@ -2,8 +2,8 @@
 
 import { CommanderError } from "commander";
 import { HeadpondError } from "../base/errors.ts";
+import { hideSecretsOfProcess } from "./core/shown-arguments.ts";
 import { buildProgram } from "./program.ts";
-import { hideSecretsOfProcess } from "./shown-arguments.ts";
 
 const usageExitCode = 2;
 

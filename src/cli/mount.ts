@@ -2,12 +2,12 @@
 
 import { createInterface } from "node:readline";
 import { Writable } from "node:stream";
+import { ownNetwork } from "../base/egress/prices.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
-import { ownNetwork } from "../base/prices.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import { parsePairs } from "./fs-change.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import { parsePairs } from "./fs/change.ts";
 
 const storesHelp = `Under stores:
   file:///directory                    a directory that all masters and workers see

@@ -4,10 +4,10 @@
  */
 
 import { Command } from "commander";
-import type { Commands } from "./command.ts";
-import { groupCommands, helpLayout } from "./help.ts";
+import type { Commands } from "./core/command.ts";
+import { groupCommands, helpLayout } from "./core/help.ts";
+import { explainWrongCommands } from "./core/unknown-command.ts";
 import { version } from "./version.ts";
-import { explainWrongCommands } from "./wrong-words.ts";
 
 type CommandFile = {
   /** The commands and groups at the top of the tree that it adds to. */
@@ -19,28 +19,28 @@ type CommandFile = {
 const commandFiles: readonly CommandFile[] = [
   { names: ["up"], load: async () => (await import("./up.ts")).addUp },
   { names: ["master", "worker"], load: async () => (await import("./roles.ts")).addRoles },
-  { names: ["format"], load: async () => (await import("./format.ts")).addFormat },
+  { names: ["format"], load: async () => (await import("./journal/format.ts")).addFormat },
   { names: ["mount", "unmount", "mounts"], load: async () => (await import("./mount.ts")).addMount },
-  { names: ["fs"], load: async () => (await import("./fs-list.ts")).addFsList },
-  { names: ["fs"], load: async () => (await import("./fs-read.ts")).addFsRead },
-  { names: ["fs"], load: async () => (await import("./fs-change.ts")).addFsChange },
-  { names: ["fs"], load: async () => (await import("./fs-copy.ts")).addFsCopy },
-  { names: ["load", "free"], load: async () => (await import("./load.ts")).addLoad },
-  { names: ["jobs"], load: async () => (await import("./jobs.ts")).addJobs },
-  { names: ["models"], load: async () => (await import("./models.ts")).addModels },
-  { names: ["policy"], load: async () => (await import("./policy.ts")).addPolicy },
-  { names: ["alias", "rollback"], load: async () => (await import("./alias.ts")).addAlias },
-  { names: ["egress"], load: async () => (await import("./egress.ts")).addEgress },
-  { names: ["artifacts"], load: async () => (await import("./artifacts.ts")).addArtifacts },
+  { names: ["fs"], load: async () => (await import("./fs/list.ts")).addFsList },
+  { names: ["fs"], load: async () => (await import("./fs/read.ts")).addFsRead },
+  { names: ["fs"], load: async () => (await import("./fs/change.ts")).addFsChange },
+  { names: ["fs"], load: async () => (await import("./fs/copy.ts")).addFsCopy },
+  { names: ["load", "free"], load: async () => (await import("./models/load.ts")).addLoad },
+  { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
+  { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
+  { names: ["policy"], load: async () => (await import("./models/policy.ts")).addPolicy },
+  { names: ["alias", "rollback"], load: async () => (await import("./models/alias.ts")).addAlias },
+  { names: ["egress"], load: async () => (await import("./egress/egress.ts")).addEgress },
+  { names: ["artifacts"], load: async () => (await import("./artifacts/artifacts.ts")).addArtifacts },
   { names: ["status", "cluster"], load: async () => (await import("./cluster.ts")).addCluster },
-  { names: ["journal"], load: async () => (await import("./journal.ts")).addJournal },
-  { names: ["login", "logout"], load: async () => (await import("./login.ts")).addLogin },
+  { names: ["journal"], load: async () => (await import("./journal/journal.ts")).addJournal },
+  { names: ["login", "logout"], load: async () => (await import("./security/login.ts")).addLogin },
   { names: ["hooks"], load: async () => (await import("./hooks.ts")).addHooks },
-  { names: ["access"], load: async () => (await import("./access.ts")).addAccess },
-  { names: ["tokens"], load: async () => (await import("./tokens.ts")).addTokens },
-  { names: ["certs"], load: async () => (await import("./certs.ts")).addCerts },
-  { names: ["secrets"], load: async () => (await import("./secrets.ts")).addSecrets },
-  { names: ["audit"], load: async () => (await import("./audit.ts")).addAudit },
+  { names: ["access"], load: async () => (await import("./security/access.ts")).addAccess },
+  { names: ["tokens"], load: async () => (await import("./security/tokens.ts")).addTokens },
+  { names: ["certs"], load: async () => (await import("./security/certs.ts")).addCerts },
+  { names: ["secrets"], load: async () => (await import("./security/secrets.ts")).addSecrets },
+  { names: ["audit"], load: async () => (await import("./security/audit.ts")).addAudit },
   { names: ["config"], load: async () => (await import("./config.ts")).addConfig },
   { names: ["doctor"], load: async () => (await import("./doctor.ts")).addDoctor },
   { names: ["version"], load: async () => (await import("./version.ts")).addVersion },

@@ -4,11 +4,11 @@ import { masterPortDefault } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
-import { action, type Commands, leaf } from "./command.ts";
-import type { Context } from "./context.ts";
-import type { Joined } from "./join-by-token.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
 import type { JoinOptions } from "./roles/joining.ts";
 import type { Served } from "./roles/serve.ts";
+import type { Joined } from "./security/join-by-token.ts";
 
 export function addRoles({ program, signal }: Commands): void {
   leaf(program, "master", "run a master", "headpond master --config headpond.yaml")
@@ -48,7 +48,7 @@ async function withToken(context: Context, role: "master" | "worker", join: unkn
   if (join === undefined) return {};
   const { isToken } = await import("../io/tls/invitation.ts");
   if (isToken(String(join))) {
-    const { joinByToken } = await import("./join-by-token.ts");
+    const { joinByToken } = await import("./security/join-by-token.ts");
     return joinByToken(context.loadConfig(), role, String(join));
   }
   if (role === "master") return {};

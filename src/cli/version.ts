@@ -1,7 +1,7 @@
 /** `headpond version`: of this program and of the Node that runs it. */
 
 import { readFileSync } from "node:fs";
-import { action, type Commands, leaf } from "./command.ts";
+import { action, type Commands, leaf } from "./core/command.ts";
 
 /** From package.json, which lies two folders up from both src/cli and dist/cli. */
 export const version: string = (

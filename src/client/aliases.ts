@@ -1,6 +1,6 @@
 /** Names that lead to a version of a model, and to another one for everybody at once when somebody, or a policy, says so. */
 
-import type { Alias } from "../base/aliases.ts";
+import type { Alias } from "../base/models/aliases.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 

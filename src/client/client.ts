@@ -6,7 +6,7 @@
  * `unknown-outcome` and nothing else; reads are linearizable unless asked otherwise; a read never mixes two contents.
  */
 
-import type { Credential, Identification } from "../base/access.ts";
+import type { Credential, Identification } from "../base/auth/access.ts";
 import type {
   ClusterStatus,
   DrainStatus,

@@ -25,8 +25,7 @@ import { LocalDataPort, type LocalReader } from "./local-data-port.ts";
 import { withCheckedPaths } from "./master-calls.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
-export type { Caller, Credential, Grant, Identification, Limit, Right } from "../base/access.ts";
-export type { Alias, AliasSwitch, ModelVersion } from "../base/aliases.ts";
+export type { Caller, Credential, Grant, Identification, Limit, Right } from "../base/auth/access.ts";
 export type {
   ClusterStatus,
   DrainStatus,
@@ -57,8 +56,7 @@ export type {
 } from "../base/file.ts";
 export type { ClusterId, FileVersionId, InodeId, JobId, MasterId, MountId, WorkerId } from "../base/ids.ts";
 export type { ReadFrom } from "../base/masters.ts";
-export type { Path } from "../base/path.ts";
-export type { Place } from "../base/place.ts";
+export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
 export type {
   PlannedStep,
   Policy,
@@ -67,7 +65,9 @@ export type {
   StoredPolicy,
   VersionState,
   VersionStatus,
-} from "../base/policies.ts";
+} from "../base/models/policies.ts";
+export type { Path } from "../base/path.ts";
+export type { Place } from "../base/place.ts";
 export type { Clock, Timer } from "../io/clock.ts";
 export type { LogFields, Logger } from "../io/logger.ts";
 export type { Connection, Listener, Network } from "../io/network.ts";

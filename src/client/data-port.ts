@@ -47,7 +47,7 @@ export type ByteSink = {
    * Absent: bytes only.
    */
   readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
-  /** As `write`, by a thread, for bytes in a shared buffer (`io/shared-buffers.ts`); nothing else is on its way meanwhile. */
+  /** As `write`, by a thread, for bytes in a shared buffer (`io/system/shared-buffers.ts`); nothing else is on its way meanwhile. */
   readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
 };
 

@@ -1,7 +1,7 @@
 /** What moved between places, what it cost, and the budgets of it. */
 
-import type { EgressGrouping, EgressStatement } from "../base/egress.ts";
-import type { BudgetStatus, EgressBudget } from "../base/egress-budget.ts";
+import type { BudgetStatus, EgressBudget } from "../base/egress/budget.ts";
+import type { EgressGrouping, EgressStatement } from "../base/egress/egress.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 import type { Session } from "./session.ts";

@@ -3,7 +3,7 @@
  * change something are repeated until their outcome is known, which is harmless: the masters answer what is so already.
  */
 
-import type { AuditQuery, RecordedEntry } from "../base/audit.ts";
+import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
 import {
   type MemberList,

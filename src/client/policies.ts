@@ -1,6 +1,6 @@
 /** What becomes of models that are published, without a person or a script: policies, and the versions that they care for. */
 
-import type { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/policies.ts";
+import type { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 

@@ -11,7 +11,7 @@ import type { HttpClient } from "../io/http/client.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
-import { ticketHeader } from "../rpc/access-news.ts";
+import { ticketHeader } from "../rpc/access-updates.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { awaitsHeader, workerService } from "../rpc/worker-service.ts";
 import {

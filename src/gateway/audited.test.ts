@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { AuditEntry } from "../base/audit.ts";
+import type { AuditEntry } from "../base/auth/audit.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";

@@ -1,6 +1,6 @@
 /** A door whose answers are recorded: changes and refusals each time, reads once in a while (io/audit-log.ts). Where access is off, refusals only. */
 
-import { type Audit, type AuditEntry, isRefusal } from "../base/audit.ts";
+import { type Audit, type AuditEntry, isRefusal } from "../base/auth/audit.ts";
 import { type ErrorCode, errorTable, toHeadpondError } from "../base/errors.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";

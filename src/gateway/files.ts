@@ -7,21 +7,21 @@
  * directories.
  */
 
-import { mayHaveAlias } from "../base/aliases.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
+import { mayHaveAlias } from "../base/models/aliases.ts";
 import { baseName, type Path } from "../base/path.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import type { Clock } from "../io/clock.ts";
-import type { FileSender } from "../io/file-sender.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
 import { refuseForeignPage } from "../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../io/http/response.ts";
 import { shownTokens, tokenChallenge } from "../io/http/shown-tokens.ts";
+import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { contentType } from "./content-type.ts";
-import { type DoorCallers, needsToken } from "./door-callers.ts";
-import type { DoorClient } from "./door-client.ts";
+import { type DoorCallers, needsToken } from "./gateway-callers.ts";
+import type { DoorClient } from "./gateway-client.ts";
 import { RefusedEnds } from "./refused-ends.ts";
 import { decodePath } from "./request-path.ts";
 import { sendFile } from "./send-file.ts";

@@ -9,9 +9,9 @@ import type { ByteSink } from "../client/data-port.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import { within } from "../client/within.ts";
 import type { Clock } from "../io/clock.ts";
-import type { FileSender } from "../io/file-sender.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../io/http/response.ts";
+import type { FileSender } from "../io/sendfile/file-sender.ts";
 import type { RefusedEnds } from "./refused-ends.ts";
 
 export type FileBody = {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { AuditEntry } from "../base/audit.ts";
+import type { AuditEntry } from "../base/auth/audit.ts";
 import { type AuditLimits, AuditLog } from "./audit-log.ts";
 import { silentLogger } from "./logger.ts";
 import { ManualClock } from "./memory/manual-clock.ts";

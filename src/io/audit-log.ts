@@ -4,11 +4,18 @@
  * out, and a line says how many.
  */
 
-import { type Audit, type AuditEntry, type AuditQuery, isRefusal, matches, type RecordedEntry } from "../base/audit.ts";
+import {
+  type Audit,
+  type AuditEntry,
+  type AuditQuery,
+  isRefusal,
+  matches,
+  type RecordedEntry,
+} from "../base/auth/audit.ts";
 import { errnoOf } from "../base/errors.ts";
 import { MiB } from "../base/units.ts";
 import type { Clock, Timer } from "./clock.ts";
-import { type Disk, type DiskFile, unlinkIfThere } from "./disk.ts";
+import { type Disk, type DiskFile, unlinkIfThere } from "./disk/disk.ts";
 import type { Logger } from "./logger.ts";
 
 export type AuditLimits = {

@@ -9,7 +9,7 @@ import { listenForReaders } from "./local-readers.ts";
 import { silentLogger } from "./logger.ts";
 import { descriptorOf } from "./low-water.ts";
 import { NodeClock } from "./node-clock.ts";
-import { systemCalls } from "./system-calls.ts";
+import { systemCalls } from "./system/system-calls.ts";
 import { boundAddress } from "./tcp-network.ts";
 
 const calls = await systemCalls();

@@ -10,7 +10,7 @@
 
 import type net from "node:net";
 import { descriptorOf } from "./low-water.ts";
-import { systemCalls } from "./system-calls.ts";
+import { systemCalls } from "./system/system-calls.ts";
 import { isFromLoopback } from "./tcp-connection.ts";
 import { listenOn } from "./tcp-network.ts";
 

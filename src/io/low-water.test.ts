@@ -8,7 +8,7 @@ import { KiB, MiB } from "../base/units.ts";
 import { HttpClient } from "./http/client.ts";
 import { descriptorOf, LowWater } from "./low-water.ts";
 import { NodeClock } from "./node-clock.ts";
-import { type SystemCalls, systemCalls } from "./system-calls.ts";
+import { type SystemCalls, systemCalls } from "./system/system-calls.ts";
 
 const clock = new NodeClock();
 const calls = await systemCalls();

@@ -7,7 +7,7 @@
  */
 
 import type net from "node:net";
-import type { SystemCalls } from "./system-calls.ts";
+import type { SystemCalls } from "./system/system-calls.ts";
 
 /** Waited for at most: a wake-up is worth little more, and what is behind waits in the kernel's buffer meanwhile. */
 const markBytesMax = 256 * 1024;

@@ -9,8 +9,8 @@ import { type Address, formatAddress } from "../base/address.ts";
 import type { AddressGuard } from "./address-guard.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { type Refused, TcpConnection } from "./tcp-connection.ts";
-import { FrontDoor } from "./tls/front-door.ts";
 import type { MutualTls } from "./tls/mutual-tls.ts";
+import { FrontDoor } from "./tls/tls-listener.ts";
 
 export type TcpLimits = {
   /** Open connections of one listener; more are closed at once. */

@@ -4,7 +4,7 @@
  */
 
 import type net from "node:net";
-import type { SystemCalls } from "./system-calls.ts";
+import type { SystemCalls } from "./system/system-calls.ts";
 
 /** A peer that has sent nothing for so long has nothing on its way. */
 const quietMsMax = 1000;

@@ -5,8 +5,8 @@
 
 import { errnoOf, HeadpondError } from "../base/errors.ts";
 import type { ClusterId } from "../base/ids.ts";
-import { type Disk, readFully, replaceFile } from "../io/disk.ts";
-import { crc32 } from "../io/hash.ts";
+import { type Disk, readFully, replaceFile } from "../io/disk/disk.ts";
+import { crc32 } from "../io/hash/hash.ts";
 
 const metaName = "journal.json";
 const formatVersion = 1;

@@ -15,7 +15,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.
 import type { ClusterId } from "../base/ids.ts";
 import { GiB, MiB } from "../base/units.ts";
 import type { Clock, Timer } from "../io/clock.ts";
-import type { Disk } from "../io/disk.ts";
+import type { Disk } from "../io/disk/disk.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { walDirectory } from "./directory.ts";

@@ -3,7 +3,7 @@
  * reports, and the small files that remember a move. `move/moving-journal.ts` does it.
  */
 
-import type { Disk } from "../io/disk.ts";
+import type { Disk } from "../io/disk/disk.ts";
 import { readCheckedJson, writeCheckedJson } from "./directory.ts";
 
 export type JournalType = "local" | "raft" | "zookeeper";

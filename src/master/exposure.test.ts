@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { digestHex } from "../io/hash.ts";
+import { digestHex } from "../io/hash/hash.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { FakeWorker, TestMaster } from "./master.test-support.ts";
 

@@ -1,16 +1,16 @@
 /** Limits of a master in one place: its own, and those of its parts where they are not the parts' defaults. */
 
-import type { DeadVersionLimits } from "./dead-versions.ts";
-import type { EventLimits } from "./events.ts";
-import type { StoreLookLimits } from "./hooks/store-looks.ts";
-import type { HousekeepingLimits } from "./housekeeping.ts";
-import type { IntentLimits } from "./intents.ts";
+import type { StoreLookLimits } from "./hooks/store-refresh.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
-import type { UpkeepLimits } from "./jobs/upkeep.ts";
+import type { IntentLimits } from "./leader/intents.ts";
 import type { PublishingLimits } from "./policies/publishing.ts";
+import type { UpkeepLimits } from "./replication/replication-manager.ts";
+import type { DeadVersionLimits } from "./services/dead-versions.ts";
+import type { HousekeepingLimits } from "./services/housekeeping.ts";
+import type { EventLimits } from "./state/events.ts";
 import type { SyncLimits } from "./sync/sync.ts";
-import type { WorkerRegistryLimits } from "./worker-registry.ts";
+import type { WorkerRegistryLimits } from "./workers/worker-registry.ts";
 
 export type MasterLimits = {
   /** A master that began to listen less than this ago waits for workers to register before it makes plans or lists of them. */

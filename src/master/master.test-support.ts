@@ -1,19 +1,19 @@
 /** A whole master in one process for tests: local journal on a disk in memory, namespace, RPC on loopback, fake workers. */
 
+import { CallerRates } from "../base/auth/caller-rates.ts";
 import { blockCount } from "../base/blocks.ts";
-import { CallerRates } from "../base/caller-rates.ts";
 import type { WorkerOrder } from "../base/cluster.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { ClusterId, FileVersionId, MasterId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
 import { AuditLog } from "../io/audit-log.ts";
 import type { Clock } from "../io/clock.ts";
-import type { Disk } from "../io/disk.ts";
+import { SecretKeys } from "../io/crypto/seal.ts";
+import type { Disk } from "../io/disk/disk.ts";
 import { silentLogger } from "../io/logger.ts";
 import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
-import { SecretKeys } from "../io/seal.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { LocalJournal } from "../journal/local-journal.ts";
@@ -23,12 +23,12 @@ import { Namespace } from "../namespace/namespace.ts";
 import { MemoryStore } from "../namespace/store/memory-store.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { FaultyUnderStore } from "../under-store/faulty.ts";
-import { MemoryUnderStore } from "../under-store/memory.ts";
-import type { Outside } from "./hooks/outside.ts";
+import { FaultyUnderStore } from "../testing/under-stores/faulty.ts";
+import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
+import type { Outside } from "./hooks/outbound-client.ts";
 import type { MasterLimits } from "./limits.ts";
 import { Master } from "./master.ts";
-import type { OpenUnderStore } from "./under-stores.ts";
+import type { OpenUnderStore } from "./state/under-stores.ts";
 import type { MasterOptions } from "./wiring.ts";
 
 /** By which the workers of a test are parts of its cluster. */

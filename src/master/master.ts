@@ -12,7 +12,7 @@ import type { Role } from "../journal/journal.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers } from "../rpc/server.ts";
 import { type MasterLimits, masterLimits } from "./limits.ts";
-import type { NewestNotices } from "./notices.ts";
+import type { NewestNotices } from "./state/notices.ts";
 import { type MasterOptions, type MasterParts, makeMaster } from "./wiring.ts";
 
 const workerTickMs = 250;

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import type { ClusterId, MasterId, MountId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
-import { digestHex } from "../io/hash.ts";
+import { digestHex } from "../io/hash/hash.ts";
 import { silentLogger } from "../io/logger.ts";
 import { ManualClock } from "../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../io/memory/memory-disk.ts";

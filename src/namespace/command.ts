@@ -6,8 +6,8 @@
  * A command never fails by throwing: its result is `{ ok: true, ... }` or `{ ok: false, error }`.
  */
 
-import type { Grant } from "../base/access.ts";
-import type { EgressRow } from "../base/egress.ts";
+import type { Grant } from "../base/auth/access.ts";
+import type { EgressRow } from "../base/egress/egress.ts";
 import type { ErrorDocument } from "../base/errors.ts";
 import type { Attributes, ContentDigest, FileKind, ListedRow, TtlAction } from "../base/file.ts";
 import type { FileVersionId, InodeId, JobId, MountId, SessionId } from "../base/ids.ts";

@@ -4,9 +4,9 @@
  * raises it when all masters say that they understand the next one. It never goes down: from then on older software cannot join.
  */
 
+import { isSealed } from "../base/auth/sealed.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { isKeptMount } from "../base/kept-mounts.ts";
-import { isSealed } from "../base/sealed.ts";
+import { isKeptMount } from "../base/worker-storage.ts";
 import type { Command, CommandKind } from "./command.ts";
 
 /** The level of a new state. */

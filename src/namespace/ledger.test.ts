@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type EgressRow, egressAmountNames } from "../base/egress.ts";
-import { dayMs, hourMs } from "../base/periods.ts";
+import { type EgressRow, egressAmountNames } from "../base/egress/egress.ts";
+import { dayMs, hourMs } from "../base/egress/periods.ts";
 import { Random } from "../base/random.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
 import { foldedRowsMax, ledgerRowsMax, otherRowsMax } from "./apply/egress.ts";

@@ -3,8 +3,8 @@
  * report that is in it, so that a report counts once however often it is told; and what the meter may spend of which budget.
  */
 
-import { type EgressAmounts, type EgressSubject, egressSubjectNames } from "../base/egress.ts";
-import { type PeriodKind, periodAt, periodStartMs } from "../base/periods.ts";
+import { type EgressAmounts, type EgressSubject, egressSubjectNames } from "../base/egress/egress.ts";
+import { type PeriodKind, periodAt, periodStartMs } from "../base/egress/periods.ts";
 import type { SetAside } from "./command.ts";
 import { hashBytes, hashHigh, hashLow } from "./hash.ts";
 import { egressPrefix } from "./keys.ts";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Grant } from "../base/access.ts";
+import type { Grant } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
 import { accessLevel } from "./feature-level.ts";

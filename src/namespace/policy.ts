@@ -3,7 +3,7 @@
  * never changes: a command puts another one in its place, so whoever kept an answer sees by one comparison whether it still holds.
  */
 
-import type { Grant, Limit } from "../base/access.ts";
+import type { Grant, Limit } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";
 import { credentialPrefix, grantPrefix, policyKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";

@@ -1,6 +1,6 @@
-/** What masters are asked and answer about who may do what: identities, grants, tokens and keys (base/access.ts has the words). */
+/** What masters are asked and answer about who may do what: identities, grants, tokens and keys (base/auth/access.ts has the words). */
 
-import { type Credential, type Grant, type Identification, type Limit, rights } from "../base/access.ts";
+import { type Credential, type Grant, type Identification, type Limit, rights } from "../base/auth/access.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../base/schema.ts";
 
 const RightSchema = oneOf(...rights);

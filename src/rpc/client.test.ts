@@ -3,7 +3,6 @@ import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
 import type { Connection } from "../io/network.ts";
-import { preface } from "./hello.ts";
 import {
   clock,
   loopback,
@@ -13,7 +12,8 @@ import {
   startServer,
   testService,
   until,
-} from "./test-service.ts";
+} from "../testing/rpc-test-service.ts";
+import { preface } from "./hello.ts";
 
 const { echo, wait, blob, count } = testService.methods;
 const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);

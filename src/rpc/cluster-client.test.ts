@@ -6,7 +6,6 @@ import type { Clock } from "../io/clock.ts";
 import { silentLogger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
 import { RunningClock } from "../testing/memory/running-clock.ts";
-import { ClusterClient, type ClusterClientLimits } from "./cluster-client.ts";
 import {
   clientSelf,
   clock,
@@ -16,7 +15,8 @@ import {
   type TestHandlers,
   testService,
   until,
-} from "./test-service.ts";
+} from "../testing/rpc-test-service.ts";
+import { ClusterClient, type ClusterClientLimits } from "./cluster-client.ts";
 
 const { echo, add, wait, count } = testService.methods;
 

@@ -5,8 +5,7 @@
  */
 
 import type { Static } from "typebox";
-import { Alias } from "../base/aliases.ts";
-import type { RecordedEntry } from "../base/audit.ts";
+import type { RecordedEntry } from "../base/auth/audit.ts";
 import {
   ClusterStatus,
   DrainStatus,
@@ -23,12 +22,13 @@ import {
   WorkerOrder,
 } from "../base/cluster.ts";
 import { ClusterLink } from "../base/cluster-chain.ts";
-import { EgressGrouping, EgressReport, EgressStatement } from "../base/egress.ts";
-import { BudgetAllowance, BudgetDemand, BudgetStatus, EgressBudget } from "../base/egress-budget.ts";
+import { BudgetAllowance, BudgetDemand, BudgetStatus, EgressBudget } from "../base/egress/budget.ts";
+import { EgressGrouping, EgressReport, EgressStatement } from "../base/egress/egress.ts";
 import { Attributes, ContentDigest, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
 import { MasterList } from "../base/masters.ts";
+import { Alias } from "../base/models/aliases.ts";
+import { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import { OriginDemand, OriginLease } from "../base/origin-lease.ts";
-import { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/policies.ts";
 import {
   BytesSchema,
   ClusterIdSchema,
@@ -45,8 +45,8 @@ import {
   WorkerIdSchema,
   withHeldPosition,
 } from "../base/schema.ts";
-import { AccessNews } from "./access-news.ts";
 import { AccessChange, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
+import { AccessNews } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";
 import { service, stream, unary } from "./method.ts";
@@ -225,7 +225,7 @@ const AuditRequest = Type.Object({
   limit: Type.Integer({ minimum: 1, maximum: 10_000 }),
 });
 
-/** As `RecordedEntry` of base/audit.ts. */
+/** As `RecordedEntry` of base/auth/audit.ts. */
 const AuditedEntry = Type.Unsafe<RecordedEntry>(
   Type.Object({
     time: Type.String(),

@@ -6,9 +6,9 @@ import { isHeadpondError } from "../base/errors.ts";
 import { silentLogger } from "../io/logger.ts";
 import { ManualClock } from "../io/memory/manual-clock.ts";
 import { MemoryNetwork } from "../io/memory/memory-network.ts";
+import { clientSelf, plainHandlers, serverSelf, type TestHandlers, testService } from "../testing/rpc-test-service.ts";
 import { RpcClient } from "./client.ts";
 import { RpcServer } from "./server.ts";
-import { clientSelf, plainHandlers, serverSelf, type TestHandlers, testService } from "./test-service.ts";
 
 const { echo, wait } = testService.methods;
 const address = { host: "m1", port: 7070 };

@@ -1,4 +1,4 @@
-/** Prices between places on the wire (base/prices.ts). */
+/** Prices between places on the wire (base/egress/prices.ts). */
 
 import { Count, type Static, Type } from "../base/schema.ts";
 

@@ -5,10 +5,6 @@ import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
-import { frameKinds } from "./frame.ts";
-import { firstBytesAreRpc, preface } from "./hello.ts";
-import { Reader } from "./message-reader.ts";
-import { RpcServer } from "./server.ts";
 import {
   clock,
   loopback,
@@ -22,7 +18,11 @@ import {
   startServer,
   testService,
   until,
-} from "./test-service.ts";
+} from "../testing/rpc-test-service.ts";
+import { frameKinds } from "./frame.ts";
+import { firstBytesAreRpc, preface } from "./hello.ts";
+import { Reader } from "./message-reader.ts";
+import { RpcServer } from "./server.ts";
 
 const { echo, wait, count } = testService.methods;
 /** Numbers on the wire, by the order of the service. */

@@ -8,8 +8,8 @@
 
 import { HeadpondError } from "../base/errors.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
-import { equalSecrets, hmacSha256 } from "../io/hash.ts";
-import type { TicketKey } from "./access-news.ts";
+import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
+import type { TicketKey } from "./access-updates.ts";
 
 /** So long may a right to bytes last that was taken back. */
 export const ticketMs = 10 * 60_000;

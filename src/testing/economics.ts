@@ -7,16 +7,16 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import type { LoadPlan } from "../base/cluster.ts";
-import { priceLists } from "../base/default-prices.ts";
+import { priceLists } from "../base/egress/default-prices.ts";
+import { formatDollars } from "../base/egress/price-input.ts";
+import { defaultTable, Prices, type Spot } from "../base/egress/prices.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import type { Place } from "../base/place.ts";
-import { formatDollars } from "../base/price-input.ts";
-import { defaultTable, Prices, type Spot } from "../base/prices.ts";
 import { MiB } from "../base/units.ts";
-import { BlockMap } from "../master/block-map.ts";
 import { LoadPlanner } from "../master/jobs/load-planner.ts";
+import { BlockMap } from "../master/workers/block-map.ts";
 
 const page = new URL("../../docs/economics.md", import.meta.url);
 const machinesPerRegion = 16;

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
-import { xxh64Hex } from "../io/hash.ts";
+import { xxh64Hex } from "../io/hash/hash.ts";
 import { type ClusterOptions, type TestCluster, withCluster } from "./processes/cluster.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
 

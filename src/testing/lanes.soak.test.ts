@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
-import { xxh64Hex } from "../io/hash.ts";
+import { xxh64Hex } from "../io/hash/hash.ts";
 import { withCluster } from "./processes/cluster.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
 import { descriptorsOf, residentBytesOf } from "./processes/process-facts.ts";

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
-import { NodeDisk } from "../io/node-disk.ts";
+import { NodeDisk } from "../io/disk/node-disk.ts";
 import type { Command, CommandKind, CommandOf, Failed, Origin, ResultOf, Stamp } from "../namespace/command.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
 import { Namespace, type NamespaceOptions } from "../namespace/namespace.ts";

@@ -5,7 +5,7 @@ import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { VersionStatus } from "../base/policies.ts";
+import type { VersionStatus } from "../base/models/policies.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";

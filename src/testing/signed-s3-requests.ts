@@ -3,7 +3,7 @@
 import http from "node:http";
 import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "../gateway/s3/signature.ts";
 import { canonicalQuery, decodeUri, encodeUriPath } from "../gateway/s3/uri-encoding.ts";
-import { digestHex } from "../io/hash.ts";
+import { digestHex } from "../io/hash/hash.ts";
 
 export type S3Answer = { readonly status: number; readonly headers: http.IncomingHttpHeaders; readonly body: Buffer };
 

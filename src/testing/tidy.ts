@@ -6,7 +6,7 @@
 import { findCycles, findImports, onlyCode } from "./import-graph.ts";
 
 export type SourceFile = {
-  /** Relative to the repository: `src/io/disk.ts`. */
+  /** Relative to the repository: `src/io/disk/disk.ts`. */
   readonly path: string;
   readonly text: string;
 };
@@ -27,25 +27,32 @@ const borders: Readonly<Record<string, readonly string[]>> = {
   worker: ["base", "io", "rpc", "under-store"],
   client: ["base", "io", "rpc"],
   gateway: ["base", "io", "client"],
-  fuse: ["base", "io", "client"],
   cli: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
-    ...["journal", "master", "worker", "client", "gateway", "fuse"],
+    ...["journal", "master", "worker", "client", "gateway"],
   ],
 };
 
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
-  io: ["tls", "http", "memory"],
+  base: ["models", "egress", "auth"],
+  io: ["system", "hash", "disk", "crypto", "sendfile", "tls", "http", "memory"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
-  master: ["egress", "sync", "jobs", "policies", "hooks"],
-  worker: ["egress", "cache", "files", "peers", "claims", "fetch", "verify", "masters", "loads", "serve"],
-  gateway: ["s3"],
-  cli: ["roles", "artifacts"],
+  "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
+  master: [
+    ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],
+    ...["jobs", "replication", "policies", "hooks", "services", "http"],
+  ],
+  worker: [
+    ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
+    ...["verify", "masters", "loads", "writes", "serve"],
+  ],
+  gateway: ["hub", "s3"],
+  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models"],
 };
 
-const foldersWithNode = ["io", "fuse", "cli", "testing"];
+const foldersWithNode = ["io", "cli", "testing"];
 /** Packages that one file alone may import, so that they can be replaced. */
 const packageHomes: Readonly<Record<string, RegExp>> = {
   lmdb: /^src\/namespace\/store\//,
@@ -133,8 +140,9 @@ function checkImport(
   // Tests at the top of src, benches and examples may enter everywhere.
   if (folder === undefined || folder === "testing") return [];
   if (folder === targetFolder) return isTest(path) ? [] : checkLayers(path, folder, specifier, target);
-  // Tests may use what helps to test, and the real doors.
-  if (isTest(path) && (targetFolder === "testing" || targetFolder === "io")) return [];
+  // Tests may use the test utilities and real I/O.
+  if ((isTest(path) || path.endsWith(".test-support.ts")) && (targetFolder === "testing" || targetFolder === "io"))
+    return [];
   if (targetFolder === undefined) return [`imports ${specifier}, which is in no folder`];
   const allowed = borders[folder];
   if (allowed === undefined) return [`is in the folder ${folder}, which is not in the table of borders`];
@@ -155,7 +163,7 @@ function layerOf(path: string): string | undefined {
   return /^src\/[^/]+\/([^/]+)\//.exec(path)?.[1];
 }
 
-/** `src/io/disk.ts` → `io`; files beside the folders, benches and examples are in none. */
+/** `src/io/disk/disk.ts` → `io`; files beside the folders, benches and examples are in none. */
 function folderOf(path: string): string | undefined {
   return /^src\/([^/]+)\//.exec(path)?.[1];
 }

@@ -10,10 +10,10 @@ import type { AddressInfo } from "node:net";
 import { after, before, test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { AddressGuard } from "../io/address-guard.ts";
+import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
-import { NodeDisk } from "../io/node-disk.ts";
 import { openUnderStore } from "./open.ts";
 
 const closedHost = "127.0.0.9";

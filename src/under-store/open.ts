@@ -2,29 +2,29 @@
 
 import { nearestName } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { copiesDefault, copiesMax, workersUri } from "../base/kept-mounts.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
+import { copiesDefault, copiesMax, workersUri } from "../base/worker-storage.ts";
 import type { AddressGuard } from "../io/address-guard.ts";
 import type { Clock } from "../io/clock.ts";
-import type { Disk } from "../io/disk.ts";
+import type { Disk } from "../io/disk/disk.ts";
 import { HttpClient, type Lanes } from "../io/http/client.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Network } from "../io/network.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
-import { azureOptions, azureSchemes, formatAzureUri, parseAzureUri } from "./azure-place.ts";
-import { formatClusterUri, parseClusterUri } from "./headpond-uri.ts";
-import { HttpUnderStore } from "./http.ts";
-import { formatHubUri, parseHubUri } from "./hub-uri.ts";
-import { LocalUnderStore } from "./local.ts";
+import { azureOptions, azureSchemes, formatAzureUri, parseAzureUri } from "./azure/uri.ts";
+import { formatClusterUri, parseClusterUri } from "./cluster/uri.ts";
+import { formatHubUri, parseHubUri } from "./hub/uri.ts";
+import { LocalUnderStore } from "./local/local.ts";
+import { underStoreMetrics } from "./metrics.ts";
 import { type Environment, OptionReader, type OptionTable, redactOptions } from "./options.ts";
-import { RequestGate, requestLimitsDefault } from "./request-gate.ts";
-import { partSizeBytesDefault, partSizeBytesMax, partSizeBytesMin, type S3Settings, s3Uri } from "./s3-settings.ts";
+import { RequestGate, requestLimitsDefault } from "./requests/gate.ts";
+import { partSizeBytesDefault, partSizeBytesMax, partSizeBytesMin, type S3Settings, s3Uri } from "./s3/settings.ts";
 import { checkKey, type UnderStore } from "./under-store.ts";
-import { underStoreMetrics } from "./under-store-metrics.ts";
+import { HttpUnderStore } from "./web/http.ts";
 import { WorkersUnderStore } from "./workers.ts";
 
 export type OpenUnderStoreDependencies = {
@@ -196,7 +196,7 @@ async function openLocal({ uri, options, random, dependencies }: Opening): Promi
 async function openS3({ uri, options, environment, random, dependencies }: Opening): Promise<UnderStore> {
   const { clock, logger, guard } = dependencies;
   // The SDK takes a fifth of a second to load: only for those who use it.
-  const { S3UnderStore } = await import("./s3.ts");
+  const { S3UnderStore } = await import("./s3/s3.ts");
   const settings = await readS3Settings(uri, options, environment);
   const metrics = underStoreMetrics(dependencies.metrics);
   const limits = { requestsMax: settings.requestsMax };
@@ -256,10 +256,10 @@ async function openGoogle({ uri, options, random, dependencies }: Opening): Prom
   const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
   const [{ ObjectUnderStore }, { ObjectRequests }, { GoogleObjects, googleManners }, { googleTokens }] =
     await Promise.all([
-      import("./object-store.ts"),
-      import("./object-requests.ts"),
-      import("./google-objects.ts"),
-      import("./google-token.ts"),
+      import("./object/object-store.ts"),
+      import("./object/requests.ts"),
+      import("./google/objects.ts"),
+      import("./google/token.ts"),
     ]);
   const settings = {
     ...place,
@@ -300,10 +300,10 @@ async function openAzure({ uri, options, environment, random, dependencies }: Op
   const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
   const [{ ObjectUnderStore }, { ObjectRequests }, { AzureBlobs, azureManners }, { readAzureSettings }] =
     await Promise.all([
-      import("./object-store.ts"),
-      import("./object-requests.ts"),
-      import("./azure-blobs.ts"),
-      import("./azure-settings.ts"),
+      import("./object/object-store.ts"),
+      import("./object/requests.ts"),
+      import("./azure/blobs.ts"),
+      import("./azure/settings.ts"),
     ]);
   const settings = await readAzureSettings(place, options, endpointOf(options.text("endpoint")), environment, clock);
   const metrics = underStoreMetrics(dependencies.metrics);
@@ -357,7 +357,7 @@ async function openHeadpond({ uri, options, random, dependencies }: Opening): Pr
   const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
   const [{ connect }, { HeadpondUnderStore }] = await Promise.all([
     import("../client/connect.ts"),
-    import("./headpond.ts"),
+    import("./cluster/headpond.ts"),
   ]);
   const metrics = underStoreMetrics(dependencies.metrics);
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
@@ -400,9 +400,9 @@ async function openHub({ uri, options, random, dependencies }: Opening): Promise
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const endpoint = endpointOf(options.text("endpoint")) ?? "https://huggingface.co";
   const [{ HubClient }, { HubUnderStore }, { digestHex }] = await Promise.all([
-    import("./hub-client.ts"),
-    import("./hub.ts"),
-    import("../io/hash.ts"),
+    import("./hub/client.ts"),
+    import("./hub/hub.ts"),
+    import("../io/hash/hash.ts"),
   ]);
   // The Hub counts the requests of an account, or of an address, whichever mount they are for.
   const account = token === undefined ? "" : digestHex("sha256", token);

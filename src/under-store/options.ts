@@ -4,11 +4,11 @@
  * given as plain text works, but whoever stores or shows options must pass them through `redactOptions` first.
  */
 
+import { isSealed } from "../base/auth/sealed.ts";
 import { nearestName } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { isSealed } from "../base/sealed.ts";
 import { parseDurationMs, parseSizeBytes } from "../base/units.ts";
-import type { Disk } from "../io/disk.ts";
+import type { Disk } from "../io/disk/disk.ts";
 
 export type OptionKind = "text" | "secret" | "boolean" | "count" | "size" | "duration";
 

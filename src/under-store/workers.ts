@@ -1,14 +1,14 @@
 /**
- * The place of an under store in mounts that have none (`workers://`, base/kept-mounts.ts). It holds nothing: names are those of the namespace, and
- * bytes are on workers, which keep what is written (`worker/loads/kept-writes.ts`). So every change succeeds at once, listings tell nothing that
+ * The place of an under store in mounts that have none (`workers://`, base/worker-storage.ts). It holds nothing: names are those of the namespace, and
+ * bytes are on workers, which keep what is written (`worker/writes/worker-storage-writes.ts`). So every change succeeds at once, listings tell nothing that
  * could take a name away, and whoever comes here for bytes has found no worker that has them.
  */
 
 import { HeadpondError } from "../base/errors.ts";
-import { workersUri } from "../base/kept-mounts.ts";
 import { MiB } from "../base/units.ts";
+import { workersUri } from "../base/worker-storage.ts";
 import type { Clock } from "../io/clock.ts";
-import { digestHex } from "../io/hash.ts";
+import { digestHex } from "../io/hash/hash.ts";
 import type { ListEntry, ListPage, ObjectInfo, UnderStore, UnderStoreTraits, WriteOptions } from "./under-store.ts";
 
 export class WorkersUnderStore implements UnderStore {

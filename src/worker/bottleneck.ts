@@ -5,7 +5,7 @@
 
 import type { WorkerLimit } from "../base/cluster.ts";
 import type { Clock } from "../io/clock.ts";
-import type { MachineLoad } from "../io/machine-load.ts";
+import type { MachineLoad } from "../io/system/machine-load.ts";
 
 export type BottleneckOptions = {
   readonly clock: Clock;

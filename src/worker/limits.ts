@@ -9,14 +9,14 @@ import { type AllowanceLimits, allowanceLimits } from "./egress/allowances.ts";
 import { type MeterLimits, meterLimits } from "./egress/meter.ts";
 import { type ReporterLimits, reporterLimits } from "./egress/reporter.ts";
 import { type FetcherLimits, fetcherLimits } from "./fetch/fetcher.ts";
-import { type OriginSharesLimits, originSharesLimits } from "./fetch/origin-shares.ts";
-import { type OriginLimits, originLimits } from "./fetch/origin-source.ts";
 import { type PeerLimits, peerLimits } from "./fetch/peer-client.ts";
 import { type ModelFilesLimits, modelFilesLimits } from "./files/model-files.ts";
 import type { ClaimsLimits } from "./loads/claims.ts";
 import { type LoadRunnerLimits, loadRunnerLimits } from "./loads/load-runner.ts";
 import { type MasterLinkLimits, masterLinkLimits } from "./masters/master-link.ts";
 import { type WrittenVersionsLimits, writtenVersionsLimits } from "./masters/written-versions.ts";
+import { type OriginSharesLimits, originSharesLimits } from "./origin/shares.ts";
+import { type OriginLimits, originLimits } from "./origin/source.ts";
 import { type ReaderLimits, readerLimits } from "./serve/reader.ts";
 import { type ScrubLimits, scrubLimits } from "./verify/background-scrub.ts";
 

@@ -5,9 +5,9 @@ import type { Clock } from "../io/clock.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
-import { RateMeter } from "./fetch/rate-meter.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
+import { RateMeter } from "./origin/rate-meter.ts";
 import type { Pace } from "./peers/pace.ts";
 import type { DataServer } from "./serve/data-server.ts";
 

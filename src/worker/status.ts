@@ -1,9 +1,9 @@
 /** What a worker says about itself: to the masters that it is attached to, and at `/v1/status`. */
 
 import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
+import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
-import type { PriceView } from "../base/prices.ts";
 import type { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";
 import type { WrittenFile } from "./cache/written-file.ts";

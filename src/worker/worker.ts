@@ -5,9 +5,9 @@
 
 import { type Address, formatAddress } from "../base/address.ts";
 import type { WorkerAddress } from "../base/cluster.ts";
+import type { PriceView } from "../base/egress/prices.ts";
 import type { WorkerId } from "../base/ids.ts";
-import { hubRootDefault } from "../base/model-roots.ts";
-import type { PriceView } from "../base/prices.ts";
+import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
 import { BlockCache } from "./cache/block-cache.ts";
 import { EgressBook } from "./egress/book.ts";

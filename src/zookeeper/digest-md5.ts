@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError } from "../base/errors.ts";
-import { Digest, digestHex } from "../io/hash.ts";
+import { Digest, digestHex } from "../io/hash/hash.ts";
 
 /** The Java servers' name for themselves, whatever they are called. */
 const digestUri = "zookeeper/zk-sasl-md5";

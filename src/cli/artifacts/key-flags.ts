@@ -3,8 +3,8 @@
 import type { Command } from "commander";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
-import type { Context } from "../context.ts";
-import { modelPath } from "../hub-path.ts";
+import type { Context } from "../core/context.ts";
+import { modelPath } from "../core/hub-path.ts";
 import { type ArtifactKey, artifactKey } from "./artifact-key.ts";
 import { type ArtifactOwner, ArtifactSets, missingSet } from "./artifact-sets.ts";
 import { findGpu } from "./gpu.ts";

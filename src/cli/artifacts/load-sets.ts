@@ -4,7 +4,7 @@ import type { JobStatus } from "../../base/cluster.ts";
 import type { Path } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { LoadOptions } from "../../client/connect.ts";
-import type { Context } from "../context.ts";
+import type { Context } from "../core/context.ts";
 import { type ArtifactKey, artifactKey, describeKey, directoryName } from "./artifact-key.ts";
 import { ownerOf, setsOf } from "./key-flags.ts";
 

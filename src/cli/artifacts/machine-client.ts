@@ -3,8 +3,8 @@
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { Context } from "../context.ts";
-import { workerOfMachine } from "../model-directory.ts";
+import type { Context } from "../core/context.ts";
+import { workerOfMachine } from "../core/model-directory.ts";
 
 /** The caller closes it. */
 export async function machineClient(context: Context): Promise<HeadpondClient> {

@@ -9,7 +9,7 @@ import type { Config } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk, DiskLock } from "../../io/disk.ts";
+import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import { readMeta } from "../../journal/directory.ts";
 import { settleMoves } from "../../journal/migration.ts";
 import { formatJournal } from "../../journal/raft/format.ts";

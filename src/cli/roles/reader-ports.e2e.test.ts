@@ -5,7 +5,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { systemCalls } from "../../io/system-calls.ts";
+import { systemCalls } from "../../io/system/system-calls.ts";
 import { freePorts, startConfiguredRole } from "./role-process.ts";
 
 const setting = "/proc/sys/net/ipv4/tcp_congestion_control";

@@ -5,7 +5,7 @@
 
 import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { RecoveryToken } from "../../master/access.ts";
+import type { RecoveryToken } from "../../master/auth/access.ts";
 
 export const recoveryName = "recovery.json";
 export const recoveryMs = 5 * 60_000;

@@ -24,7 +24,7 @@ import { RaftJournal } from "../../journal/raft/raft-journal.ts";
 import type { RaftJournalOptions } from "../../journal/raft/wiring.ts";
 import { readSharedIdentity } from "../../journal/shared/place.ts";
 import { checkIsLocal } from "../../journal/tools/convert.ts";
-import { JournalMarks, voidByMove } from "../../master/journal-marks.ts";
+import { JournalMarks, voidByMove } from "../../master/state/journal-marks.ts";
 import type { CommandResult } from "../../namespace/command.ts";
 import { featureLevelMax } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";

@@ -5,21 +5,21 @@
 
 import { join } from "node:path";
 import { formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
+import { exposureWarning } from "../../base/auth/exposure.ts";
 import { type Config, withSettings } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { exposureWarning } from "../../base/exposure.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
+import { SecretKeys } from "../../io/crypto/seal.ts";
+import { PacedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import { PacedCopier } from "../../io/paced-copy.ts";
-import { SecretKeys } from "../../io/seal.ts";
 import { readBootId } from "../../journal/directory.ts";
 import type { JournalPlace } from "../../journal/move/moving-journal.ts";
 import { verifyJournal } from "../../journal/tools/inspect.ts";
 import { Master } from "../../master/master.ts";
-import { MountSecrets } from "../../master/mount-secrets.ts";
+import { MountSecrets } from "../../master/state/mount-secrets.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";
 import { version } from "../version.ts";

@@ -5,13 +5,13 @@ import { isLoopback } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { DoorCallers } from "../../gateway/door-callers.ts";
+import type { DoorCallers } from "../../gateway/gateway-callers.ts";
 import { clusterS3Keys, fixedS3Keys, type S3Keys } from "../../gateway/s3/keys.ts";
 import { S3Gateway } from "../../gateway/s3/s3.ts";
 import { UploadStore } from "../../gateway/s3/upload-store.ts";
-import type { FileSender } from "../../io/file-sender.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
+import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { Doors } from "./serve.ts";
 
 export type OpenS3 = { readonly handle: HttpHandler; close(): Promise<void> };

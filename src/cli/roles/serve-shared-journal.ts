@@ -6,7 +6,7 @@ import type { Config } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";

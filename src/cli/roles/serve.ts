@@ -1,26 +1,26 @@
 /** What the roles share when they are wired to the real world: doors, and what a running role tells of itself. */
 
 import { readFileSync } from "node:fs";
-import { CallerRates } from "../../base/caller-rates.ts";
+import { CallerRates } from "../../base/auth/caller-rates.ts";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Place } from "../../base/place.ts";
 import { AddressGuard } from "../../io/address-guard.ts";
 import { AuditLog } from "../../io/audit-log.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import type { Lanes } from "../../io/http/client.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { createLogger, type LeveledLogger } from "../../io/pino-logger.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import { SharedRoom } from "../../worker/cache/shared-room.ts";
-import { tlsOf } from "../tls-settings.ts";
+import { tlsOf } from "../core/tls-settings.ts";
 
 export type Doors = {
   readonly clock: Clock;

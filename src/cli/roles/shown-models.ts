@@ -1,10 +1,10 @@
 /** What a worker asks the masters for when it shows READY models as files: which they are, what they consist of, and what `main` means. */
 
-import { splitAlias } from "../../base/aliases.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import { commitPattern } from "../../gateway/hub-named-commits.ts";
+import { commitPattern } from "../../gateway/hub/named-commits.ts";
 import type { ModelCatalogue } from "../../worker/files/model-files.ts";
 
 const modelsMax = 10_000;

@@ -1,10 +1,10 @@
 /** The threads that move a worker's bytes: how many of each kind this machine gets, and near which cards. */
 
 import { availableParallelism } from "node:os";
-import { CardNodes } from "../../io/card-nodes.ts";
-import { FileSender } from "../../io/file-sender.ts";
 import { HttpLanes } from "../../io/http/lanes.ts";
 import type { Logger } from "../../io/logger.ts";
+import { FileSender } from "../../io/sendfile/file-sender.ts";
+import { CardNodes } from "../../io/system/card-nodes.ts";
 import { TlsThreads } from "../../io/tls/tls-threads.ts";
 
 /** Each kind is undefined where the worker's own thread does its work. */

@@ -1,10 +1,10 @@
 /**
  * Whether a caller may make a request of S3, by the bucket and key that it names. What else it touches, such as the source of a copy or the rows of a listing, is found
- * out where it is touched (../door-client.ts). S3 says `AccessDenied` of what is there and of what is not.
+ * out where it is touched (../gateway-client.ts). S3 says `AccessDenied` of what is there and of what is not.
  */
 
-import type { Right } from "../../base/access.ts";
-import { mayHaveAlias } from "../../base/aliases.ts";
+import type { Right } from "../../base/auth/access.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { S3Caller } from "./keys.ts";

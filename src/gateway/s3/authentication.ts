@@ -5,7 +5,7 @@
  */
 
 import type { Clock } from "../../io/clock.ts";
-import { equalSecrets } from "../../io/hash.ts";
+import { equalSecrets } from "../../io/hash/hash.ts";
 import { refuseForeignPage } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { S3Caller, S3Key, S3Keys } from "./keys.ts";

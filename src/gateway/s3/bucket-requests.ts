@@ -6,7 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { bucketConfiguration } from "./bucket-configuration.ts";
 import { listObjects, listVersions } from "./listing.ts";
 import type { MultipartUploads } from "./multipart.ts";

@@ -3,8 +3,8 @@
  * covers. Each is compared when all bytes are there, before anything of them is kept.
  */
 
-import { Digest } from "../../io/hash.ts";
-import { type StreamingDigest, streamingDigest } from "../../io/streaming-digest.ts";
+import { Digest } from "../../io/hash/hash.ts";
+import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
 import { S3Error } from "./s3-error.ts";
 
 const algorithms = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"] as const;

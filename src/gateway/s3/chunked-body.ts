@@ -4,7 +4,7 @@
  * trailing headers"). A piece is handed on before its chunk is verified: whoever stores it must do so only when the body ended well.
  */
 
-import { Digest, digestHex, equalSecrets } from "../../io/hash.ts";
+import { Digest, digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { ChunkSigning } from "./authentication.ts";
 import { S3Error } from "./s3-error.ts";
 import { scopeText, sign } from "./signature.ts";

@@ -4,7 +4,7 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import { judge } from "../../io/http/conditions.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { objectEtag } from "./object-facts.ts";
 import { bucketPath, objectPath } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";

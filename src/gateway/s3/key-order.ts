@@ -7,7 +7,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { objectPath } from "./object-names.ts";
 
 export type KeyRow = {

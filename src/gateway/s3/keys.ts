@@ -4,7 +4,7 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import type { DoorCaller, DoorCallers } from "../door-callers.ts";
+import type { DoorCaller, DoorCallers } from "../gateway-callers.ts";
 
 export type S3Caller = {
   /** For logs and messages; never a secret. */

@@ -2,7 +2,7 @@
 
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { type KeyRow, keysInOrder } from "./key-order.ts";
 import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";
 import { readCount } from "./query-numbers.ts";

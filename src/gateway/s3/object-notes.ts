@@ -6,7 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { contentType } from "../content-type.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { S3Error } from "./s3-error.ts";
 
 const headersAttribute = "s3.headers";

@@ -9,7 +9,7 @@
 import type { Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import type { Departure } from "./departures.ts";
 import { objectEtag } from "./object-facts.ts";
 

@@ -5,7 +5,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { emptyEtag, objectEtag } from "./object-facts.ts";
 import { objectPath } from "./object-names.ts";
 import { S3Error, toS3Error } from "./s3-error.ts";

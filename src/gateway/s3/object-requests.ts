@@ -2,7 +2,7 @@
 
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { accessControlDocument } from "./bucket-configuration.ts";
 import { requireBucket } from "./bucket-requests.ts";
 import { openCopySource } from "./copy-source.ts";

@@ -4,7 +4,7 @@ import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import type { CheckedRequest } from "./authentication.ts";
 import type { CopySource } from "./copy-source.ts";
 import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";

@@ -7,7 +7,7 @@ import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { WrittenFile } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../door-client.ts";
+import type { DoorClient } from "../gateway-client.ts";
 import { objectEtag } from "./object-facts.ts";
 import { keepNotes, type ObjectNotes } from "./object-notes.ts";
 import { S3Error } from "./s3-error.ts";

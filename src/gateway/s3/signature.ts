@@ -3,7 +3,7 @@
  * signature must be. Pure; `authentication.ts` knows requests and callers.
  */
 
-import { digestHex, hmacSha256 } from "../../io/hash.ts";
+import { digestHex, hmacSha256 } from "../../io/hash/hash.ts";
 
 export const signatureAlgorithm = "AWS4-HMAC-SHA256";
 

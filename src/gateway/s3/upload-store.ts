@@ -8,8 +8,8 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../io/disk.ts";
-import { Digest } from "../../io/hash.ts";
+import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
+import { Digest } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { SumKind } from "./checksums.ts";
 import type { ObjectNotes } from "./object-notes.ts";

@@ -11,7 +11,7 @@ import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { AddressGuard } from "../address-guard.ts";
 import type { LowWater, LowWaterMark } from "../low-water.ts";
-import type { SystemCalls } from "../system-calls.ts";
+import type { SystemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { unreadBytes } from "../unread-bytes.ts";
 

@@ -11,10 +11,10 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import { xxh64Hex } from "../hash.ts";
+import { xxh64Hex } from "../hash/hash.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
-import { makeSharedBuffers, SharedBuffer } from "../shared-buffers.ts";
+import { makeSharedBuffers, SharedBuffer } from "../system/shared-buffers.ts";
 import { HttpClient } from "./client.ts";
 import { HttpLanes } from "./lanes.ts";
 

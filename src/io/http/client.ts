@@ -11,7 +11,7 @@ import { KiB } from "../../base/units.ts";
 import type { AddressGuard } from "../address-guard.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { LowWater } from "../low-water.ts";
-import { type SystemCalls, systemCalls } from "../system-calls.ts";
+import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import type { TlsOptions } from "../tls/options.ts";
 import { HttpClientConnection, type Origin } from "./client-connection.ts";

@@ -1,9 +1,9 @@
 /** What the owner of lanes (`lanes.ts`) and a lane (`lane-thread.ts`) say to each other. */
 
 import type { ErrorDocument } from "../../base/errors.ts";
-import type { Seat } from "../card-nodes.ts";
-import type { SenderBell } from "../file-sender-messages.ts";
-import type { SharedMemory } from "../shared-buffers.ts";
+import type { SenderBell } from "../sendfile/file-sender-messages.ts";
+import type { Seat } from "../system/card-nodes.ts";
+import type { SharedMemory } from "../system/shared-buffers.ts";
 import type { PostableClientOptions } from "./client.ts";
 
 /** What a lane is begun with. */

@@ -2,7 +2,7 @@
  * Bodies that are received on threads of their own. A request that is `isBulk` runs in a lane, with connections, TLS, parsing and hashing; its owner
  * decides where the bytes belong and hears of them a few times a block. The lanes are as many as the machine has processors to spare.
  *
- * Promises: the response is read as any other; a place in shared memory (`shared-buffers.ts`) is filled without a copy. A lane that dies takes down the
+ * Promises: the response is read as any other; a place in shared memory (`io/system/shared-buffers.ts`) is filled without a copy. A lane that dies takes down the
  * requests that it had, and another one takes its place.
  */
 
@@ -10,11 +10,11 @@ import { Worker } from "node:worker_threads";
 import { present } from "../../base/assert.ts";
 import { errorFromDocument, HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
-import { CardNodes, isNear, leastBusy, type Seat } from "../card-nodes.ts";
-import type { SenderBell } from "../file-sender-messages.ts";
-import { xxh64 } from "../hash.ts";
+import { xxh64 } from "../hash/hash.ts";
 import type { Logger } from "../logger.ts";
-import { noteWriter, type SharedMemory, sharedMemoryOf } from "../shared-buffers.ts";
+import type { SenderBell } from "../sendfile/file-sender-messages.ts";
+import { CardNodes, isNear, leastBusy, type Seat } from "../system/card-nodes.ts";
+import { noteWriter, type SharedMemory, sharedMemoryOf } from "../system/shared-buffers.ts";
 import type { HttpClientRequest, Lanes, PostableClientOptions } from "./client.ts";
 import { HttpClientResponse } from "./client-response.ts";
 import type { HttpTrailers, LaneData, LaneOrder, LanePlace, LaneReport } from "./lane-messages.ts";

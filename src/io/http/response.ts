@@ -7,10 +7,10 @@ import type { ServerResponse } from "node:http";
 import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { BufferPool } from "../aligned-buffer.ts";
 import type { Clock } from "../clock.ts";
-import type { FileSender } from "../file-sender.ts";
 import { descriptorOf } from "../low-water.ts";
+import type { FileSender } from "../sendfile/file-sender.ts";
+import type { BufferPool } from "../system/aligned-buffer.ts";
 import type { HttpLimits } from "./limits.ts";
 import { clientGone, type HttpRequest } from "./request.ts";
 

@@ -11,8 +11,8 @@ import { listenForReaders } from "../local-readers.ts";
 import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
 import { boundAddress } from "../tcp-network.ts";
-import { FrontDoor } from "../tls/front-door.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
+import { FrontDoor } from "../tls/tls-listener.ts";
 import type { TlsThreads } from "../tls/tls-threads.ts";
 import type { HttpServer } from "./server.ts";
 

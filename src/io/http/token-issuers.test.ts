@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
-import type { TokenIssuer } from "../../base/access.ts";
+import type { TokenIssuer } from "../../base/auth/access.ts";
 import { silentLogger } from "../logger.ts";
 import { ManualClock } from "../memory/manual-clock.ts";
 import { NodeClock } from "../node-clock.ts";

@@ -7,11 +7,11 @@
  */
 
 import type { JSONWebKeySet, JWTPayload } from "jose";
-import type { TokenIssuer } from "../../base/access.ts";
 import { isLoopback } from "../../base/address.ts";
+import type { TokenIssuer } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
-import { digestHex } from "../hash.ts";
+import { digestHex } from "../hash/hash.ts";
 import type { HttpClientRequest } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 

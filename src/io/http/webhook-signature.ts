@@ -3,7 +3,7 @@
  * of their own. Secrets are `whsec_` and base64.
  */
 
-import { equalSecrets, hmacSha256 } from "../hash.ts";
+import { equalSecrets, hmacSha256 } from "../hash/hash.ts";
 
 export type SignedMessage = { readonly id: string; readonly timestampSeconds: number; readonly body: Uint8Array };
 

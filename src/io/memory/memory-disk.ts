@@ -9,7 +9,7 @@
  */
 
 import type { Random } from "../../base/random.ts";
-import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../disk.ts";
+import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../disk/disk.ts";
 import { diskError, MemoryDirectory, MemoryFileNode, NameTree } from "./names.ts";
 import { type SparseBytes, sparsePageBytes } from "./sparse-bytes.ts";
 

@@ -17,9 +17,9 @@ import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { type Issued, issue, makeAuthority } from "./authority.ts";
 import { certificatesIn } from "./certificates.ts";
 import { daysLeft, isOverdue, shownCertificate } from "./expiry.ts";
-import { type Admission, FrontDoor } from "./front-door.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import type { TlsMode } from "./options.ts";
+import { type Admission, FrontDoor } from "./tls-listener.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "headpond-mutual-tls-"));
 after(() => rmSync(directory, { recursive: true }));

@@ -1,6 +1,6 @@
 /** What the owner of TLS threads (`tls-threads.ts`) and one of them (`tls-thread.ts`) say to each other. */
 
-import type { Seat } from "../card-nodes.ts";
+import type { Seat } from "../system/card-nodes.ts";
 import type { AcceptorSettings } from "./acceptor.ts";
 import type { Handshake } from "./handshake.ts";
 

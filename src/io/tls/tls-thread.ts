@@ -7,7 +7,7 @@ import net from "node:net";
 import { parentPort, workerData } from "node:worker_threads";
 import { present } from "../../base/assert.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import { errorNumbers, systemCalls } from "../system-calls.ts";
+import { errorNumbers, systemCalls } from "../system/system-calls.ts";
 import { keepAliveDelayMs, socketAddress } from "../tcp-connection.ts";
 import { TlsAcceptor } from "./acceptor.ts";
 import { handshakeOf } from "./handshake.ts";

@@ -9,10 +9,10 @@
 
 import net from "node:net";
 import { Worker } from "node:worker_threads";
-import { CardNodes, isNear, leastBusy, type Seat } from "../card-nodes.ts";
 import type { Logger } from "../logger.ts";
 import { descriptorOf } from "../low-water.ts";
-import { type SystemCalls, systemCalls } from "../system-calls.ts";
+import { CardNodes, isNear, leastBusy, type Seat } from "../system/card-nodes.ts";
+import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { AcceptorEvents, AcceptorSettings } from "./acceptor.ts";
 import { noteHandshake } from "./handshake.ts";
 import type { TlsOrder, TlsReport, TlsThreadData } from "./tls-thread-messages.ts";

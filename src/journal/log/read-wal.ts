@@ -9,7 +9,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { type Disk, readFully } from "../../io/disk.ts";
+import { type Disk, readFully } from "../../io/disk/disk.ts";
 import { namesIn } from "../directory.ts";
 import {
   type DecodedRecord,

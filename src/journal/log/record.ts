@@ -5,7 +5,7 @@
  */
 
 import { assert } from "../../base/assert.ts";
-import { crc32Of } from "../../io/hash.ts";
+import { crc32Of } from "../../io/hash/hash.ts";
 
 /** The numbers are the format's. */
 export const recordType = {

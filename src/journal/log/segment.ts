@@ -6,7 +6,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
-import { crc32 } from "../../io/hash.ts";
+import { crc32 } from "../../io/hash/hash.ts";
 import {
   type DecodedRecord,
   decodeRecord,

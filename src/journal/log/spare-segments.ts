@@ -7,7 +7,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { formatBytes, KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import { type Disk, type DiskFile, isFullDisk } from "../../io/disk.ts";
+import { type Disk, type DiskFile, isFullDisk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 
 /**

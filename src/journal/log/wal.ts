@@ -14,7 +14,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import { type Disk, type DiskFile, isFullDisk, readFully } from "../../io/disk.ts";
+import { type Disk, type DiskFile, isFullDisk, readFully } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { corruption, encodeSeal, readWal, readWhole, throwFinding, type WalState } from "./read-wal.ts";
 import {

@@ -6,7 +6,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type {
   Entry,

@@ -7,7 +7,7 @@
 import { present } from "../../base/assert.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { configurationOf } from "../../raft/membership.ts";
 import { checkpointDirectory, readBootId, walDirectory, writeMeta } from "../directory.ts";

@@ -8,8 +8,8 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
-import type { Disk, DiskFile } from "../../io/disk.ts";
-import { Xxh64 } from "../../io/hash.ts";
+import type { Disk, DiskFile } from "../../io/disk/disk.ts";
+import { Xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { NodeId } from "../../raft/types.ts";
 import { decodeMessages } from "./codec.ts";

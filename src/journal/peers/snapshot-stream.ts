@@ -6,7 +6,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk, DiskFile } from "../../io/disk.ts";
+import type { Disk, DiskFile } from "../../io/disk/disk.ts";
 import type { NodeId } from "../../raft/types.ts";
 import { encodeMessage, messageBytes } from "./codec.ts";
 import type { PeerConnection } from "./connection.ts";

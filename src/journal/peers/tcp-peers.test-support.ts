@@ -3,7 +3,7 @@
 import type { Address } from "../../base/address.ts";
 import { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { type LogFields, type Logger, silentLogger } from "../../io/logger.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import type { Network } from "../../io/network.ts";

@@ -14,7 +14,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
 import type { Message, NodeId } from "../../raft/types.ts";

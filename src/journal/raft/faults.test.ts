@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
 import {

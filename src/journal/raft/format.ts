@@ -3,7 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { configurationOf } from "../../raft/membership.ts";
 import { checkpointDirectory, walDirectory, writeMeta } from "../directory.ts";
 import { defaultWalLimits, Wal } from "../log/wal.ts";

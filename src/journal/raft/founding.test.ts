@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterId } from "../../base/ids.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { configurationOf } from "../../raft/membership.ts";

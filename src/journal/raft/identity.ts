@@ -10,7 +10,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { configurationFromJson, configurationToJson, membersOf } from "../../raft/membership.ts";
 import type { Configuration, NodeId } from "../../raft/types.ts";
 import { readCheckedJson, writeCheckedJson } from "../directory.ts";

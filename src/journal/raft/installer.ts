@@ -7,7 +7,7 @@
 import { assert } from "../../base/assert.ts";
 import { type HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { SnapshotPoint } from "../../raft/types.ts";
 import type { CheckpointFile, SnapshotMessage } from "../peers/peers.ts";

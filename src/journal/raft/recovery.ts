@@ -9,7 +9,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk, DiskLock } from "../../io/disk.ts";
+import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { configurationOf, decodeConfiguration } from "../../raft/membership.ts";
 import type { LoggedConfiguration, NodeId } from "../../raft/types.ts";

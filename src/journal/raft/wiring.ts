@@ -4,7 +4,7 @@ import type { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { Raft } from "../../raft/raft.ts";

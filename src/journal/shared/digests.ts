@@ -5,7 +5,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { xxh64Hex } from "../../io/hash.ts";
+import { xxh64Hex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Digests } from "../state/digests.ts";
 import { digestName } from "./names.ts";

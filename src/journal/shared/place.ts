@@ -5,7 +5,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
-import type { Disk, DiskLock } from "../../io/disk.ts";
+import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { checkpointDirectory, readCheckedJson, writeCheckedJson } from "../directory.ts";
 import type { Checkpoints } from "../state/checkpoints.ts";

@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StateMachine } from "../journal.ts";
 import { type Checkpoint, sumFile } from "../state/checkpoints.ts";

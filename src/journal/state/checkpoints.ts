@@ -8,8 +8,8 @@
 
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
-import type { Disk } from "../../io/disk.ts";
-import { Xxh64 } from "../../io/hash.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { Xxh64 } from "../../io/hash/hash.ts";
 import { configurationFromJson, configurationToJson } from "../../raft/membership.ts";
 import type { Configuration } from "../../raft/types.ts";
 import { readCheckedJson, writeCheckedJson } from "../directory.ts";

@@ -5,7 +5,7 @@
  * cleanly since. An unclean state from another boot is rebuilt from checkpoint and log.
  */
 
-import { type Disk, isFullDisk } from "../../io/disk.ts";
+import { type Disk, isFullDisk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { checkedJson, readCheckedJson, writeCheckedJson } from "../directory.ts";
 

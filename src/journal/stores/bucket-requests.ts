@@ -11,8 +11,8 @@ import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import { RequestGate, type RequestLimits } from "../../under-store/request-gate.ts";
-import { underStoreMetrics } from "../../under-store/under-store-metrics.ts";
+import { underStoreMetrics } from "../../under-store/metrics.ts";
+import { RequestGate, type RequestLimits } from "../../under-store/requests/gate.ts";
 import { objectBytesMax } from "./shared-store.ts";
 
 export type SharedBucketLimits = Pick<RequestLimits, "attemptsMax" | "backoffMinMs" | "backoffMaxMs" | "pauseMaxMs"> & {

@@ -5,9 +5,9 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
-import type { Disk, DiskFile } from "../../io/disk.ts";
+import type { Disk, DiskFile } from "../../io/disk/disk.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import { readRange } from "../../under-store/range-reader.ts";
+import { readRange } from "../../under-store/requests/range-reader.ts";
 import type { BucketCall, BucketRequests } from "./bucket-requests.ts";
 import { checkedPrefix, checkSharedName } from "./names.ts";
 import { objectBytesMax, type SharedObject, type SharedStore } from "./shared-store.ts";

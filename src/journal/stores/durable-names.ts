@@ -5,7 +5,7 @@
  */
 
 import { errnoOf } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 
 type Directory = {
   /** Names made or seen so far. */

@@ -7,7 +7,7 @@ import { Random } from "../../base/random.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { AccessTokens } from "../../under-store/access-tokens.ts";
+import { AccessTokens } from "../../under-store/object/access-tokens.ts";
 import { SharedGoogleBucket } from "./google-bucket.ts";
 import type { SharedStore } from "./shared-store.ts";
 

@@ -2,18 +2,18 @@
  * A bucket of Google Cloud Storage as the shared store of a journal, by its JSON interface. An object is created on condition that its name has generation 0, which is
  * to say none; a large one by one request, too, so that the condition is judged when all of it is there.
  *
- * Left out: uploads that are resumed. Only who is let in is the business of Google's own library, which knows its many ways (google-token.ts).
+ * Left out: uploads that are resumed. Only who is let in is the business of Google's own library, which knows its many ways (under-store/google/token.ts).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import type { AccessTokens } from "../../under-store/access-tokens.ts";
-import { googleError, googleFailure } from "../../under-store/google-errors.ts";
-import { multipart } from "../../under-store/google-multipart.ts";
+import { googleError, googleFailure } from "../../under-store/google/errors.ts";
+import { multipart } from "../../under-store/google/multipart.ts";
+import type { AccessTokens } from "../../under-store/object/access-tokens.ts";
 import { Bucket, type BucketContent, type BucketObject, type BucketProtocol } from "./bucket.ts";
 import { type BucketCall, BucketRequests, type PreparedRequest, type SharedBucketLimits } from "./bucket-requests.ts";
 import type { SharedObject } from "./shared-store.ts";

@@ -7,7 +7,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { readText } from "../directory.ts";
 
 export type Mount = {

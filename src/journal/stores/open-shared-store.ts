@@ -7,10 +7,10 @@ import { nearestName } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import { googleTokens } from "../../under-store/google-token.ts";
+import { googleTokens } from "../../under-store/google/token.ts";
 import {
   endpointOf,
   parseBucketUri,
@@ -22,7 +22,7 @@ import {
   shownUri,
 } from "../../under-store/open.ts";
 import { type Environment, OptionReader, type OptionTable, redactOptions } from "../../under-store/options.ts";
-import { requestLimitsDefault } from "../../under-store/request-gate.ts";
+import { requestLimitsDefault } from "../../under-store/requests/gate.ts";
 import { SharedDirectory, sharedDirectoryLimitsDefault } from "./shared-directory.ts";
 import type { SharedStore } from "./shared-store.ts";
 

@@ -5,13 +5,13 @@ import path from "node:path";
 import { test } from "node:test";
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { rejectsWith, type SharedStoreHarness, sharedStoreContract } from "../../testing/contracts/shared-store.ts";
 import { SharedDirectory, type SharedDirectoryLimits } from "./shared-directory.ts";
 

@@ -13,7 +13,7 @@
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk, DiskFile } from "../../io/disk.ts";
+import type { Disk, DiskFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { CallWatch, type WatchedCall } from "./call-watch.ts";
 import { DurableNames } from "./durable-names.ts";

@@ -6,7 +6,7 @@
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { type Clock, sleepBy } from "../../io/clock.ts";
-import type { Disk, DiskFile } from "../../io/disk.ts";
+import type { Disk, DiskFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 
 export type TemporaryFilesDependencies = {

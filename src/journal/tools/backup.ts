@@ -9,8 +9,8 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { type Disk, type DiskFile, readFully } from "../../io/disk.ts";
-import { Xxh64 } from "../../io/hash.ts";
+import { type Disk, type DiskFile, readFully } from "../../io/disk/disk.ts";
+import { Xxh64 } from "../../io/hash/hash.ts";
 import { readCheckedJson, writeCheckedJson } from "../directory.ts";
 import type { Entry, SavedCheckpoint } from "../journal.ts";
 import { decodeRecord, encodeRecord, type RecordBuffer, recordBuffer, recordBytes, recordType } from "../log/record.ts";

@@ -1,7 +1,7 @@
 /** Compares two journals at rest: their logs entry by entry, and the digests of checkpoints that both have. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Entry } from "../journal.ts";
 import { checkpointsAtRest, effectiveEntries, journalStatusAtRest } from "./inspect.ts";
 

@@ -6,7 +6,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { configurationOf } from "../../raft/membership.ts";
 import { readMeta, walDirectory, whileAtRest } from "../directory.ts";
 import { readWal, throwFinding } from "../log/read-wal.ts";

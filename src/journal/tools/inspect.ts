@@ -5,7 +5,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { checkpointDirectory, type JournalMeta, namesIn, readMeta, walDirectory } from "../directory.ts";
 import type { Entry } from "../journal.ts";
 import { describeFinding, type Finding, findingOf, readWal, readWhole, throwFinding } from "../log/read-wal.ts";

@@ -9,7 +9,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { configurationFromJson } from "../../raft/membership.ts";
 import { checkpointDirectory, readMeta, whileAtRest } from "../directory.ts";

@@ -8,8 +8,8 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
-import { Xxh64 } from "../../io/hash.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { Xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { checkpointDirectory, readMeta, walDirectory, whileAtRest } from "../directory.ts";
 import type { Entry, SavedCheckpoint } from "../journal.ts";

@@ -7,7 +7,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Entry } from "../journal.ts";
 import type { Finding } from "../log/read-wal.ts";
 import { readSharedCluster } from "../shared/format.ts";

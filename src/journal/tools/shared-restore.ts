@@ -8,7 +8,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Entry } from "../journal.ts";
 import { oneSlotOf } from "../move/shared-target.ts";
 import { claimSharedStore, readSharedCluster } from "../shared/format.ts";

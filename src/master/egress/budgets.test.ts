@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { EgressBudget } from "../../base/egress-budget.ts";
+import type { EgressBudget } from "../../base/egress/budget.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";

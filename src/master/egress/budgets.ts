@@ -5,7 +5,6 @@
  * All changes come from the recorder, one after the other. What is known here is made of the ledger when it is first needed, and after each doubt.
  */
 
-import type { EgressCount } from "../../base/egress.ts";
 import {
   amountOf,
   type BudgetAllowance,
@@ -16,13 +15,14 @@ import {
   countsFor,
   type EgressBudget,
   nearPart,
-} from "../../base/egress-budget.ts";
+} from "../../base/egress/budget.ts";
+import type { EgressCount } from "../../base/egress/egress.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { egressAsideMax, type SetAside } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { Notices } from "../notices.ts";
+import type { Notices } from "../state/notices.ts";
 
 /** Names of the settings that hold them. */
 export const budgetPrefix = "budget/";

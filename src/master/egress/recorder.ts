@@ -3,20 +3,20 @@
  * to tell and not with the fleet. Whether a report is new is decided by the state machine: this one only knows before.
  */
 
+import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import {
   type EgressCount,
   type EgressReport,
   type EgressRow,
   egressAmountNames,
   egressSubjectNames,
-} from "../../base/egress.ts";
-import type { BudgetAllowance, BudgetDemand } from "../../base/egress-budget.ts";
+} from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { egressReportsMax, egressRowsMax } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { Proposer } from "../proposer.ts";
+import type { Proposer } from "../state/proposer.ts";
 import type { EgressBudgets, Settlement } from "./budgets.ts";
 
 /** Reports of so long go together. */

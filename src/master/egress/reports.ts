@@ -8,9 +8,9 @@ import {
   type EgressSums,
   egressAmountNames,
   otherSubjects,
-} from "../../base/egress.ts";
+} from "../../base/egress/egress.ts";
+import { type PeriodKind, periodAt, periodName, periodStartMs } from "../../base/egress/periods.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
-import { type PeriodKind, periodAt, periodName, periodStartMs } from "../../base/periods.ts";
 import type { LedgerRow } from "../../namespace/ledger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 

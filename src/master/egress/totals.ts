@@ -1,6 +1,6 @@
 /** What has come into the ledger since this master began, for Prometheus: a bounded number of sums, whatever users mount and however many places there are. */
 
-import { type EgressRow, otherSubjects } from "../../base/egress.ts";
+import { type EgressRow, otherSubjects } from "../../base/egress/egress.ts";
 
 export const totalsMax = 200;
 

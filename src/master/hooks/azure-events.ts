@@ -4,9 +4,9 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { ToldChange, ToldMessage } from "./change-notices.ts";
 import { type Fields, fields, text } from "./fields.ts";
 import { keySpellings } from "./key-spellings.ts";
-import type { ToldChange, ToldMessage } from "./told-changes.ts";
 
 export function readAzureEvents(body: unknown): ToldMessage {
   const events = (Array.isArray(body) ? body : [body]).map(fields);

@@ -5,7 +5,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Delivery } from "./delivery.ts";
 import { MadeUpWorld, signingSecret } from "./hooks.test-support.ts";
-import { type Mail, type MailBook, mailOf, type Told } from "./mail.ts";
+import { type Mail, type MailBook, mailOf, type Told } from "./outbox.ts";
 
 const hour = 3600_000;
 

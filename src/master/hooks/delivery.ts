@@ -9,9 +9,9 @@ import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import { webhookHeaders } from "../../io/http/webhook-signature.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { OutgoingHook, Receiver } from "./hook-book.ts";
-import { type Mail, type MailBook, mailMax, type Told } from "./mail.ts";
-import type { Outside } from "./outside.ts";
+import type { OutgoingHook, Receiver } from "./hook-store.ts";
+import type { Outside } from "./outbound-client.ts";
+import { type Mail, type MailBook, mailMax, type Told } from "./outbox.ts";
 
 /** How long a message is tried. */
 const triedMs = 24 * 3600_000;

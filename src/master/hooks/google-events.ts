@@ -4,8 +4,8 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { ToldMessage } from "./change-notices.ts";
 import { fields, text } from "./fields.ts";
-import type { ToldMessage } from "./told-changes.ts";
 
 export function readGoogleEvents(body: unknown): ToldMessage {
   const { message, kind, bucket: ownBucket, name } = fields(body);

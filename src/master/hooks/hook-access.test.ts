@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { digestHex } from "../../io/hash.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
@@ -19,8 +19,8 @@ import {
   startHooked,
   tell,
 } from "./hooks.test-support.ts";
-import { LeaderLooks } from "./leader-looks.ts";
-import type { StoreLooks } from "./store-looks.ts";
+import { LeaderLooks } from "./leader-refresh.ts";
+import type { StoreLooks } from "./store-refresh.ts";
 
 const { methods } = masterService;
 

@@ -5,10 +5,10 @@ import { type Path, parsePath } from "../../base/path.ts";
 import type { HookStatus, NewHook } from "../../rpc/hook-schemas.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
-import { type Leadership, stampOf } from "../leadership.ts";
-import { type Hook, type HookBook, hookPrefix, hooksMax, type IncomingHook, shownUrl } from "./hook-book.ts";
+import { type Leadership, stampOf } from "../leader/leadership.ts";
+import { type Hook, type HookBook, hookPrefix, hooksMax, type IncomingHook, shownUrl } from "./hook-store.ts";
 import type { OutgoingHooks } from "./outgoing.ts";
-import type { StoreLooks } from "./store-looks.ts";
+import type { StoreLooks } from "./store-refresh.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;

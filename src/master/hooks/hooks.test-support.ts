@@ -1,12 +1,12 @@
 /** A master with an S3 mount that is in memory, its webhooks, and a world outside of it that a test makes up. */
 
-import { digestHex } from "../../io/hash.ts";
+import { newSecretKey, SecretKeys } from "../../io/crypto/seal.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpClientRequest } from "../../io/http/client.ts";
-import { newSecretKey, SecretKeys } from "../../io/seal.ts";
 import type { NewHook } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { TestMaster } from "../master.test-support.ts";
-import type { Outside } from "./outside.ts";
+import type { Outside } from "./outbound-client.ts";
 
 export const hookSecret = "hpw_0123456789abcdefghijklmnopqrstuvwxyz";
 export const signingSecret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";

@@ -1,9 +1,9 @@
 /** What the Hugging Face Hub tells (https://huggingface.co/docs/hub/webhooks): which repository has changed. Discussions change no files. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { RepositoryKind } from "../../under-store/hub-uri.ts";
+import type { RepositoryKind } from "../../under-store/hub/uri.ts";
+import type { ToldMessage } from "./change-notices.ts";
 import { fields, text } from "./fields.ts";
-import type { ToldMessage } from "./told-changes.ts";
 
 const kinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
 

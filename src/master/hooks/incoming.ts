@@ -10,19 +10,19 @@
  * | 429, 503 | come again, as `Retry-After` says |
  */
 
-import { type Audit, isRefusal } from "../../base/audit.ts";
-import { CallerRates } from "../../base/caller-rates.ts";
+import { type Audit, isRefusal } from "../../base/auth/audit.ts";
+import { CallerRates } from "../../base/auth/caller-rates.ts";
 import { errorTable, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import type { Leadership } from "../leadership.ts";
-import type { HookBook } from "./hook-book.ts";
-import { type LeaderLooks, notNow } from "./leader-looks.ts";
-import { isSigned, type Proof, proveBySecret, proveBySignature, shownSecrets } from "./proofs.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { looksFor } from "./change-notices.ts";
+import type { HookBook } from "./hook-store.ts";
+import { type LeaderLooks, notNow } from "./leader-refresh.ts";
 import { SeenMessages } from "./seen-messages.ts";
 import { type SenderDependencies, Senders } from "./senders.ts";
-import { looksFor } from "./told-changes.ts";
+import { isSigned, type Proof, proveBySecret, proveBySignature, shownSecrets } from "./verify.ts";
 
 export const hooksPath = "/hooks/";
 

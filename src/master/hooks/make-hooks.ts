@@ -1,27 +1,27 @@
 /** Webhooks as a master has them, put together: a leader sends notices and looks at what stores tell; any master hears these, and answers for all. */
 
-import type { Audit } from "../../base/audit.ts";
+import type { Audit } from "../../base/auth/audit.ts";
 import type { Path } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { SecretKeys } from "../../io/crypto/seal.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
-import type { SecretKeys } from "../../io/seal.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
-import type { Leadership } from "../leadership.ts";
-import type { MachineClocks } from "../machine-clocks.ts";
-import type { NewestNotices } from "../notices.ts";
-import type { Proposer } from "../proposer.ts";
-import { HookBook } from "./hook-book.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { MachineClocks } from "../state/machine-clocks.ts";
+import type { NewestNotices } from "../state/notices.ts";
+import type { Proposer } from "../state/proposer.ts";
 import { HookService } from "./hook-service.ts";
+import { HookBook } from "./hook-store.ts";
 import { IncomingHooks } from "./incoming.ts";
-import { LeaderLooks } from "./leader-looks.ts";
-import { MailBook } from "./mail.ts";
+import { LeaderLooks } from "./leader-refresh.ts";
+import type { Outside } from "./outbound-client.ts";
+import { MailBook } from "./outbox.ts";
 import { OutgoingHooks } from "./outgoing.ts";
-import type { Outside } from "./outside.ts";
-import { type StoreLookLimits, StoreLooks } from "./store-looks.ts";
+import { type StoreLookLimits, StoreLooks } from "./store-refresh.ts";
 
 export type HooksDependencies = {
   readonly namespace: Namespace;

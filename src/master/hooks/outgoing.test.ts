@@ -5,7 +5,7 @@ import { readSigned } from "../../io/http/webhook-signature.ts";
 import type { HookStatus, NewHook } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, type TestMaster } from "../master.test-support.ts";
-import type { Notice } from "../notices.ts";
+import type { Notice } from "../state/notices.ts";
 import { addHook, type MadeUpWorld, type Sent, signingSecret, startHooked } from "./hooks.test-support.ts";
 
 const { methods } = masterService;

@@ -10,11 +10,11 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { HookTest } from "../../rpc/hook-schemas.ts";
-import type { Notice } from "../notices.ts";
+import type { Notice } from "../state/notices.ts";
 import { Delivery, repeatedMs } from "./delivery.ts";
-import type { HookBook, OutgoingHook } from "./hook-book.ts";
-import { type MailBook, mailOf } from "./mail.ts";
-import type { Outside } from "./outside.ts";
+import type { HookBook, OutgoingHook } from "./hook-store.ts";
+import type { Outside } from "./outbound-client.ts";
+import { type MailBook, mailOf } from "./outbox.ts";
 
 export type OutgoingDependencies = {
   readonly book: HookBook;

@@ -5,9 +5,9 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { ToldChange, ToldMessage } from "./change-notices.ts";
 import { fields } from "./fields.ts";
 import { keySpellings } from "./key-spellings.ts";
-import type { ToldChange, ToldMessage } from "./told-changes.ts";
 
 export function readS3Events(body: unknown): ToldMessage {
   const { Records: records, Event: event, source, id, detail } = fields(body);

@@ -4,14 +4,14 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import { readAzureEvents } from "./azure-events.ts";
+import type { ToldMessage } from "./change-notices.ts";
 import { fields } from "./fields.ts";
 import { readGoogleEvents } from "./google-events.ts";
-import type { IncomingHook } from "./hook-book.ts";
+import type { IncomingHook } from "./hook-store.ts";
 import { readHubEvents } from "./hub-events.ts";
-import type { Outside } from "./outside.ts";
+import type { Outside } from "./outbound-client.ts";
 import { readS3Events } from "./s3-events.ts";
 import { SnsMessages } from "./sns.ts";
-import type { ToldMessage } from "./told-changes.ts";
 
 export type SenderDependencies = {
   readonly outside: Outside | undefined;

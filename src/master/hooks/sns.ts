@@ -4,9 +4,9 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { SigningCertificate } from "../../io/signing-certificate.ts";
+import { SigningCertificate } from "../../io/crypto/signing-certificate.ts";
 import { type Fields, text } from "./fields.ts";
-import type { Outside } from "./outside.ts";
+import type { Outside } from "./outbound-client.ts";
 
 /** `text`: what its topic was told; absent: it was about the subscription. */
 export type SnsMessage = { readonly id: string; readonly text?: string };

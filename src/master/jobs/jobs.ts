@@ -18,9 +18,8 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Origin } from "../../namespace/command.ts";
 import type { LoadRequest } from "../../rpc/master-service.ts";
-import { stampOf } from "../leadership.ts";
-import type { WorkerOrders } from "../worker-orders.ts";
-import { isServing, type RegisteredWorker } from "../worker-registry.ts";
+import { stampOf } from "../leader/leadership.ts";
+import type { WorkerOrders } from "../leader/worker-orders.ts";
 import {
   isLoad,
   type JobDocument,
@@ -33,7 +32,8 @@ import {
   type StoredJob,
   unplanned,
   writeJobDocument,
-} from "./document.ts";
+} from "../state/job-document.ts";
+import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
 import { endedOn, endedStatus, endedText } from "./status.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { BudgetStatus } from "../../base/egress-budget.ts";
+import type { BudgetStatus } from "../../base/egress/budget.ts";
 import type { Path } from "../../base/path.ts";
 import { exceededBudgets } from "./load-budgets.ts";
 

@@ -1,7 +1,7 @@
 /** Which budgets a load would go beyond, before it begins. Pure. */
 
 import type { LoadPlan } from "../../base/cluster.ts";
-import { amountOf, type BudgetStatus, countsFor, formatAmount } from "../../base/egress-budget.ts";
+import { amountOf, type BudgetStatus, countsFor, formatAmount } from "../../base/egress/budget.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 
 /** What moves over one link. */

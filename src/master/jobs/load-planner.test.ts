@@ -6,7 +6,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import { BlockMap } from "../block-map.ts";
+import { BlockMap } from "../workers/block-map.ts";
 import { LoadPlanner, type PlannedWorker } from "./load-planner.ts";
 
 const blockSizeBytes = 100;

@@ -7,15 +7,15 @@
 
 import { blockCount } from "../../base/blocks.ts";
 import type { LoadPlan } from "../../base/cluster.ts";
-import type { BudgetStatus } from "../../base/egress-budget.ts";
+import type { BudgetStatus } from "../../base/egress/budget.ts";
+import { defaultTable, ownNetwork, Prices, type Spot } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { egressDomain, matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
-import { defaultTable, ownNetwork, Prices, type Spot } from "../../base/prices.ts";
 import { formatBytes } from "../../base/units.ts";
-import { type BlockMap, coverageBytes } from "../block-map.ts";
+import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import { exceededBudgets } from "./load-budgets.ts";
 import { LoadPrice, type LoadPrices } from "./load-price.ts";
 

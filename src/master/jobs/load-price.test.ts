@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { defaultTable, type LinkPrice, Prices, type Spot } from "../../base/egress/prices.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import { defaultTable, type LinkPrice, Prices, type Spot } from "../../base/prices.ts";
-import { BlockMap } from "../block-map.ts";
+import { BlockMap } from "../workers/block-map.ts";
 import { LoadPlanner } from "./load-planner.ts";
 
 const GB = 1e9;

@@ -1,12 +1,12 @@
 /**
  * What a load costs before it begins: bytes and dollars by link, from under stores to regions and from region to region. Workers choose their sources by the
- * same tree (base/egress-routes.ts), so that the plan says what they will do. Pure.
+ * same tree (base/egress/routes.ts), so that the plan says what they will do. Pure.
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
-import type { BudgetStatus } from "../../base/egress-budget.ts";
-import { type BlockSource, sharesOfSources } from "../../base/egress-routes.ts";
-import { microDollars, type PriceView, type Spot } from "../../base/prices.ts";
+import type { BudgetStatus } from "../../base/egress/budget.ts";
+import { microDollars, type PriceView, type Spot } from "../../base/egress/prices.ts";
+import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
 
 export type LoadPrices = {

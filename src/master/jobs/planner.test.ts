@@ -5,9 +5,9 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, MountId, WorkerId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { BlockMap } from "../block-map.ts";
-import { TimeSlices } from "../time-slices.ts";
-import type { JobSeed } from "./document.ts";
+import type { JobSeed } from "../state/job-document.ts";
+import { TimeSlices } from "../state/time-slices.ts";
+import { BlockMap } from "../workers/block-map.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 
 const sizeBytes = 600;

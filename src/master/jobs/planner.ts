@@ -6,27 +6,18 @@
 import type { LoadPlan } from "../../base/cluster.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
+import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { BlockMap } from "../block-map.ts";
-import type { Proposer } from "../proposer.ts";
-import type { TimeSlices } from "../time-slices.ts";
-import type { WorkerOrders } from "../worker-orders.ts";
-import type { WorkerRegistry } from "../worker-registry.ts";
-import { type JobDocument, type JobSeed, packVersions, unplanned, writeJobDocument } from "./document.ts";
+import type { WorkerOrders } from "../leader/worker-orders.ts";
+import type { JobFiles } from "../models/tree-files.ts";
+import { type JobDocument, type JobSeed, packVersions, unplanned, writeJobDocument } from "../state/job-document.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
-
-/** Where a job's files come from. */
-export interface JobFiles {
-  /** All files at or below a path, after the path has been synced. Throws `not-found`, `invalid` beyond `max`. */
-  collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]>;
-  /** Objects at or below `path` whose names the namespace cannot express, as far as is known. */
-  leftOutBelow(path: Path): number;
-  /** The file, if it still is and its current content is this one. */
-  current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined;
-}
 
 export type JobPlannerDependencies = {
   readonly proposer: Proposer;

@@ -3,8 +3,8 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
-import type { Coverage } from "../block-map.ts";
-import { type JobDocument, type JobSeed, unplanned } from "./document.ts";
+import { type JobDocument, type JobSeed, unplanned } from "../state/job-document.ts";
+import type { Coverage } from "../workers/block-map.ts";
 import { JobRun } from "./run.ts";
 
 const worker = "w1" as WorkerId;

@@ -12,9 +12,9 @@ import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/cluste
 import { errorTable, isErrorCode } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { InodeId, JobId, WorkerId } from "../../base/ids.ts";
-import { type BlockMap, type Coverage, coverageBytes } from "../block-map.ts";
-import { SlotSet } from "../slot-set.ts";
-import { type JobDocument, type JobMark, jobFailuresMax, unpackVersions } from "./document.ts";
+import { type JobDocument, type JobMark, jobFailuresMax, unpackVersions } from "../state/job-document.ts";
+import { type BlockMap, type Coverage, coverageBytes } from "../workers/block-map.ts";
+import { SlotSet } from "../workers/slot-set.ts";
 import { jobStatus } from "./status.ts";
 
 export type JobRunLimits = {

@@ -2,7 +2,7 @@
 
 import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan } from "../../base/cluster.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
-import { type JobDocument, writeJobDocument } from "./document.ts";
+import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
 
 /** The outside's view of a job, from its document and its last numbers. */
 export function jobStatus(

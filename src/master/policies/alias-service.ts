@@ -1,16 +1,16 @@
 /** Aliases over RPC: to look them up, and to switch them. What an alias is to lead to must be there. */
 
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/aliases.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import type { Access } from "../access.ts";
-import type { Leadership } from "../leadership.ts";
-import type { Revisions } from "../revisions.ts";
-import { type AliasBook, absent } from "./alias-book.ts";
+import type { Access } from "../auth/access.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { Revisions } from "../models/revisions.ts";
+import { type AliasBook, absent } from "./alias-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
-import type { Alias } from "../../base/aliases.ts";
 import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { Policy, VersionStatus } from "../../base/policies.ts";
+import type { Alias } from "../../base/models/aliases.ts";
+import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../master.test-support.ts";
 

@@ -1,34 +1,34 @@
 /**
- * Carries policies and aliases out, as a part of upkeep (jobs/upkeep.ts), which does the loads: a version that is published is brought to its
+ * Carries policies and aliases out, as a part of upkeep (master/replication/replication-manager.ts), which does the loads: a version that is published is brought to its
  * places; when it is at all of them, aliases go to it; then what it replaces is given up. Each step follows from what is journaled and from
  * what workers hold, so a new leader goes on wherever the last one stopped.
  */
 
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/aliases.ts";
 import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type Area, areasOf } from "../../base/models/placement.ts";
 import type { Path } from "../../base/path.ts";
 import { egressDomain, type Place } from "../../base/place.ts";
-import { type Area, areasOf } from "../../base/spread.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { BlockMap } from "../block-map.ts";
-import type { EventLog } from "../events.ts";
-import type { Lacking, Wish, Wished, Wishes } from "../jobs/wishes.ts";
-import type { Notices } from "../notices.ts";
-import type { Proposer } from "../proposer.ts";
-import type { Revisions } from "../revisions.ts";
-import type { TimeSlices } from "../time-slices.ts";
-import type { WorkerRegistry } from "../worker-registry.ts";
-import type { AliasBook } from "./alias-book.ts";
+import type { Revisions } from "../models/revisions.ts";
+import type { Lacking, Wish, Wished, Wishes } from "../replication/demand.ts";
+import type { EventLog } from "../state/events.ts";
+import type { Notices } from "../state/notices.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { AliasBook } from "./alias-store.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
-import { Holding, type HoldingDependencies } from "./holding.ts";
 import { compareVersions, type ModelLines } from "./model-lines.ts";
-import type { PolicyBook, Rule } from "./policy-book.ts";
+import type { PolicyBook, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
-import type { VersionBook } from "./version-book.ts";
+import { Holding, type HoldingDependencies } from "./retention.ts";
+import type { VersionBook } from "./version-store.ts";
 
 const priorityDefault = 5;
 const remembersMax = 100_000;

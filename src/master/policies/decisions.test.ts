@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { Policy } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
-import type { Policy } from "../../base/policies.ts";
 import { decide, type Version } from "./decisions.ts";
-import type { Governing } from "./policy-book.ts";
+import type { Governing } from "./policy-store.ts";
 
 const series = "/m/chat" as Path;
 

@@ -2,7 +2,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { Governing } from "./policy-book.ts";
+import type { Governing } from "./policy-store.ts";
 
 export type Version = {
   readonly series: Path;

@@ -2,12 +2,12 @@
 
 import type { Path } from "../../base/path.ts";
 import { Automation, type AutomationDependencies } from "./automation.ts";
-import { KeptTrees } from "./kept-trees.ts";
 import { ModelLines, type ModelLinesDependencies } from "./model-lines.ts";
-import { PolicyBook } from "./policy-book.ts";
+import { PolicyBook } from "./policy-store.ts";
 import { Publishing, type PublishingDependencies } from "./publishing.ts";
+import { KeptTrees } from "./revision-trees.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
-import { VersionBook } from "./version-book.ts";
+import { VersionBook } from "./version-store.ts";
 
 type Made = "trees" | "versions" | "lines" | "publishing" | "policies";
 

@@ -3,24 +3,24 @@
  * still kept. A tree is looked through again only when something has changed in it.
  */
 
-import { type Alias, isSameVersion, type ModelVersion } from "../../base/aliases.ts";
 import { isWeightsName } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { belongsToModel } from "../../base/model-files.ts";
-import { hubRootDefault, modelOf, modelRoots, repositoryOf, seriesOf } from "../../base/model-roots.ts";
+import { type Alias, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { belongsToModel } from "../../base/models/model-files.ts";
+import { hubRootDefault, modelOf, modelRoots, repositoryOf, seriesOf } from "../../base/models/model-roots.ts";
+import { compareVersionNames, isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, relativePath } from "../../base/path.ts";
-import { compareVersionNames, isVersionName } from "../../base/version-names.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { EventLog } from "../events.ts";
-import type { Leadership } from "../leadership.ts";
-import { commitOf } from "../revisions.ts";
-import type { TimeSlices } from "../time-slices.ts";
-import type { TreeFiles } from "../tree-files.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { commitOf } from "../models/revisions.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { EventLog } from "../state/events.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import type { Line, Version } from "./decisions.ts";
-import type { KeptTrees } from "./kept-trees.ts";
-import { type Governing, governing, type Rule } from "./policy-book.ts";
-import type { PublishedVersion, VersionBook } from "./version-book.ts";
+import { type Governing, governing, type Rule } from "./policy-store.ts";
+import type { KeptTrees } from "./revision-trees.ts";
+import type { PublishedVersion, VersionBook } from "./version-store.ts";
 
 /** What lies at one path now. */
 export type Model = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };

@@ -1,24 +1,24 @@
 /** Policies over RPC: to look them up and change them, to see what they would do, and which versions of models there are. */
 
-import { isSameVersion, splitAlias } from "../../base/aliases.ts";
 import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import type { PlannedStep, StoredPolicy, VersionState, VersionStatus } from "../../base/models/policies.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
-import type { PlannedStep, StoredPolicy, VersionState, VersionStatus } from "../../base/policies.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import type { Access } from "../access.ts";
-import type { CopyTask } from "../jobs/copies.ts";
+import type { Access } from "../auth/access.ts";
 import type { Jobs } from "../jobs/jobs.ts";
-import type { Upkeep } from "../jobs/upkeep.ts";
-import type { Leadership } from "../leadership.ts";
-import type { TreeFiles } from "../tree-files.ts";
-import type { AliasBook } from "./alias-book.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { CopyTask } from "../replication/copies.ts";
+import type { Upkeep } from "../replication/replication-manager.ts";
+import type { AliasBook } from "./alias-store.ts";
 import { type Automation, nameOf } from "./automation.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
-import { governing } from "./policy-book.ts";
+import { governing } from "./policy-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;

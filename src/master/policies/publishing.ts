@@ -11,16 +11,16 @@ import { type Path, relativePath } from "../../base/path.ts";
 import { formatDuration, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Leadership } from "../leadership.ts";
-import type { Notices } from "../notices.ts";
-import { commitFilesMax, type Revisions } from "../revisions.ts";
-import type { TreeFiles } from "../tree-files.ts";
-import type { UnderStores } from "../under-stores.ts";
-import type { KeptTrees } from "./kept-trees.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { commitFilesMax, type Revisions } from "../models/revisions.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { Notices } from "../state/notices.ts";
+import type { UnderStores } from "../state/under-stores.ts";
 import type { Model } from "./model-lines.ts";
-import type { Rule } from "./policy-book.ts";
+import type { Rule } from "./policy-store.ts";
+import type { KeptTrees } from "./revision-trees.ts";
 import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
-import type { VersionBook } from "./version-book.ts";
+import type { VersionBook } from "./version-store.ts";
 
 export type PublishingLimits = {
   /** After the last change its store is looked at once more. */

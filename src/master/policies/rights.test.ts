@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../../base/path.ts";
-import { digestHex } from "../../io/hash.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { TestMaster } from "../master.test-support.ts";
 

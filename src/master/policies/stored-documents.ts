@@ -4,9 +4,9 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { digestHex } from "../../io/hash.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import type { Documents } from "../../namespace/documents.ts";
-import type { Proposer } from "../proposer.ts";
+import type { Proposer } from "../state/proposer.ts";
 
 /** Of the state's settings. */
 const keyBytesMax = 255;

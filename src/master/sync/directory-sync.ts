@@ -13,8 +13,8 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import type { Proposer } from "../proposer.ts";
-import type { TimeSlices } from "../time-slices.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import { ListingMerge } from "./listing-merge.ts";
 import type { SyncedMount, SyncView } from "./view.ts";
 

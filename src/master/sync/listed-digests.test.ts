@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { MiB } from "../../base/units.ts";
-import { digestHex } from "../../io/hash.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, TestMaster } from "../master.test-support.ts";
 

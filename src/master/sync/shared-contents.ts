@@ -8,17 +8,17 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
-import { isKeptMount } from "../../base/kept-mounts.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isKeptMount } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
 import type { KnownContent, Repository } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import type { BlockMap } from "../block-map.ts";
-import type { Proposer } from "../proposer.ts";
-import type { TimeSlices } from "../time-slices.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import type { BlockMap } from "../workers/block-map.ts";
 import type { SyncedMount } from "./view.ts";
 
 /** Questions under way for one caller. */

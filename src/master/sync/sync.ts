@@ -1,7 +1,7 @@
 /**
  * Metadata sync: the namespace below a mount follows its under store. A name that nobody asked for yet is looked up by one
  * `head`, a directory that was never listed is listed when somebody lists it, and what is older than the mount's interval
- * is looked at anew before it is served (mount-options.ts). On demand, a whole tree is synced, with progress, as long as somebody
+ * is looked at anew before it is served (master/state/mount-options.ts). On demand, a whole tree is synced, with progress, as long as somebody
  * wants it.
  *
  * When the under store cannot be reached, or takes too long, what is known is still served; only what is not known fails, with the
@@ -17,9 +17,9 @@ import type { Logger } from "../../io/logger.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { SyncProgress } from "../../rpc/master-service.ts";
 import type { ListEntry, UnderStore } from "../../under-store/under-store.ts";
-import { type SyncPolicy, syncPolicy } from "../mount-options.ts";
-import type { Proposer } from "../proposer.ts";
-import type { TimeSlices } from "../time-slices.ts";
+import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import { DirectorySync, noCounts } from "./directory-sync.ts";
 import { ListedDigests } from "./listed-digests.ts";
 import { differs, rowOf } from "./listing-merge.ts";

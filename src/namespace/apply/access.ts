@@ -3,7 +3,7 @@
  * again would be lost.
  */
 
-import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/access.ts";
+import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/auth/access.ts";
 import { isWithin, rootPath } from "../../base/path.ts";
 import type { CommandOf, Failed, NamedCredential, ResultOf } from "../command.ts";
 import { fail, isFailed, pathProblem, quote } from "../failure.ts";

@@ -11,8 +11,8 @@ import {
   type EgressSubject,
   egressAmountNames,
   otherSubjects,
-} from "../../base/egress.ts";
-import { dayMs, type PeriodKind, periodAt, periodStartMs } from "../../base/periods.ts";
+} from "../../base/egress/egress.ts";
+import { dayMs, type PeriodKind, periodAt, periodStartMs } from "../../base/egress/periods.ts";
 import {
   type CommandOf,
   egressAsideMax,

@@ -2,8 +2,8 @@
 
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { copiesOf, isKeptMount } from "../../base/kept-mounts.ts";
 import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
+import { copiesOf, isKeptMount } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
 import { fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
 import type { Inode } from "../inode.ts";

@@ -2,7 +2,7 @@
 
 import type { FileSum } from "./store.ts";
 
-/** The part of the disk door (io/disk.ts) that files of a state need. */
+/** The part of the disk door (io/disk/disk.ts) that files of a state need. */
 export interface StoreDisk {
   makeDirectory(path: string): Promise<void>;
   rename(from: string, to: string): Promise<void>;

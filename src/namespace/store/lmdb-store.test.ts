@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import type { Path } from "../../base/path.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { code, NamespaceHarness, ok, Shell } from "../../testing/namespace-harness.ts";
 import { encodeCommand } from "../command-codec.ts";
 import { Namespace } from "../namespace.ts";
@@ -175,7 +175,7 @@ const victim = `
   import { LmdbStore } from ${JSON.stringify(new URL("lmdb-store.ts", import.meta.url).href)};
   import { Namespace } from ${JSON.stringify(new URL("../namespace.ts", import.meta.url).href)};
   import { encodeCommand } from ${JSON.stringify(new URL("../command-codec.ts", import.meta.url).href)};
-  import { NodeDisk } from ${JSON.stringify(new URL("../../io/node-disk.ts", import.meta.url).href)};
+  import { NodeDisk } from ${JSON.stringify(new URL("../../io/disk/node-disk.ts", import.meta.url).href)};
   const store = await LmdbStore.open({ directory: process.argv[1], disk: new NodeDisk() });
   const flush = { rowsTarget: 100, delayMs: 2, sliceRows: 30, rowsMax: 1e6, retryMs: 10 };
   const namespace = new Namespace({ store, limits: { flush } });

@@ -19,7 +19,7 @@ export type LmdbStoreOptions = {
   readonly disk: StoreDisk;
   /** Names the running boot of the machine (Linux: /proc/sys/kernel/random/boot_id). Absent: crashes of the machine are not noticed. */
   readonly bootId?: string;
-  /** Copies the file of a backup (io/paced-copy.ts). Absent: LMDB does, as fast as the disk lets it, which others notice. */
+  /** Copies the file of a backup (io/disk/rate-limited-copy.ts). Absent: LMDB does, as fast as the disk lets it, which others notice. */
   readonly copier?: StoreCopier;
 };
 

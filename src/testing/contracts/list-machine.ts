@@ -4,8 +4,8 @@
  */
 
 import { assert } from "../../base/assert.ts";
-import type { Disk } from "../../io/disk.ts";
-import { xxh64Hex } from "../../io/hash.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { xxh64Hex } from "../../io/hash/hash.ts";
 import type { Entry, StateMachine } from "../../journal/journal.ts";
 
 export type Applied = { readonly index: number; readonly term: number; readonly text: string };

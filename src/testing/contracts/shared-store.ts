@@ -6,7 +6,7 @@
 import { assert } from "../../base/assert.ts";
 import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { objectBytesMax, type SharedStore } from "../../journal/stores/shared-store.ts";
 
 export type SharedStoreHarness = {

@@ -10,7 +10,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { inspectJournal } from "../../journal/tools/inspect.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";

@@ -93,7 +93,9 @@ const faketime =
 test("a wall clock that jumps ends no session and no TTL of a master, and its time never runs backwards", {
   timeout: 120_000,
   skip:
-    faketime === "" ? "libfaketime is not installed (Debian: faketime); leader-clock.test.ts covers the rule" : false,
+    faketime === ""
+      ? "libfaketime is not installed (Debian: faketime); master/state/leader-clock.test.ts covers the rule"
+      : false,
 }, async () => {
   await withJumpingClock(async (cluster, jump) => {
     await using client = connect({ masters: [cluster.masterAddress] });

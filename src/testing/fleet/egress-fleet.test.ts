@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import type { EgressBudget } from "../../base/egress-budget.ts";
+import type { EgressBudget } from "../../base/egress/budget.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { GiB, MiB } from "../../base/units.ts";

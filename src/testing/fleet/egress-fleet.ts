@@ -3,11 +3,11 @@
  * are simulated, and fail. What really moved is counted beside.
  */
 
-import type { EgressBudget } from "../../base/egress-budget.ts";
+import type { EgressBudget } from "../../base/egress/budget.ts";
+import { Prices, type Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { Prices, type Spot } from "../../base/prices.ts";
 import type { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { silentLogger } from "../../io/logger.ts";

@@ -1,6 +1,6 @@
 /** Random troubles of a simulated fleet, from a seed, and how much may leave the origin twice in each. */
 
-import { Prices } from "../../base/prices.ts";
+import { Prices } from "../../base/egress/prices.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { FleetCase, Spell } from "./fleet-simulator.ts";

@@ -9,18 +9,18 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerList } from "../../base/cluster.ts";
+import { Prices, type Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import { Prices, type Spot } from "../../base/prices.ts";
 import { Random } from "../../base/random.ts";
 import { claimServiceLimits } from "../../worker/claims/service.ts";
 import { claimSessionLimits } from "../../worker/claims/session.ts";
 import { type ClaimLimits, claimLimits } from "../../worker/claims/table.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
-import type { Life } from "../../worker/peers/signs-of-life.ts";
+import type { Life } from "../../worker/peers/liveness.ts";
 import type { ConnectionPace } from "../processes/shaped-origin.ts";
 import { FairShares } from "./fair-shares.ts";
 import { FleetTime, ProcessClock } from "./fleet-time.ts";

@@ -1,5 +1,5 @@
 /**
- * Workers that share the budget of one under store, in simulated time: the leader's division (`master/origin-budget.ts`) and the
+ * Workers that share the budget of one under store, in simulated time: the leader's division (`master/origin/rate-limit.ts`) and the
  * workers' shares are the real ones; messages come late or not at all, workers are cut off, leaders change, and the store counts
  * what it is asked for.
  */
@@ -9,8 +9,8 @@ import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-l
 import type { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { OriginBudget, originBudgetLimits } from "../../master/origin-budget.ts";
-import { OriginShares } from "../../worker/fetch/origin-shares.ts";
+import { OriginBudget, originBudgetLimits } from "../../master/origin/rate-limit.ts";
+import { OriginShares } from "../../worker/origin/shares.ts";
 import { readerUrgency } from "../../worker/slots.ts";
 
 const mountId = 1 as MountId;

@@ -2,10 +2,10 @@
 
 import { GiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
-import { DoorCallers } from "../../gateway/door-callers.ts";
 import { FilesGateway } from "../../gateway/files.ts";
-import type { HubOriginSettings } from "../../gateway/hub-origin.ts";
-import { HuggingFaceGateway, type HuggingFaceLimits } from "../../gateway/hugging-face.ts";
+import { DoorCallers } from "../../gateway/gateway-callers.ts";
+import { HuggingFaceGateway, type HuggingFaceLimits } from "../../gateway/hub/hugging-face.ts";
+import type { HubOriginSettings } from "../../gateway/hub/origin.ts";
 import { clusterS3Keys, fixedS3Keys, type S3AnonymousAccess } from "../../gateway/s3/keys.ts";
 import { S3Gateway } from "../../gateway/s3/s3.ts";
 import { UploadStore } from "../../gateway/s3/upload-store.ts";

@@ -10,8 +10,8 @@ import type { Address } from "../../base/address.ts";
 import { present } from "../../base/assert.ts";
 import { KiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
-import { Xxh64 } from "../../io/hash.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import { Xxh64 } from "../../io/hash/hash.ts";
 import type {
   CheckpointFile,
   PeerEvents,

@@ -3,7 +3,7 @@
  * had begun. Without this a journal that a test has given up could go on beside its successor.
  */
 
-import type { Disk, DiskFile, DiskLock } from "../../io/disk.ts";
+import type { Disk, DiskFile, DiskLock } from "../../io/disk/disk.ts";
 
 export type MortalDisk = {
   readonly disk: Disk;

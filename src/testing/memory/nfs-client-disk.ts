@@ -9,7 +9,7 @@
 
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode } from "../../io/disk.ts";
+import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode } from "../../io/disk/disk.ts";
 
 export type LookupCache = "all" | "positive" | "none";
 

@@ -1,6 +1,12 @@
 /** Who may what, as masters would tell the doors: changed by a test while they run. */
 
-import { anonymousCaller, type Caller, type Credential, type Grant, type Identification } from "../../base/access.ts";
+import {
+  anonymousCaller,
+  type Caller,
+  type Credential,
+  type Grant,
+  type Identification,
+} from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 

@@ -6,7 +6,7 @@
 import fs from "node:fs";
 import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { takeFileLock } from "../../io/file-lock.ts";
+import { takeFileLock } from "../../io/disk/file-lock.ts";
 
 export const cacheDirectory = path.resolve(import.meta.dirname, "../../../.cache");
 const pollMs = 200;

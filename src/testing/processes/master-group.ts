@@ -16,10 +16,10 @@ import {
   type StartedRole,
   startConfiguredRole,
 } from "../../cli/roles/role-process.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { openSharedStore } from "../../journal/stores/open-shared-store.ts";
 
 export type MasterGroupOptions = {

@@ -5,7 +5,7 @@
 
 import http from "node:http";
 import type { AddressInfo } from "node:net";
-import { digestHex } from "../../io/hash.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 
 export type HttpFault =
   | {

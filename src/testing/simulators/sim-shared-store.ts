@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { SharedObject, SharedStore } from "../../journal/stores/shared-store.ts";
 import type { MemorySharedStore } from "../memory/memory-shared-store.ts";
 import type { SimProcess } from "./sim-world.ts";

@@ -6,7 +6,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { MemoryStore } from "../../namespace/store/memory-store.ts";
 import { Batch, inodesTable, namesTable, rowsTable, type Store, type Table } from "../../namespace/store/store.ts";
 

@@ -7,17 +7,17 @@
  */
 
 import { present } from "../../base/assert.ts";
-import { areKin } from "../../base/cluster-kin.ts";
+import { areKin } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import { modelOf, modelRoots, repositoryOf } from "../../base/model-roots.ts";
+import { modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
-import { BufferPool, directAlignmentBytes } from "../../io/aligned-buffer.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
+import { BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { blocksPerFileMax, emptyIndexState, type IndexState } from "./block-index.ts";
 import { BufferPairs } from "./buffer-pairs.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";

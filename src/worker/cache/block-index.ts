@@ -12,7 +12,7 @@ import { BlockBitmap, blockCount } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { crc32 } from "../../io/hash.ts";
+import { crc32 } from "../../io/hash/hash.ts";
 
 export const indexMagic = "HPBLKIX1";
 export const checksumBytes = 8;

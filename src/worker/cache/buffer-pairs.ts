@@ -1,7 +1,7 @@
 /** Pairs of buffers for files that must be taken: whoever finds none waits for his turn, instead of going without. */
 
 import { present } from "../../base/assert.ts";
-import { BufferPool, type BufferPoolOptions } from "../../io/aligned-buffer.ts";
+import { BufferPool, type BufferPoolOptions } from "../../io/system/aligned-buffer.ts";
 import { Slots } from "../slots.ts";
 
 export type BufferPair = {

@@ -10,7 +10,7 @@ import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { formatBytes, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk.ts";
+import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Packs } from "./packs.ts";
 import { SharedRoom, type Tenant } from "./shared-room.ts";

@@ -7,7 +7,7 @@
 import { errnoOf } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { replaceFile, unlinkIfThere } from "../../io/disk.ts";
+import { replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";

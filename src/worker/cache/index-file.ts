@@ -5,7 +5,7 @@
  */
 
 import { KiB } from "../../base/units.ts";
-import { type Disk, type DiskFile, unlinkIfThere } from "../../io/disk.ts";
+import { type Disk, type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { IndexEncoder, type IndexRecord, type IndexState } from "./block-index.ts";
 
 /** Records after which the next change rewrites the file instead of growing it. */

@@ -4,8 +4,8 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { RecordingLogger, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import { BlockCache } from "./block-cache.ts";
 

@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import { alignedBuffer } from "../../io/aligned-buffer.ts";
-import type { DiskFile } from "../../io/disk.ts";
-import { xxh64 } from "../../io/hash.ts";
+import type { DiskFile } from "../../io/disk/disk.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { BlockCache } from "./block-cache.ts";
 import { describeFile } from "./descriptor.test-support.ts";
 

@@ -7,7 +7,7 @@
 
 import { Compile } from "typebox/schema";
 import { FileDescriptor } from "../../base/file.ts";
-import { crc32 } from "../../io/hash.ts";
+import { crc32 } from "../../io/hash/hash.ts";
 import { checksumBytes } from "./block-index.ts";
 
 const packMagic = "HPBLKPK1";

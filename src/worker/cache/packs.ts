@@ -6,8 +6,8 @@
  */
 
 import { GiB, MiB } from "../../base/units.ts";
-import { type Disk, type DiskFile, readFully, unlinkIfThere } from "../../io/disk.ts";
-import { xxh64 } from "../../io/hash.ts";
+import { type Disk, type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import {
   decodeGroup,
   encodeGroup,

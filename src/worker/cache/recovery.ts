@@ -10,7 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { type Disk, unlinkIfThere } from "../../io/disk.ts";
+import { type Disk, unlinkIfThere } from "../../io/disk/disk.ts";
 import { decodeIndex, emptyIndexState, type IndexState, isOtherFormat } from "./block-index.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import { IndexFile, type IndexFilePosition } from "./index-file.ts";

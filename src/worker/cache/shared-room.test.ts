@@ -6,11 +6,11 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import { alignedBuffer } from "../../io/aligned-buffer.ts";
-import { xxh64 } from "../../io/hash.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { BlockCache } from "./block-cache.ts";
 import { divideRoom, SharedRoom } from "./shared-room.ts";
 

@@ -4,7 +4,7 @@
  */
 
 import { GiB } from "../../base/units.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 
 /** A tenth of the file system stays free, and this much at most. */
 const reserveShare = 0.1;

@@ -5,7 +5,7 @@
 
 import type { FileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { type DiskFile, unlinkIfThere } from "../../io/disk.ts";
+import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
 export const spoolSuffix = ".spool";

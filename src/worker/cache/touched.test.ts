@@ -3,8 +3,8 @@ import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { chmod, link, open, stat, truncate } from "node:fs/promises";
 import { test } from "node:test";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { workerLimits } from "../limits.ts";
 

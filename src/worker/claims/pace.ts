@@ -1,13 +1,13 @@
 /**
  * How many blocks of a load are claimed at once; pure. What arrives goes to all workers at the same time, so few claims fill their links if the origin fills
  * them, and more would only take up room. But an object store takes its time to begin, and gives each connection a fraction of a link: then the
- * workers get more by more claims (`base/climb.ts`). What counts is how fast the worker in the middle gets on.
+ * workers get more by more claims (`base/adaptive-concurrency.ts`). What counts is how fast the worker in the middle gets on.
  *
  * A claim is a run of blocks that follow each other, and come one after the other: to decide costs processor time each time. A run is as long as takes
  * a fixed time, so where a block takes long it is one block.
  */
 
-import { Climb } from "../../base/climb.ts";
+import { Climb } from "../../base/adaptive-concurrency.ts";
 import { ClaimLead } from "./lead.ts";
 import type { Participant } from "./participant.ts";
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { EgressBudget } from "../../base/egress-budget.ts";
+import type { EgressBudget } from "../../base/egress/budget.ts";
+import { defaultTable, Prices, type Spot } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { defaultTable, Prices, type Spot } from "../../base/prices.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { loadUrgency } from "../slots.ts";
 import { Allowances, allowanceLimits } from "./allowances.ts";

@@ -9,10 +9,10 @@ import {
   type BudgetDemand,
   countsFor,
   type EgressBudget,
-} from "../../base/egress-budget.ts";
+} from "../../base/egress/budget.ts";
+import type { PriceView, Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { PriceView, Spot } from "../../base/prices.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import { readerUrgency, type Urgency } from "../slots.ts";

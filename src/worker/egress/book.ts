@@ -5,8 +5,8 @@
 
 import { errnoOf } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
-import { type Disk, type DiskFile, readFully } from "../../io/disk.ts";
-import { crc32 } from "../../io/hash.ts";
+import { type Disk, type DiskFile, readFully } from "../../io/disk/disk.ts";
+import { crc32 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 
 /** Room for one copy. It is taken when the file is made: a full disk must not stop the counting. */

@@ -1,6 +1,6 @@
 /** Prices between places as masters told them last; the defaults until then. */
 
-import { defaultTable, Prices, type PriceTable, type PriceView } from "../../base/prices.ts";
+import { defaultTable, Prices, type PriceTable, type PriceView } from "../../base/egress/prices.ts";
 
 export class KnownPrices implements PriceView {
   #current = new Prices(defaultTable);

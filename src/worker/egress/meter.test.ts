@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { EgressReport } from "../../base/egress.ts";
+import type { EgressReport } from "../../base/egress/egress.ts";
+import { hourMs } from "../../base/egress/periods.ts";
+import { Prices, type Spot } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { hourMs } from "../../base/periods.ts";
-import { Prices, type Spot } from "../../base/prices.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";

@@ -8,12 +8,12 @@
  * the book before they are told, and told until the masters have them: they count each one once.
  */
 
-import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress.ts";
+import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress/egress.ts";
+import { hourMs } from "../../base/egress/periods.ts";
+import { microDollars, type PriceView, type Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { hourMs } from "../../base/periods.ts";
-import { microDollars, type PriceView, type Spot } from "../../base/prices.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Allowances } from "./allowances.ts";

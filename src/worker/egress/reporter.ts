@@ -3,8 +3,8 @@
  * is asked again; nothing is lost by that, and nothing counted twice.
  */
 
-import type { EgressReport } from "../../base/egress.ts";
-import type { BudgetAllowance, BudgetDemand } from "../../base/egress-budget.ts";
+import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
+import type { EgressReport } from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";

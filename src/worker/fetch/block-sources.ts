@@ -1,8 +1,8 @@
 /** The sources of a block, one attempt each: a peer, somebody who holds it, the under store. What a failure means is decided by who asked. */
 
+import type { Spot } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId, WorkerId } from "../../base/ids.ts";
-import type { Spot } from "../../base/prices.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -10,23 +10,23 @@ import type { Logger } from "../../io/logger.ts";
 import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
+import type { Fill } from "../fill/fill.ts";
+import type { Reception, ReceptionRoom } from "../fill/resources.ts";
+import { OtherPlaces } from "../origin/alternate-paths.ts";
+import { absentBlock, type CutOffDependencies, type Whereabouts, watchCutOff } from "../origin/cut-off.ts";
+import type { OriginShare } from "../origin/share.ts";
+import { changedContent, type OriginDependencies, readOrigin, silentAttemptsMax } from "../origin/source.ts";
+import { QuietFiles, StoodAside } from "../origin/stalled-files.ts";
+import { LateReads } from "../origin/straggler-reads.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { SourcePace } from "../peers/source-pace.ts";
 import type { Slots, Urgency } from "../slots.ts";
-import { absentBlock, type CutOffDependencies, type Whereabouts, watchCutOff } from "./cut-off.ts";
-import type { Fill } from "./fill.ts";
-import { LateReads } from "./late-reads.ts";
-import type { OriginShare } from "./origin-share.ts";
-import { changedContent, type OriginDependencies, readOrigin, silentAttemptsMax } from "./origin-source.ts";
-import { OtherPlaces } from "./other-places.ts";
-import { fetchFromOutside } from "./outside-fetch.ts";
-import type { OutsideSources } from "./outside-sources.ts";
+import { fetchFromOutside } from "./cross-region-fetch.ts";
+import type { OutsideSources } from "./cross-region-sources.ts";
 import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
-import type { PeerQuestion } from "./peer-question.ts";
-import { QuietFiles, StoodAside } from "./quiet-files.ts";
-import type { Reception, ReceptionRoom } from "./reception.ts";
+import type { PeerQuestion } from "./peer-request.ts";
 
 /** A holder that did not give what it holds is not asked for that again for so long. */
 const stuckMs = 60_000;

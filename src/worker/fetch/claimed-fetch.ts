@@ -11,10 +11,10 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { AttemptWatch, untilLookMs } from "../claims/attempt.ts";
 import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession } from "../claims/session.ts";
+import type { Fill } from "../fill/fill.ts";
+import { isStoreSilent } from "../origin/source.ts";
 import type { Members } from "../peers/members.ts";
-import type { Fill } from "./fill.ts";
-import { isStoreSilent } from "./origin-source.ts";
-import type { PeerQuestion } from "./peer-question.ts";
+import type { PeerQuestion } from "./peer-request.ts";
 
 /** So long without a byte or another claimant, and the block counts as not to be had now: a store that throttles, or a small budget, takes its time. */
 const patienceMsMin = 120_000;

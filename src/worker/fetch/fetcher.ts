@@ -14,6 +14,10 @@ import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
+import { type FillBuffers, warmKey } from "../fill/buffers.ts";
+import { Fill } from "../fill/fill.ts";
+import { Reception, type ReceptionLimits, ReceptionRoom } from "../fill/resources.ts";
+import { changedContent, type OriginDependencies } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
@@ -21,14 +25,10 @@ import type { Pace } from "../peers/pace.ts";
 import { readerUrgency, type Urgency } from "../slots.ts";
 import { BlockSources, type SourceDependencies, type SourceEvents } from "./block-sources.ts";
 import { fetchClaimed, fetchRun } from "./claimed-fetch.ts";
-import { Fill } from "./fill.ts";
-import { type FillBuffers, warmKey } from "./fill-buffers.ts";
+import type { OutsideSources } from "./cross-region-sources.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
-import { changedContent, type OriginDependencies } from "./origin-source.ts";
-import type { OutsideSources } from "./outside-sources.ts";
 import { OwnedFetch } from "./owned-fetch.ts";
 import type { PeerClient } from "./peer-client.ts";
-import { Reception, type ReceptionLimits, ReceptionRoom } from "./reception.ts";
 
 export type FetcherLimits = ReceptionLimits & {
   /** Sources tried for one block before it counts as not to be had now. */

@@ -5,7 +5,7 @@ import type { WorkerAddress } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { localPlace } from "../../base/place.ts";
-import { xxh64Hex } from "../../io/hash.ts";
+import { xxh64Hex } from "../../io/hash/hash.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { checksumHeader } from "../../rpc/worker-service.ts";

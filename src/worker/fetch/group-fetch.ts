@@ -6,20 +6,20 @@
  * finds out why.
  */
 
+import type { Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
-import type { Spot } from "../../base/prices.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
-import { xxh64 } from "../../io/hash.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import { CachedFile, equalBytes, type SmallContent } from "../cache/cached-file.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
+import type { OriginShares } from "../origin/shares.ts";
 import type { Members } from "../peers/members.ts";
-import type { OriginShares } from "./origin-shares.ts";
-import type { OutsideSources } from "./outside-sources.ts";
+import type { OutsideSources } from "./cross-region-sources.ts";
 import type { GroupRequest } from "./peer-client.ts";
 
 export type GroupFetchDependencies = {

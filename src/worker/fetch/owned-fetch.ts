@@ -9,16 +9,16 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
+import type { Fill } from "../fill/fill.ts";
+import type { Reception } from "../fill/resources.ts";
+import { isStoreSilent } from "../origin/source.ts";
 import { type BlockChains, giverOf } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { chooseSource } from "../peers/source-choice.ts";
 import type { BlockSources } from "./block-sources.ts";
-import type { Fill } from "./fill.ts";
-import { isStoreSilent } from "./origin-source.ts";
-import type { PeerQuestion } from "./peer-question.ts";
-import type { Reception } from "./reception.ts";
+import type { PeerQuestion } from "./peer-request.ts";
 
 /** Times that an owner is asked whom to go to, before it has to give the block itself. */
 const turnsMax = 3;

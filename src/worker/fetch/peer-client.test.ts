@@ -6,7 +6,7 @@ import { HttpClientResponse } from "../../io/http/client-response.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { checksumHeader } from "../../rpc/worker-service.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { Fill } from "./fill.ts";
+import { Fill } from "../fill/fill.ts";
 import { PeerClient, peerLimits } from "./peer-client.ts";
 
 test("a worker that gives what it holds is not blamed while there is no room for it here", async () => {

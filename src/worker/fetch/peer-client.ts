@@ -25,9 +25,9 @@ import {
 } from "../../rpc/worker-service.ts";
 import type { CachedFile, SmallContent } from "../cache/cached-file.ts";
 import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReply } from "../claims/wire.ts";
+import type { Fill } from "../fill/fill.ts";
+import type { Life } from "../peers/liveness.ts";
 import type { OwnPace } from "../peers/pace.ts";
-import type { Life } from "../peers/signs-of-life.ts";
-import type { Fill } from "./fill.ts";
 import { receiveBlock } from "./receive-block.ts";
 
 export type PeerLimits = {

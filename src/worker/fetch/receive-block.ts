@@ -6,7 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { tailBytes } from "../../rpc/worker-service.ts";
-import type { Fill } from "./fill.ts";
+import type { Fill } from "../fill/fill.ts";
 
 export type ReceiveOptions = {
   /** The checksum of the whole block follows its last byte. */

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
-import type { DiskFile, OpenMode, OpenOptions } from "../../io/disk.ts";
+import type { DiskFile, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 

@@ -10,11 +10,11 @@
 import type { ShownModel } from "../../base/cluster.ts";
 import { errnoOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { repositoryName } from "../../base/model-roots.ts";
+import { repositoryName } from "../../base/models/model-roots.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk.ts";
-import type { Links } from "../../io/links.ts";
+import type { Disk } from "../../io/disk/disk.ts";
+import type { Links } from "../../io/disk/links.ts";
 import type { Logger } from "../../io/logger.ts";
 import { shownModelsMax } from "../../rpc/master-service.ts";
 import type { BlockCache, CacheOutlets } from "../cache/block-cache.ts";

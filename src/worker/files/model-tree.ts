@@ -17,9 +17,9 @@
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { type Disk, readFully } from "../../io/disk.ts";
-import { digestHex, xxh64 } from "../../io/hash.ts";
-import type { Links } from "../../io/links.ts";
+import { type Disk, readFully } from "../../io/disk/disk.ts";
+import type { Links } from "../../io/disk/links.ts";
+import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
 

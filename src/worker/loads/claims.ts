@@ -19,8 +19,8 @@ import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReques
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
+import { SignsOfLife, signsOfLifeLimits } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
-import { SignsOfLife, signsOfLifeLimits } from "../peers/signs-of-life.ts";
 import { loadUrgency } from "../slots.ts";
 
 /** A load's own urgency comes with its own start of the block, and counts if it is higher. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerOrder } from "../../base/cluster.ts";
-import type { EgressBudget } from "../../base/egress-budget.ts";
+import type { EgressBudget } from "../../base/egress/budget.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { mountId, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";

@@ -1,6 +1,6 @@
 /** Which cluster a worker belongs to: the one whose files its cache holds, else that of the first master that tells it. */
 
-import { areKin } from "../../base/cluster-kin.ts";
+import { areKin } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";

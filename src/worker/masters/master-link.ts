@@ -6,13 +6,13 @@
 
 import { backoffMs } from "../../base/backoff.ts";
 import type { Holding, WorkerAddress, WorkerOrder } from "../../base/cluster.ts";
+import type { PriceTable } from "../../base/egress/prices.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import type { PriceTable } from "../../base/prices.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { AccessNews } from "../../rpc/access-news.ts";
+import type { AccessNews } from "../../rpc/access-updates.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { ChangeSet } from "../cache/change-set.ts";

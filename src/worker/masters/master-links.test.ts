@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Holding, WorkerOrder } from "../../base/cluster.ts";
+import { defaultTable, type PriceTable, type Spot } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, MasterId, WorkerId } from "../../base/ids.ts";
-import { defaultTable, type PriceTable, type Spot } from "../../base/prices.ts";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";

@@ -3,7 +3,7 @@
  * before the writer has its answer: whoever then reads the new file finds it. Nobody is served a byte of it before the masters say that
  * it is complete, with the content that was written. The writer tells them right after it has heard of us, so they are asked soon, and then
  * less and less often; a writer that has died never does. The same holds for what is written through another worker and copied to this one
- * meanwhile (`loads/offered-copies.ts`).
+ * meanwhile (`worker/writes/offered-copies.ts`).
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import { Crc32c } from "../../io/crc32c.ts";
+import { Crc32c } from "../../io/hash/crc32c.ts";
 import { ChangeSet } from "../cache/change-set.ts";
 import { chooseEvictions, unevictableBytes } from "../cache/eviction.ts";
 import { loadUrgency, readerUrgency, Slots } from "../slots.ts";

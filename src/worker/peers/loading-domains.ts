@@ -1,7 +1,7 @@
 /** Which egress domains load a file at the same time, as load orders say: they bring in its blocks together. */
 
+import type { Spot } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
-import type { Spot } from "../../base/prices.ts";
 
 /** So long counts what a worker of another domain says of a load that no order has told of. */
 const heardMs = 10_000;

@@ -1,9 +1,9 @@
 /** Who is live, as the masters' versioned list says, and what that means here: the workers of this egress domain. */
 
 import type { ListedWorker } from "../../base/cluster.ts";
+import { type Spot, spotOfPlace } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { egressDomain, type Place } from "../../base/place.ts";
-import { type Spot, spotOfPlace } from "../../base/prices.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
 import type { Clock } from "../../io/clock.ts";
 

@@ -5,9 +5,9 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import { equalSecrets } from "../../io/hash.ts";
+import { equalSecrets } from "../../io/hash/hash.ts";
 import type { PeerCertificate } from "../../io/network.ts";
-import type { AccessNews, TicketKey } from "../../rpc/access-news.ts";
+import type { AccessNews, TicketKey } from "../../rpc/access-updates.ts";
 import { checkTicket, refusal, type TicketSubject } from "../../rpc/tickets.ts";
 
 /** Of masters that were heard of, the newest; each start of one brings another. */

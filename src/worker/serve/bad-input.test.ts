@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import net from "node:net";
 import { test } from "node:test";
 import type { JobId } from "../../base/ids.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { indexMagic } from "../cache/block-index.ts";
 import { RecordingLogger, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 

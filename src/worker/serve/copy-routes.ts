@@ -6,12 +6,12 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { BufferPool } from "../../io/aligned-buffer.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import { copyBodyBytesMax, copyLines, keptStatus, parseCopyConfirmation, parseCopyOffer } from "../loads/copy-wire.ts";
-import type { OfferedCopies } from "../loads/offered-copies.ts";
+import { copyBodyBytesMax, copyLines, keptStatus, parseCopyConfirmation, parseCopyOffer } from "../writes/copy-wire.ts";
+import type { OfferedCopies } from "../writes/offered-copies.ts";
 
 export type CopyRoutesDependencies = {
   readonly cache: Pick<BlockCache, "arriving">;

@@ -15,7 +15,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Listener } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { TlsThreads } from "../../io/tls/tls-threads.ts";
-import { partHeader, ticketHeader } from "../../rpc/access-news.ts";
+import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";

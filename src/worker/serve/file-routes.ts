@@ -3,10 +3,10 @@
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
-import type { FileSender } from "../../io/file-sender.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { ByteSink, Reader } from "./reader.ts";
 

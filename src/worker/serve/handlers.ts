@@ -5,7 +5,7 @@ import type { Handlers } from "../../rpc/server.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { FillBuffers } from "../fetch/fill-buffers.ts";
+import type { FillBuffers } from "../fill/buffers.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { scrub } from "../verify/scrub.ts";
 import type { Admission } from "./admission.ts";

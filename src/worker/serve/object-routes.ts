@@ -2,21 +2,21 @@
  * `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>&file=<fileVersionId>`: a body goes through to the under store, whole or not at all. A
  * `content-length` and the optional header `x-headpond-sha256` are checked before the under store makes it visible. With a length and a
  * `file`, the bytes stay in the cache as that version, once it is complete (`masters/written-versions.ts`). In a mount without a store they are
- * kept there, and by other workers, before the writer is answered (`loads/kept-writes.ts`).
+ * kept there, and by other workers, before the writer is answered (`worker/writes/worker-storage-writes.ts`).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { type MountId, parseFileVersionId } from "../../base/ids.ts";
-import { isKeptMount } from "../../base/kept-mounts.ts";
 import { joinPath, type Path } from "../../base/path.ts";
-import { Digest } from "../../io/hash.ts";
+import { isKeptMount } from "../../base/worker-storage.ts";
+import { Digest } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { checkFileKey } from "../../under-store/under-store.ts";
 import type { EgressMeter } from "../egress/meter.ts";
-import type { UnderStores } from "../fetch/under-stores.ts";
-import type { KeptWrites } from "../loads/kept-writes.ts";
 import type { WrittenVersions } from "../masters/written-versions.ts";
+import type { UnderStores } from "../origin/under-stores.ts";
+import type { KeptWrites } from "../writes/worker-storage-writes.ts";
 
 /** One object; larger ones are written by other means. */
 const objectBytesMax = 5 * 1024 ** 4;

@@ -25,8 +25,8 @@ import {
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { Fill } from "../fetch/fill.ts";
 import { groupBytesMax, groupFilesMax, paceHeader } from "../fetch/peer-client.ts";
+import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { sentOn, type Turn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";

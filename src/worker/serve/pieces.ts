@@ -1,6 +1,6 @@
 /** Pieces of one body on their way out: each gives its memory back when it has left. The first that cannot be sent ends the body. */
 
-import type { Loan } from "../fetch/fill-buffers.ts";
+import type { Loan } from "../fill/buffers.ts";
 
 export class PiecesUnderWay {
   readonly #writes = new Set<Promise<void>>();

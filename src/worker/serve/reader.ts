@@ -4,19 +4,19 @@
  * only after the digest matched.
  */
 
-import { Climb } from "../../base/climb.ts";
+import { Climb } from "../../base/adaptive-concurrency.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { BufferPool } from "../../io/aligned-buffer.ts";
 import type { Clock } from "../../io/clock.ts";
-import { sharedMemoryOf } from "../../io/shared-buffers.ts";
+import type { BufferPool } from "../../io/system/aligned-buffer.ts";
+import { sharedMemoryOf } from "../../io/system/shared-buffers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { FillBuffers, Loan } from "../fetch/fill-buffers.ts";
+import type { FillBuffers, Loan } from "../fill/buffers.ts";
 import { readerUrgency } from "../slots.ts";
 import type { FileDigests, PassingDigest } from "../verify/file-digest.ts";
 import { PiecesUnderWay } from "./pieces.ts";
@@ -56,7 +56,7 @@ export type ByteSink = {
    * asked for if the file did not give more. Absent: the sink takes bytes only.
    */
   readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
-  /** As `write`, by a thread, for bytes in a shared buffer (`io/shared-buffers.ts`); nothing else is on its way meanwhile. */
+  /** As `write`, by a thread, for bytes in a shared buffer (`io/system/shared-buffers.ts`); nothing else is on its way meanwhile. */
   readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
 };
 

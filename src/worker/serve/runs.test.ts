@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { xxh64 } from "../../io/hash.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import { runHeader } from "../../rpc/worker-service.ts";
 import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
 

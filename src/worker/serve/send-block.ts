@@ -6,14 +6,14 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import type { BufferPool } from "../../io/aligned-buffer.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { FileSender } from "../../io/file-sender.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { Fill } from "../fetch/fill.ts";
-import type { FillBuffers, Loan } from "../fetch/fill-buffers.ts";
+import type { FillBuffers, Loan } from "../fill/buffers.ts";
+import type { Fill } from "../fill/fill.ts";
 import type { Urgency } from "../slots.ts";
 import { PiecesUnderWay } from "./pieces.ts";
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
-import { xxh64 } from "../../io/hash.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";

@@ -4,8 +4,8 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 

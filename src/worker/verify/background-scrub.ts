@@ -12,7 +12,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { FillBuffers } from "../fetch/fill-buffers.ts";
+import type { FillBuffers } from "../fill/buffers.ts";
 import { loadUrgency, type Urgency } from "../slots.ts";
 import { isRight } from "./scrub.ts";
 

@@ -1,0 +1,127 @@
+/** Places and prices as people type them: `us-east-1`, `AWS / us-east-1`, `$0.02/GB`, `2 cents`, `10Gbit/s`. Pure. */
+
+import { HeadpondError } from "../errors.ts";
+import { parseSizeBytes } from "../units.ts";
+import { internet, type Spot } from "./prices.ts";
+
+/** More a GB than anybody asks: a price for a TB, or in another currency. */
+export const dollarsPerGbMax = 10;
+/** Less is a typing error: a model would take months. */
+const bytesPerSecondMin = 1000;
+const spotLengthMax = 400;
+
+/** Names that others use for the clouds of the defaults. */
+const cloudNames: Readonly<Record<string, string>> = {
+  amazon: "aws",
+  google: "gcp",
+  gce: "gcp",
+  microsoft: "azure",
+  oracle: "oci",
+  hf: "huggingface",
+  r2: "cloudflare",
+};
+
+/** How clouds name their regions, so that a region alone says whose it is. */
+const regionNames: readonly (readonly [cloud: string, name: RegExp])[] = [
+  ["aws", /^[a-z]{2}(-gov)?-(north|south|east|west|central|northeast|northwest|southeast|southwest)-\d$/],
+  ["gcp", /^(us|europe|asia|australia|me|africa|northamerica|southamerica)-[a-z]+\d{1,2}$/],
+  ["azure", /^(north|south|east|west|central)[a-z]*(us|europe|asia|india)\d?$/],
+];
+
+/** `aws/us-east-1`, or `internet`. A place down to the host names its region. Throws `invalid`. */
+export function parseSpot(text: string): Spot {
+  const pattern = parseSpotPattern(text);
+  if (!/[*|]/.test(pattern) && (pattern === internet || pattern.includes("/"))) return pattern as Spot;
+  throw new HeadpondError(
+    "invalid",
+    `${JSON.stringify(text.slice(0, 80))} is no place: write cloud/region, e.g. aws/us-east-1, or internet`,
+  );
+}
+
+/**
+ * A pattern over places as `Prices` takes it. `known`: places that this cluster has, which make `us-east-1` or `cellar` whole. Throws
+ * `invalid`.
+ */
+export function parseSpotPattern(text: string, known: readonly string[] = []): string {
+  const typed = text
+    .trim()
+    .toLowerCase()
+    .replace(/\s*([/|])\s*/g, "$1")
+    .replace(/\/+$/, "");
+  const refuse = (why: string): HeadpondError =>
+    new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} names no place: ${why}`);
+  if (typed === "*" || typed === "any" || typed === "all" || typed === "*/*") return "*";
+  if (typed === internet) return internet;
+  if (typed.length > spotLengthMax || !/^[a-z0-9*][a-z0-9._*|-]*(\/[a-z0-9*][a-z0-9._*|-]*){0,3}$/.test(typed)) {
+    throw refuse("write aws/us-east-1, aws/us-*, aws/*, internet or *");
+  }
+  const [first = "", region] = typed.split("/");
+  if (region !== undefined) return `${cloudNames[first] ?? first}/${region}`;
+  const cloud = cloudNames[first] ?? first;
+  const homes = known.filter((spot) => spot.split("/")[1] === first);
+  if (homes.length > 1) throw refuse(`it is in ${homes.join(" and in ")}: say which`);
+  if (homes[0] !== undefined) return homes[0];
+  if (known.some((spot) => spot.startsWith(`${cloud}/`)) || Object.values(cloudNames).includes(cloud)) {
+    return `${cloud}/*`;
+  }
+  const owner = regionNames.find(([, name]) => name.test(first))?.[0];
+  if (owner === undefined) throw refuse(`say in which cloud it is, e.g. aws/${first}`);
+  return `${owner}/${first}`;
+}
+
+/** `0.02`, `$0.02/GB`, `2 cents`, `20 USD/TB` → dollars a GB. Throws `invalid`. */
+export function parseDollarsPerGb(text: string): number {
+  const shown = JSON.stringify(text.slice(0, 80));
+  const match =
+    /^(\$|usd)?\s*(\d+(?:[.,]\d+)?|[.,]\d+)\s*(\$|usd|dollars?|¢|c|cts?|cents?)?\s*(?:(?:\/|per|an?)\s*([gt]i?b))?$/i.exec(
+      text.trim(),
+    );
+  if (match === null) {
+    const why = text.trim().startsWith("-") ? "a price is not below 0" : "write e.g. 0.02, $0.02/GB or 2 cents";
+    throw new HeadpondError("invalid", `${shown} is no price: ${why}`);
+  }
+  const [, , number = "", coin = "", unit = "gb"] = match;
+  const isCents = /^(¢|c|ct)/i.test(coin);
+  const gigabytes = parseSizeBytes(`1${unit}`) / 1e9;
+  const dollars = Number(number.replace(",", ".")) / (isCents ? 100 : 1) / gigabytes;
+  return checkDollarsPerGb(Math.round(dollars * 1e6) / 1e6);
+}
+
+/** Throws `invalid`. */
+export function checkDollarsPerGb(dollars: number): number {
+  if (Number.isFinite(dollars) && dollars >= 0 && dollars <= dollarsPerGbMax) return dollars;
+  throw new HeadpondError(
+    "invalid",
+    `$${dollars}/GB is no price: it is from 0 to ${dollarsPerGbMax}. Clouds ask some cents a GB; is it meant for a TB?`,
+  );
+}
+
+/** `10Gbit/s`, `10 Gbps`, `1.25GB/s` → bytes per second. Throws `invalid`. */
+export function parseRate(text: string): number {
+  const bits = /^(\d+(?:\.\d+)?)\s*([kmgt])?(?:bit\/s|bits\/s|bps|b\/s|bit)$/i.exec(text.trim());
+  const isBytes = /\d\s*[kKmMgGtT]?i?B(\/s)?$/.test(text.trim());
+  if (bits !== null && !isBytes) {
+    const power = ["", "k", "m", "g", "t"].indexOf((bits[2] ?? "").toLowerCase());
+    return checkRate((Number(bits[1]) * 1000 ** power) / 8, text);
+  }
+  try {
+    return checkRate(parseSizeBytes(text.trim().replace(/\/s$/, "")), text);
+  } catch (error) {
+    throw new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} is no rate: write 10Gbit/s or 1.25GB/s`, {
+      cause: error,
+    });
+  }
+}
+
+function checkRate(bytesPerSecond: number, text: string): number {
+  if (bytesPerSecond >= bytesPerSecondMin && Number.isFinite(bytesPerSecond)) return Math.round(bytesPerSecond);
+  throw new HeadpondError("invalid", `${text} is slower than any link: write e.g. 10Gbit/s`);
+}
+
+/** `$0.02`, `$1,234.50`, `$0.0085`: as much as says something. */
+export function formatDollars(dollars: number): string {
+  const digits = dollars === 0 || dollars >= 1 ? 2 : 4;
+  const [whole = "", rest = ""] = dollars.toFixed(digits).split(".");
+  const grouped = whole.replace(/\B(?=(\d{3})+$)/g, ",");
+  return `$${grouped}.${rest.replace(/(\d\d)0+$/, "$1")}`;
+}

@@ -1,0 +1,68 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Path } from "../path.ts";
+import { modelOf, modelRoots, repositoryName, seriesOf } from "./model-roots.ts";
+
+const commit = "0123456789abcdef0123456789abcdef01234567";
+
+function roots(...files: readonly string[]): string[] {
+  return [...modelRoots(files as readonly Path[])].sort();
+}
+
+test("a repository is one model, wherever in it the weights lie", () => {
+  const files = ["model_index.json", "unet/a.safetensors", "vae/b.safetensors"].map((name) => `/models/org/sd/${name}`);
+  assert.deepEqual(roots(...files), ["/models/org/sd"]);
+  const found = modelRoots(files as Path[]);
+  assert.equal(modelOf("/models/org/sd/model_index.json" as Path, found), "/models/org/sd");
+  assert.deepEqual(roots("/models/org/onnx-only/onnx/model.onnx"), ["/models/org/onnx-only"]);
+});
+
+test("each commit of the Hub is a model of its own, and its repository is none", () => {
+  const snapshots = "/hub/models--org--name/snapshots";
+  const other = commit.replace("0", "f");
+  const files = [`${snapshots}/${commit}/onnx/model.onnx`, `${snapshots}/${other}/model.safetensors`];
+  assert.deepEqual(roots(...files), [`${snapshots}/${commit}`, `${snapshots}/${other}`]);
+  const mounted = `/models/org/name/snapshots/${commit}`;
+  assert.deepEqual(roots(`${mounted}/a.safetensors`, `${mounted}/onnx/b.onnx`), [mounted]);
+});
+
+test("versions that lie side by side are models of their own, if nothing beside them is needed", () => {
+  const chat = "/models/acme/chat";
+  const versions = [`${chat}/v2/model.safetensors`, `${chat}/v10/unet/a.safetensors`];
+  assert.deepEqual(roots(...versions, `${chat}/README.md`), [`${chat}/v10`, `${chat}/v2`]);
+  assert.deepEqual(roots(...versions, `${chat}/config.pbtxt`), [chat]);
+  assert.deepEqual(roots(...versions, `${chat}/onnx/model.onnx`), [chat]);
+  assert.deepEqual(roots(...versions, `${chat}/model.safetensors`), [chat]);
+  assert.deepEqual(roots("/models/acme/llama/7B/a.safetensors", "/models/acme/llama/13B/a.safetensors"), [
+    "/models/acme/llama",
+  ]);
+});
+
+test("all versions of a model are one series", () => {
+  const series = (path: string) => seriesOf(path as Path);
+  assert.equal(series("/models/acme/chat/v2"), "/models/acme/chat");
+  assert.equal(series("/models/acme/chat"), "/models/acme/chat");
+  assert.equal(series("/models/acme/v2"), "/models/acme/v2");
+  assert.equal(series("/runs/chat/step-400"), "/runs/chat");
+  assert.equal(series("/runs/chat"), "/runs/chat");
+  assert.equal(series(`/hub/models--org--name/snapshots/${commit}`), "/hub/models--org--name");
+});
+
+test("elsewhere a model is the topmost directory with weights", () => {
+  assert.deepEqual(roots("/data/a/b/c/model.gguf", "/data/a/b/c/d/e.bin", "/data/z/f.pt"), ["/data/a/b/c", "/data/z"]);
+  assert.deepEqual(roots("/models/gpt2/model.safetensors", "/models/gpt2/onnx/model.onnx"), ["/models/gpt2"]);
+  assert.deepEqual(roots("/stray.bin"), []);
+});
+
+test("a model has the name that the Hub's clients know, and the Hub's commit", () => {
+  const name = (path: string) => repositoryName(path as Path);
+  assert.deepEqual(name("/models/org/name"), { name: "org/name" });
+  assert.deepEqual(name("/models/gpt2"), { name: "gpt2" });
+  assert.deepEqual(name(`/hub/models--org--name/snapshots/${commit}`), { name: "org/name", commit });
+  assert.deepEqual(name(`/hub/models--gpt2/snapshots/${commit}`), { name: "gpt2", commit });
+  // A repository of the Hub that somebody has mounted under its name.
+  assert.deepEqual(name(`/models/org/name/snapshots/${commit}`), { name: "org/name", commit });
+  for (const path of ["/models", "/models/a/b/c", "/other/a/b", `/hub/models--a--b--c/snapshots/${commit}`]) {
+    assert.equal(name(path), undefined);
+  }
+});

@@ -1,0 +1,73 @@
+/**
+ * Where whole copies of a model shall be: `all`, `3`, `cloud=aws,region=us-east-1`, `region:2` (two in each region), or several of these:
+ * `cloud=aws,region:2`. `|` separates values: `region=us-east-1|us-west-2`. Unlike a place selector (place.ts) it holds for workers that come later,
+ * too.
+ */
+
+import { HeadpondError } from "../errors.ts";
+import type { WorkerId } from "../ids.ts";
+import { isPartOf, type Place, type PlacePart, placeParts as parts } from "../place.ts";
+
+export type Spread = {
+  readonly wanted: ReadonlyMap<PlacePart | "worker", readonly string[]>;
+  /** The count is for each of these by itself. */
+  readonly each: PlacePart | undefined;
+  /** Undefined: every worker. */
+  readonly count: number | undefined;
+};
+
+/** A set of workers, so many of which shall have it. */
+export type Area = { readonly name: string; readonly workers: ReadonlySet<WorkerId>; readonly copies: number };
+
+const countMax = 100_000;
+
+/** Throws `invalid`. */
+export function parseSpread(text: string): Spread {
+  const wanted = new Map<PlacePart | "worker", readonly string[]>();
+  let each: PlacePart | undefined;
+  let count: number | undefined;
+  const refuse = (why: string): HeadpondError =>
+    new HeadpondError(
+      "invalid",
+      `${JSON.stringify(text)} says no places: ${why}. Write all, a number, cloud=aws, region:2 (in each), or several with commas`,
+    );
+  for (const term of text.split(",").map((each_) => each_.trim())) {
+    if (term === "" && text.trim() === "") throw refuse("it is empty");
+    if (term === "" || term.toLowerCase() === "all") continue;
+    const [, name = "", sign, value = ""] = /^([a-z]+)\s*([=:])\s*(.+)$/i.exec(term) ?? [];
+    const part = parts.find((candidate) => candidate === name.toLowerCase());
+    if (sign === "=" && (part !== undefined || name.toLowerCase() === "worker")) {
+      const values = value.split("|").map((one) => one.trim());
+      if (values.includes("")) throw refuse(`${name} has an empty value`);
+      wanted.set(part ?? "worker", values);
+      continue;
+    }
+    const number = part !== undefined && sign === ":" ? value.trim() : term;
+    if (!/^[1-9][0-9]*$/.test(number) || Number(number) > countMax)
+      throw refuse(`${JSON.stringify(term)} is not understood`);
+    if (count !== undefined) throw refuse("it has two numbers");
+    count = Number(number);
+    each = part;
+  }
+  return { wanted, each, count };
+}
+
+/** Of these workers. None: nobody is where it wants copies. */
+export function areasOf(
+  { wanted, each, count }: Spread,
+  workers: Iterable<{ readonly id: WorkerId; readonly place: Place }>,
+): Area[] {
+  const areas = new Map<string, Set<WorkerId>>();
+  for (const { id, place } of workers) {
+    const values = place.split("/");
+    const isMeant = [...wanted].every(([part, named]) =>
+      part === "worker" ? named.includes(id) : named.some((value) => isPartOf(place, part, value)),
+    );
+    if (!isMeant) continue;
+    const name = each === undefined ? "" : values.slice(0, parts.indexOf(each) + 1).join("/");
+    const area = areas.get(name);
+    if (area === undefined) areas.set(name, new Set([id]));
+    else area.add(id);
+  }
+  return Array.from(areas, ([name, ids]) => ({ name, workers: ids, copies: count ?? ids.size }));
+}

@@ -1,0 +1,272 @@
+/**
+ * `artifacts save|restore|ls|show|rm|prune|env|run`: what an engine has compiled for a model travels with it, so that the next machine is
+ * ready for requests minutes earlier. A machine for which there is nothing hears so by exit code 3, and compiles.
+ */
+
+import { hostname } from "node:os";
+import type { Command } from "commander";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { parsePath, rootPath } from "../../base/path.ts";
+import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { modelPath } from "../core/hub-path.ts";
+import type { Column } from "../core/output.ts";
+import { formatTime } from "../fs/list.ts";
+import { type ArtifactKey, describeKey } from "./artifact-key.ts";
+import { type ArtifactOwner, type ArtifactSet, missingSet, type Saved } from "./artifact-sets.ts";
+import { engineCaches } from "./engine-caches.ts";
+import { untilCompiled } from "./engine-ready.ts";
+import { beforeEngine, type Flags, keyOfFlags, ownerOf, restoreSet, setsOf, withKeyFlags } from "./key-flags.ts";
+import { filesOf } from "./manifest.ts";
+import { outdatedSets } from "./outdated-sets.ts";
+import { addRun } from "./run-command.ts";
+import { makePipesBlocking } from "./shared-pipes.ts";
+import { findTree } from "./tree.ts";
+
+/** An engine that still compiles changes files: then its caches are read again. */
+const attemptsMax = 5;
+const attemptPauseMs = 2000;
+const pruneOlderDefault = "30d";
+
+export function addArtifacts({ program, signal }: Commands): void {
+  const artifacts = program.command("artifacts").description("compile caches of engines, kept beside the model");
+  addSave(artifacts, signal);
+  addRestore(artifacts, signal);
+  addRun(artifacts, signal);
+  addLook(artifacts, signal);
+  addRemove(artifacts, signal);
+  addEnvironment(artifacts, signal);
+}
+
+function addSave(artifacts: Command, signal: AbortSignal): void {
+  const save = leaf(
+    artifacts,
+    "save <model> <directory...>",
+    "keep the caches of an engine that has started",
+    "headpond artifacts save /models/org/name ~/.cache/vllm --engine vllm-0.12 --layout tp4",
+  );
+  withKeyFlags(save)
+    .option("--commit <commit>", "of this version of the model; default: the present one")
+    .option("--ready <url>", "wait until this address answers 200, and the caches have come to rest")
+    .option("--while <pid>", "and give up when this process ends before")
+    .action(
+      action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
+        // An engine writes its log to the same pipes meanwhile.
+        if (flags["ready"] !== undefined) makePipesBlocking();
+        const { key, facts } = await keyOfFlags(flags);
+        const owner = await ownerOf(context, word, flags["commit"]);
+        const there = await setsOf(context).find(owner, key);
+        // Nobody has to wait for what is there.
+        if (there === undefined && flags["ready"] !== undefined) await waitForEngine(context, flags, directories);
+        const { state, manifest } =
+          there === undefined
+            ? await saveWhenAtRest(context, owner, key, facts, directories)
+            : { state: "there", manifest: there };
+        const { savedBy, savedMs, sizeBytes } = manifest;
+        const files = filesOf(manifest).length;
+        context.output.result(
+          { state, path: setsOf(context).pathOf(owner, key), ...owner, savedBy, files, sizeBytes },
+          () => {
+            const what = `${describeKey(key)} of ${owner.model} (${owner.commit.slice(0, 12)})`;
+            context.output.line(
+              state === "saved"
+                ? `saved ${formatCount(files, "file")}, ${formatBytes(sizeBytes)}: ${what}`
+                : `${what} is there already, saved by ${savedBy} at ${formatTime(savedMs)}: it stays as it is`,
+            );
+          },
+        );
+        return 0;
+      }),
+    );
+}
+
+function addRestore(artifacts: Command, signal: AbortSignal): void {
+  const restore = leaf(
+    artifacts,
+    "restore <model> <directory...>",
+    "put them onto this machine, before the engine starts; exit code 3: there are none, it has to compile",
+    "headpond artifacts restore /models/org/name ~/.cache/vllm --engine vllm-0.12 --layout tp4 || true",
+  );
+  withKeyFlags(beforeEngine(restore))
+    .option("--commit <commit>", "of this version of the model; default: the present one")
+    .option("--replace", "also in the place of files that came from elsewhere")
+    .action(
+      action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
+        const { key } = await keyOfFlags(flags);
+        const owner = await ownerOf(context, word, flags["commit"]);
+        const restored = await restoreSet(context, owner, key, directories, flags["replace"] === true);
+        context.output.result({ ...restored, ...owner }, () => {
+          const { state, files, sizeBytes, durationMs } = restored;
+          const size = `${formatCount(files, "file")}, ${formatBytes(sizeBytes)}`;
+          context.output.line(
+            state === "installed" ? `restored ${size} in ${formatDuration(durationMs)}` : `there already: ${size}`,
+          );
+        });
+        return 0;
+      }),
+    );
+}
+
+function addLook(artifacts: Command, signal: AbortSignal): void {
+  leaf(artifacts, "ls [model]", "what there is", "headpond artifacts ls /models/org/name", { isDefault: true }).action(
+    action(signal, async (context, _flags, word: string | undefined) => {
+      const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
+      context.output.result(sets, () =>
+        context.output.table(sets, setColumns, "nothing is saved: see headpond artifacts run --help"),
+      );
+      return 0;
+    }),
+  );
+  const show = leaf(
+    artifacts,
+    "show <model>",
+    "one set, with its files",
+    "headpond artifacts show /models/org/name --engine vllm-0.12 --layout tp4",
+  );
+  withKeyFlags(show)
+    .option("--commit <commit>", "of this version of the model; default: the present one")
+    .action(
+      action(signal, async (context, flags, word: string) => {
+        const { key } = await keyOfFlags(flags);
+        const owner = await ownerOf(context, word, flags["commit"]);
+        const sets = setsOf(context);
+        const manifest = await sets.find(owner, key);
+        if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
+        context.output.result(manifest, () => {
+          const { facts, savedBy, savedMs, sizeBytes, trees } = manifest;
+          context.output.facts([
+            ["path", sets.pathOf(owner, key)],
+            ["model", `${owner.model} at ${owner.commit}`],
+            ["saved", `${formatTime(savedMs)} by ${savedBy}`],
+            ...Object.entries(facts),
+            ["size", `${formatBytes(sizeBytes)} in ${formatCount(filesOf(manifest).length, "file")}`],
+            ...trees.map(({ savedFrom }) => ["from", savedFrom] as const),
+          ]);
+        });
+        return 0;
+      }),
+    );
+}
+
+function addRemove(artifacts: Command, signal: AbortSignal): void {
+  leaf(
+    artifacts,
+    "rm <path>",
+    "remove a set, or all below a path, as `ls` shows them",
+    "headpond artifacts rm /artifacts/models/org/name",
+  ).action(
+    action(signal, async (context, _flags, word: string) => {
+      const path = parsePath(word);
+      const all = await setsOf(context).list(rootPath);
+      const removed = all.filter((set) => set.path === path || set.path.startsWith(`${path}/`));
+      if (removed.length === 0)
+        throw new HeadpondError("not-found", `${path} has no artifacts: see headpond artifacts ls`);
+      await removeAll(context, removed);
+      return 0;
+    }),
+  );
+  leaf(
+    artifacts,
+    "prune",
+    "remove sets of versions that their models no longer have",
+    "headpond artifacts prune --older 7d --plan",
+  )
+    .option("--older <duration>", "only what was saved longer ago", pruneOlderDefault)
+    .option("--plan", "only say what would go")
+    .action(
+      action(signal, async (context, flags) => {
+        const savedBeforeMs = context.clock.wallMs() - parseDurationMs(String(flags["older"]));
+        const sets = setsOf(context);
+        const outdated = await outdatedSets(context.client(), await sets.list(rootPath), savedBeforeMs, signal);
+        const removed = [...outdated, ...(await sets.leftovers())];
+        if (flags["plan"] === true)
+          context.output.result(removed, () => context.output.table(removed, setColumns, "nothing to remove"));
+        else await removeAll(context, removed);
+        return 0;
+      }),
+    );
+}
+
+function addEnvironment(artifacts: Command, signal: AbortSignal): void {
+  leaf(
+    artifacts,
+    "env <directory>",
+    "variables by which engines keep all that they compile in one directory",
+    'eval "$(headpond artifacts env /var/cache/engine)"',
+    { isCluster: true },
+  ).action(
+    action(signal, async (context, _flags, directory: string) => {
+      const variables = engineCaches(directory);
+      context.output.result(variables, () => {
+        for (const [name, value] of Object.entries(variables)) {
+          context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
+        }
+      });
+      return 0;
+    }),
+  );
+}
+
+const setColumns: readonly Column<ArtifactSet>[] = [
+  { title: "MODEL", value: ({ model }) => model },
+  { title: "VERSION", value: ({ commit }) => commit.slice(0, 12) },
+  { title: "FOR", value: ({ key }) => describeKey(key) },
+  { title: "SIZE", value: ({ sizeBytes }) => formatBytes(sizeBytes), align: "right" },
+  { title: "SAVED", value: ({ savedMs }) => formatTime(savedMs) },
+  { title: "PATH", value: ({ path }) => path },
+];
+
+async function saveWhenAtRest(
+  context: Context,
+  owner: ArtifactOwner,
+  key: ArtifactKey,
+  facts: Readonly<Record<string, string>>,
+  directories: readonly string[],
+): Promise<Saved> {
+  for (let attempt = 1; ; attempt++) {
+    const trees = await Promise.all(directories.map(findTree));
+    try {
+      const saved = await setsOf(context).save(owner, key, { trees, facts, savedBy: hostname() });
+      const leftOut = saved.state === "saved" ? trees.flatMap((tree) => tree.leftOut) : [];
+      for (const what of leftOut.slice(0, 10)) context.output.note(`left out: ${what}`);
+      if (leftOut.length > 10) context.output.note(`left out: ${leftOut.length - 10} more`);
+      return saved;
+    } catch (error) {
+      if (!isHeadpondError(error, "version-mismatch") || attempt === attemptsMax) throw error;
+      await context.clock.sleep(attemptPauseMs, context.signal);
+    }
+  }
+}
+
+async function waitForEngine(context: Context, flags: Flags, directories: readonly string[]): Promise<void> {
+  const url = URL.parse(String(flags["ready"]));
+  if (url === null || !/^https?:$/.test(url.protocol)) {
+    throw new HeadpondError(
+      "invalid",
+      `--ready ${flags["ready"]}: write an address, e.g. http://127.0.0.1:8000/health`,
+    );
+  }
+  const pid = flags["while"] === undefined ? undefined : Number(flags["while"]);
+  if (pid !== undefined && !(Number.isSafeInteger(pid) && pid > 0)) {
+    throw new HeadpondError("invalid", `--while ${flags["while"]}: write the number of a process`);
+  }
+  const { clock, signal } = context;
+  await untilCompiled({ url, directories, clock, signal, isRunning: () => pid === undefined || isRunning(pid) });
+}
+
+function isRunning(pid: number): boolean {
+  try {
+    return process.kill(pid, 0);
+  } catch {
+    return false;
+  }
+}
+
+async function removeAll(context: Context, removed: readonly ArtifactSet[]): Promise<void> {
+  for (const set of removed) await setsOf(context).remove(set);
+  context.output.result(removed, () => {
+    for (const { path, sizeBytes } of removed) context.output.line(`removed ${path} (${formatBytes(sizeBytes)})`);
+    if (removed.length === 0) context.output.line("nothing to remove");
+  });
+}

@@ -1,0 +1,151 @@
+/**
+ * The file of `--clusters`: several clusters by name, each with its masters and how to be let in there. It is read and checked as the
+ * configuration is. Files that it names are looked for from the directory that it lies in, for it is used from anywhere.
+ */
+
+import { readFileSync } from "node:fs";
+import { homedir } from "node:os";
+import { dirname, resolve } from "node:path";
+import { type Config, loadConfig, nearestName, settings } from "../../base/config.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { parseDurationMs } from "../../base/units.ts";
+import type { TlsOptions } from "../../client/connect.ts";
+import { readConfigFile } from "./config-file.ts";
+import { tlsOf } from "./tls-settings.ts";
+
+export type NamedCluster = {
+  readonly name: string;
+  readonly masters: readonly string[];
+  readonly tokenFile: string | undefined;
+  /** Undefined: plain text. */
+  readonly tls: TlsOptions | undefined;
+  /** How long it is waited for when all clusters are asked. */
+  readonly timeoutMs: number;
+};
+
+const timeoutDefault = "5s";
+const keys = ["masters", "tokenFile", "tls", "timeout"];
+
+/** In the order of the file. Throws `invalid` that lists every problem. */
+export function readClustersFile(path: string): readonly NamedCluster[] {
+  return parseClusters(path, readConfigFile(path)?.content);
+}
+
+/** The one that `--cluster` names. Throws `invalid` when there is no file, `not-found` when it has no such name. */
+export function clusterOfFile(path: string | undefined, name: string): NamedCluster {
+  if (path === undefined) {
+    throw new HeadpondError("invalid", `--cluster ${name}: say where your clusters are, by --clusters FILE`);
+  }
+  const all = readClustersFile(path);
+  const found = all.find((cluster) => cluster.name === name);
+  if (found !== undefined) return found;
+  throw new HeadpondError("not-found", `${path} has no ${name}: there are ${all.map((one) => one.name).join(", ")}`);
+}
+
+/** `content`: the parsed document. */
+export function parseClusters(path: string, content: unknown): readonly NamedCluster[] {
+  const problems: string[] = [];
+  const attempt = <T>(what: string, run: () => readonly T[]): readonly T[] => {
+    try {
+      return run();
+    } catch (error) {
+      if (!isHeadpondError(error)) throw error;
+      problems.push(`${what}${error.message}`);
+      return [];
+    }
+  };
+  const entries = attempt("", () => {
+    const { clusters, ...others } = asMap(content);
+    const [other] = Object.keys(others);
+    if (other !== undefined) throw new HeadpondError("invalid", unknown(other, ["clusters"]));
+    return Array.isArray(clusters) ? clusters.map(namedEntry) : Object.entries(asMap(clusters));
+  });
+  const found = entries.flatMap(([name, entry]) =>
+    attempt(`${name}: `, () => [parseCluster(dirname(path), name, entry)]),
+  );
+  for (const what of [found.map(({ name }) => name), found.flatMap(({ masters }) => masters)]) {
+    const twice = what.find((one, i) => what.indexOf(one) !== i);
+    if (twice !== undefined) problems.push(`${twice} is there twice: names and masters belong to one cluster each`);
+  }
+  if (entries.length === 0 && problems.length === 0) {
+    problems.push('it names no cluster: write `clusters: { prod-eu: { masters: ["h1:7070"] } }`');
+  }
+  if (problems.length > 0) throw new HeadpondError("invalid", `clusters file ${path}: ${problems.join("; ")}`);
+  return found;
+}
+
+/** `- { name: prod-eu, masters: ... }`: a list says the same as a map. */
+function namedEntry(item: unknown): [string, unknown] {
+  const { name, ...entry } = asMap(item);
+  if (name === undefined || name === null) throw new HeadpondError("invalid", "a cluster of the list has no name");
+  return [String(name), entry];
+}
+
+/** What proves there who is asking. Throws `invalid` when the file cannot be read, or holds nothing. */
+export function tokenOfCluster({ name, tokenFile }: NamedCluster): string | undefined {
+  if (tokenFile === undefined) return undefined;
+  let token: string | undefined;
+  try {
+    token = readFileSync(tokenFile, "utf8").trim();
+  } catch (error) {
+    throw new HeadpondError("invalid", `the token of cluster ${name}: ${(error as Error).message}`, { cause: error });
+  }
+  if (token === "") throw new HeadpondError("invalid", `the token of cluster ${name}: ${tokenFile} is empty`);
+  return token;
+}
+
+function parseCluster(directory: string, name: string, entry: unknown): NamedCluster {
+  if (!/^[\p{L}\p{N}][\p{L}\p{N}._-]{0,63}$/u.test(name)) {
+    throw new HeadpondError("invalid", "a name is up to 64 letters, digits, dots, underscores and hyphens");
+  }
+  // `prod-eu: h1:7070,h2:7070` says all that is needed.
+  const given = typeof entry === "string" || Array.isArray(entry) ? { masters: entry } : asMap(entry);
+  const other = Object.keys(given).find((key) => !keys.includes(key));
+  if (other !== undefined) throw new HeadpondError("invalid", unknown(other, keys));
+  const { masters, tokenFile, tls, timeout } = given;
+  if (masters === undefined || masters === null) throw new HeadpondError("invalid", "masters is missing");
+  const found = (path: unknown): string =>
+    // What the file holds may stand here itself.
+    String(path).startsWith("-----BEGIN ")
+      ? String(path)
+      : resolve(directory, String(path).replace(/^~(?=\/)/, homedir()));
+  const timeoutMs = parseDurationMs((timeout ?? timeoutDefault) as string | number);
+  if (timeoutMs <= 0) throw new HeadpondError("invalid", "timeout: write how long to wait for it, e.g. 5s");
+  return {
+    name,
+    masters: settings["worker.masters"].parse(masters),
+    tokenFile: tokenFile === undefined || tokenFile === null ? undefined : found(tokenFile),
+    tls: parseTls(tls, found),
+    timeoutMs,
+  };
+}
+
+/** By the same keys and rules as the section `tls` of the configuration. */
+function parseTls(section: unknown, found: (path: unknown) => string): TlsOptions | undefined {
+  if (section === undefined || section === null) return undefined;
+  const options = tlsOf(checkedTls(section));
+  if (options === undefined) return undefined;
+  const { ca, certificate, key } = options;
+  return { ...options, ca: found(ca), certificate: found(certificate), key: found(key) };
+}
+
+function checkedTls(section: unknown): Config {
+  try {
+    return loadConfig({ file: { tls: section } }).config;
+  } catch (error) {
+    if (!isHeadpondError(error)) throw error;
+    throw new HeadpondError("invalid", error.message.replace(/^configuration: /, ""), { cause: error });
+  }
+}
+
+/** Where all lines below a key are commented out, there is nothing. */
+function asMap(value: unknown): Readonly<Record<string, unknown>> {
+  if (value === undefined || value === null) return {};
+  if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
+  throw new HeadpondError("invalid", `${JSON.stringify(value).slice(0, 80)} is no map of keys and values`);
+}
+
+function unknown(key: string, known: readonly string[]): string {
+  const nearest = nearestName(key, known);
+  return `unknown key ${key}: ${nearest === undefined ? `there are ${known.join(", ")}` : `did you mean ${nearest}?`}`;
+}

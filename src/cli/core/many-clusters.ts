@@ -1,0 +1,96 @@
+/**
+ * A question to all clusters of `--clusters` at once, and their answers side by side. A cluster that does not answer within its time is a
+ * row with the reason; the others do not wait for it. A command says what it asks and how an answer looks, and serves one cluster as well
+ * as many.
+ */
+
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { NamedCluster } from "./clusters-file.ts";
+import { Context } from "./context.ts";
+import type { Column, Output } from "./output.ts";
+
+export type ClusterAnswer<T> = { readonly cluster: string } & (
+  | { readonly answer: T }
+  | { readonly error: HeadpondError }
+);
+
+export type Question<T, Row> = {
+  /** Asks one cluster, the one of the context that it gets. */
+  readonly ask: (context: Context) => Promise<T>;
+  /** How people see the answer of one cluster. */
+  readonly show: (answer: T) => void;
+  /** The same for many, in one table. */
+  readonly rows: (answer: T) => readonly Row[];
+  readonly columns: readonly Column<Row>[];
+  /** Of rows of all clusters; absent: cluster by cluster. */
+  readonly order?: (a: Row, b: Row) => number;
+};
+
+const partlyDone = 5;
+const unavailable = 4;
+
+/** Prints what one cluster, or each of many, answers. Returns the exit code: 5 when some are missing, 4 when all are. */
+export async function answerOfClusters<T, Row>(context: Context, question: Question<T, Row>): Promise<number> {
+  const clusters = context.clusters();
+  if (clusters === undefined) {
+    const answer = await question.ask(context);
+    context.output.result(answer, () => question.show(answer));
+    return 0;
+  }
+  const answers = await askAll(context, clusters, question.ask);
+  context.output.result(answers, () => showAnswers(context.output, answers, question));
+  const missing = answers.filter((one) => "error" in one).length;
+  return missing === 0 ? 0 : missing === answers.length ? unavailable : partlyDone;
+}
+
+/** In the order of `clusters`. Fails only when the command is interrupted. */
+async function askAll<T>(
+  { flags, signal }: Context,
+  clusters: readonly NamedCluster[],
+  ask: (context: Context) => Promise<T>,
+): Promise<readonly ClusterAnswer<T>[]> {
+  const answers = clusters.map(async (cluster): Promise<ClusterAnswer<T>> => {
+    const { name, timeoutMs } = cluster;
+    const context = new Context({ timeout: `${timeoutMs}ms`, ...flags }, signal, cluster);
+    try {
+      return { cluster: name, answer: await ask(context) };
+    } catch (error) {
+      return { cluster: name, error: toHeadpondError(error) };
+    } finally {
+      await context.close();
+    }
+  });
+  const all = await Promise.all(answers);
+  signal.throwIfAborted();
+  return all;
+}
+
+export function showAnswers<T, Row>(
+  output: Output,
+  answers: readonly ClusterAnswer<T>[],
+  { rows, columns, order }: Pick<Question<T, Row>, "rows" | "columns" | "order">,
+): void {
+  type Line = { readonly cluster: string; readonly row?: Row; readonly error?: HeadpondError };
+  const answered = answers.flatMap((one): readonly Line[] =>
+    "error" in one ? [] : rows(one.answer).map((row) => ({ cluster: one.cluster, row })),
+  );
+  if (order !== undefined) answered.sort((a, b) => order(a.row as Row, b.row as Row));
+  // Also those that answered, and have nothing to show: each cluster is seen.
+  const others = answers.filter(({ cluster }) => !answered.some((line) => line.cluster === cluster));
+  const hasMissing = others.some((one) => "error" in one);
+  const reason: Column<Line> = {
+    title: "NO ANSWER",
+    value: ({ error }) => (error === undefined ? "" : `${error.message} (${error.code})`),
+  };
+  output.table(
+    [...answered, ...others],
+    [
+      { title: "CLUSTER", value: ({ cluster }) => cluster },
+      ...columns.map(({ value, ...column }) => ({
+        ...column,
+        value: ({ row }: Line) => (row === undefined ? "-" : value(row)),
+      })),
+      ...(hasMissing ? [reason] : []),
+    ],
+  );
+}

@@ -1,0 +1,105 @@
+/** `load --path`: which worker runs on this machine, and where it shows a model as ordinary files. */
+
+import { lookup } from "node:dns/promises";
+import { hostname, networkInterfaces } from "node:os";
+import { parseAddress } from "../../base/address.ts";
+import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import type { Path } from "../../base/path.ts";
+import type { Context } from "./context.ts";
+
+/** A model that is whole is there as files in well under a second; a busy machine needs longer. */
+const waitMsMax = 30_000;
+const pollMs = 100;
+
+export type ModelDirectory = { readonly worker: WorkerId; readonly path: Path; readonly directory: string };
+
+/** The worker of this machine. Throws `unavailable` when there is none. */
+export async function workerHere(context: Context, among?: readonly WorkerId[]): Promise<WorkerId> {
+  const { workers } = await context.client().cluster({ signal: context.signal });
+  const found = await workerOfMachine(
+    context,
+    workers.filter(({ id }) => among?.includes(id) !== false),
+  );
+  if (found !== undefined) {
+    requireShown(found);
+    return found.id;
+  }
+  throw new HeadpondError(
+    "unavailable",
+    "no worker of the cluster runs on this machine: name the one whose path is wanted, e.g. --to worker=w1",
+  );
+}
+
+/** The one of `workers` that runs on this machine; of several the one that the configuration is of. */
+export async function workerOfMachine(
+  context: Context,
+  workers: readonly WorkerStatus[],
+): Promise<WorkerStatus | undefined> {
+  const { config } = context.loadConfig();
+  const here: WorkerStatus[] = [];
+  for (const worker of workers) {
+    if (worker.state !== "lost" && (await isHere(worker))) here.push(worker);
+  }
+  const configured = here.find(({ id, place }) => id === config["worker.id"] || place === config["worker.place"]);
+  return configured ?? here[0];
+}
+
+/** Of the models at or below a path that somebody has named: undefined if none has just that name. Throws `invalid` when he has named several. */
+export function theModel(models: readonly ModelStatus[], path: Path): ModelStatus | undefined {
+  const [first, ...others] = models;
+  // An alias leads elsewhere, and to one model only.
+  const named = models.find((candidate) => candidate.path === path) ?? (mayHaveAlias(path) ? first : undefined);
+  if (named !== undefined || others.length === 0) return named;
+  throw new HeadpondError(
+    "invalid",
+    `${path} holds ${models.length} models: name one of them, e.g. ${first?.path}, or an alias (headpond alias set)`,
+  );
+}
+
+/** Waits until the worker shows the model. Throws `not-found` for a path that is no model, `unavailable` when it is not shown. */
+export async function waitForDirectory(context: Context, path: Path, worker: WorkerId): Promise<ModelDirectory> {
+  const { clock, signal, flags, timeoutMs } = context;
+  const client = context.client();
+  const { workers: known } = await client.cluster({ signal });
+  requireShown(known.find(({ id }) => id === worker));
+  const untilMs = clock.monotonicMs() + (flags.timeout === undefined ? waitMsMax : timeoutMs);
+  for (;;) {
+    const model = theModel(await client.models({ path, signal }), path);
+    if (model === undefined) {
+      throw new HeadpondError("not-found", `${path} is no model: headpond models ls shows what can be had as files`);
+    }
+    const directory = model.places.find((place) => place.worker === worker)?.directory;
+    if (directory !== undefined) return { worker, path, directory };
+    if (clock.monotonicMs() >= untilMs) break;
+    await clock.sleep(pollMs, signal);
+  }
+  const { workers } = await client.cluster({ signal });
+  const problems = workers.find(({ id }) => id === worker)?.problems ?? [];
+  const why = problems.find((problem) => problem.startsWith(`${path}:`));
+  throw new HeadpondError(
+    "unavailable",
+    why ??
+      `worker ${worker} does not show ${path} as files: only repositories below gateways.hubRoot and those of hf:// are`,
+  );
+}
+
+function requireShown(worker: WorkerStatus | undefined): void {
+  if (worker === undefined || worker.showsModels === true) return;
+  throw new HeadpondError(
+    "unsupported",
+    `worker ${worker.id} does not show models as files: set worker.files: ready there, and start it again`,
+  );
+}
+
+async function isHere({ data, place }: WorkerStatus): Promise<boolean> {
+  const own = Object.values(networkInterfaces()).flatMap((addresses) =>
+    (addresses ?? []).map(({ address }) => address),
+  );
+  const { host } = parseAddress(data);
+  if (own.includes(host) || host === hostname() || place.endsWith(`/${hostname()}`)) return true;
+  const resolved = await lookup(host, { all: true }).catch(() => []);
+  return resolved.some(({ address }) => own.includes(address));
+}

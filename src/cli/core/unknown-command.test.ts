@@ -1,0 +1,40 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Command } from "commander";
+import { buildProgram } from "../program.ts";
+
+const { signal } = new AbortController();
+
+/** What is said to a command line that is wrong: nothing runs. */
+async function saidTo(line: string): Promise<string> {
+  const words = line.split(" ");
+  const program = await buildProgram(signal, words[0]);
+  let said = "";
+  const listen = (command: Command): void => {
+    command.configureOutput({ writeErr: (text) => (said += text), writeOut: () => undefined });
+    command.commands.forEach(listen);
+  };
+  listen(program);
+  await assert.rejects(program.parseAsync(words, { from: "user" }), line);
+  return said;
+}
+
+for (const [line, wanted] of [
+  ["budget", /unknown command 'budget'\n\(Did you mean headpond egress budget\?\)/],
+  ["price", /Did you mean headpond egress prices\?/],
+  ["mkdir /artifacts", /Did you mean headpond fs mkdir\?/],
+  ["versions acme/chat", /Did you mean headpond models versions\?/],
+  ["policies", /Did you mean headpond policy\?/],
+  ["ls", /Did you mean one of headpond fs ls, .*\?/],
+  ["laod", /Did you mean load\?/],
+  ["policy show chat", /unknown command 'show'\n\(there are ls, set, plan, rm\)/],
+  ["models version acme/chat", /unknown command 'version'\n\(Did you mean versions\?\)/],
+  ["egress prices add aws gcp 0.01", /unknown command 'add'/],
+  ["egress price", /unknown command 'price'\n\(Did you mean prices\?\)/],
+  ["policy --json ls", /options stand behind the command: headpond policy ls/],
+  ["policy ls chat", /too many arguments for 'ls'/],
+  ["models acme/chat acme/tiny", /too many arguments for 'ls'/],
+  ["--clusters clusters.yaml models", /unknown option '--clusters'\n\(options stand behind the command/],
+] as const) {
+  test(`a wrong command line hears what is meant: ${line}`, async () => assert.match(await saidTo(line), wanted));
+}

@@ -1,0 +1,76 @@
+/**
+ * What the command line answers to a word that is no command. People leave out the group (`headpond mkdir`), type a verb that there is not
+ * (`headpond policy show`) or put options first: the answer names what they mean, where that can be told.
+ */
+
+import type { Command } from "commander";
+import { nearestName } from "../../base/config.ts";
+
+const meantMax = 3;
+
+/** For the whole tree: `headpond budget` is `headpond egress budget`. */
+export function explainWrongCommands(program: Command): void {
+  explain(program, (message, code) => {
+    if (code === "commander.unknownOption") return `${message}${hintOfOrder(program, message)}`;
+    if (code !== "commander.unknownCommand") return message;
+    const word = program.args[0] ?? "";
+    const meant = commandsNamed(program, word);
+    return meant.length === 0 ? message : `error: unknown command '${word}'\n(Did you mean ${listed(meant)}?)`;
+  });
+}
+
+/** For a group with a verb of its own for no verb: without this the wrong verb would be an argument too many of that one. */
+export function explainWrongVerbs(group: Command, standing: Command): void {
+  explain(standing, (message, code) => {
+    const word = standing.args[0] ?? "";
+    if (code !== "commander.excessArguments" || group.args[0] === standing.name() || !/^[a-z-]+$/i.test(word)) {
+      return message;
+    }
+    const verbs = group.commands.map((command) => command.name());
+    if (verbs.includes(word)) return `error: options stand behind the command: ${pathOf(group)} ${word} --help`;
+    const nearest = nearestName(word, verbs);
+    const hint = nearest === undefined ? `there are ${verbs.join(", ")}` : `Did you mean ${nearest}?`;
+    return `error: unknown command '${word}'\n(${hint})`;
+  });
+}
+
+function explain(command: Command, explained: (message: string, code: string | undefined) => string): void {
+  const error = command.error.bind(command);
+  command.error = (message, options) => error(explained(message, options?.code), options);
+}
+
+/** `headpond --clusters FILE models`: the option is right, and its place is not. */
+function hintOfOrder(program: Command, message: string): string {
+  const flag = /'(--?[\w-]+)/.exec(message)?.[1];
+  const isKnown = leavesOf(program).some(({ options }) =>
+    options.some(({ long, short }) => [long, short].includes(flag)),
+  );
+  return isKnown ? "\n(options stand behind the command, e.g. headpond models ls --json)" : "";
+}
+
+/** Of that very name; else in the singular or plural. */
+function commandsNamed(program: Command, word: string): readonly string[] {
+  const all = leavesOf(program);
+  const same = all.filter((command) => command.name() === word);
+  const found = same.length > 0 ? same : all.filter((command) => stem(command.name()) === stem(word));
+  return found.map(pathOf);
+}
+
+function leavesOf(command: Command): readonly Command[] {
+  return command.commands.flatMap((child) => [child, ...leavesOf(child)]);
+}
+
+function stem(word: string): string {
+  return word.toLowerCase().replace(/ies$/, "y").replace(/s$/, "");
+}
+
+function pathOf(command: Command): string {
+  return command.parent === null ? command.name() : `${pathOf(command.parent)} ${command.name()}`;
+}
+
+function listed(commands: readonly string[]): string {
+  const shown = commands.slice(0, meantMax);
+  return commands.length === 1
+    ? shown.join()
+    : `one of ${shown.join(", ")}${commands.length > meantMax ? ", ..." : ""}`;
+}

@@ -1,0 +1,113 @@
+/** `egress budget ls|set|rm`: how much may move between places in a day or a month, and what happens then. */
+
+import type { Command } from "commander";
+import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
+import { formatAmount } from "../../base/egress/budget.ts";
+import { parseSpotPattern } from "../../base/egress/price-input.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { parsePath } from "../../base/path.ts";
+import { parseSizeBytes } from "../../base/units.ts";
+import { action, leaf } from "../core/command.ts";
+import type { Output } from "../core/output.ts";
+
+export function addEgressBudget(egress: Command, signal: AbortSignal): void {
+  const budget = egress.command("budget").description("how much may move between places, and what happens then");
+  leaf(budget, "ls", "budgets, and what is spent of them", "headpond egress budget ls", { isDefault: true }).action(
+    action(signal, async (context) => {
+      const budgets = await context.client().egress.budgets({ signal });
+      context.output.result(budgets, () => showBudgets(context.output, budgets));
+      return 0;
+    }),
+  );
+  leaf(
+    budget,
+    "set <name>",
+    "a new budget, or other terms for the one of that name",
+    "headpond egress budget set eu --limit '$500' --to 'aws/eu-*' --hard",
+  )
+    .requiredOption("--limit <amount>", "$500, or 10TB")
+    .option("--per <period>", "day or month, in UTC", "month")
+    .option("--path <path>", "what lies at or below it counts", "/")
+    .option("--from <place>", "aws/us-east-1, aws/*, internet", "*")
+    .option("--to <place>", "the same", "*")
+    .option("--hard", "loads wait when it is spent; else it only warns")
+    .option("--readers <policy>", "with --hard: refuse readers, too, or let them continue", "continue")
+    .action(
+      action(signal, async (context, flags, name: string) => {
+        const wanted = budgetOf(name, flags);
+        const status = await context.client().egress.setBudget(wanted, { signal });
+        context.output.result(status, () => showBudgets(context.output, [status]));
+        return 0;
+      }),
+    );
+  leaf(budget, "rm <name>", "take a budget away", "headpond egress budget rm eu").action(
+    action(signal, async (context, _flags, name: string) => {
+      await context.client().egress.removeBudget(name, { signal });
+      context.output.result({ name }, () => context.output.line(`budget ${name} is gone`));
+      return 0;
+    }),
+  );
+}
+
+/** Throws `invalid`. */
+export function budgetOf(name: string, flags: Readonly<Record<string, unknown>>): EgressBudget {
+  const readers = oneOfWords("--readers", String(flags["readers"]), ["continue", "refuse"]);
+  if (readers === "refuse" && flags["hard"] !== true) {
+    throw new HeadpondError("invalid", "--readers refuse goes with --hard: without it a budget only warns");
+  }
+  return {
+    name,
+    path: parsePath(String(flags["path"])),
+    from: parseSpotPattern(String(flags["from"])),
+    to: parseSpotPattern(String(flags["to"])),
+    per: oneOfWords("--per", String(flags["per"]), ["day", "month"]),
+    ...parseLimit(String(flags["limit"])),
+    hard: flags["hard"] === true,
+    readers,
+  };
+}
+
+function oneOfWords<const T extends readonly string[]>(flag: string, text: string, words: T): T[number] {
+  const word = words.find((each) => each === text.trim().toLowerCase());
+  if (word !== undefined) return word;
+  throw new HeadpondError("invalid", `${flag} ${text}: take ${words.join(" or ")}`);
+}
+
+/** `$500`, `500 USD`, `1,500$`; else a size. A bare number could be either. */
+function parseLimit(text: string): Pick<EgressBudget, "unit" | "limit"> {
+  const money = /^(?:(?:\$|usd)\s*([\d.,]+)|([\d.,]+)\s*(?:\$|usd|dollars?))$/i.exec(text.trim());
+  if (money === null) {
+    if (/^-?\s*[\d.,]*$/.test(text.trim())) {
+      throw new HeadpondError("invalid", `--limit ${text}: dollars or bytes? Write '$${text.trim()}', or e.g. 10TB`);
+    }
+    if (!/^[\d.,]+\s*[kmgtpe]?i?b?$/i.test(text.trim())) {
+      throw new HeadpondError("invalid", `--limit ${text}: write dollars or bytes, e.g. '$500' or 10TB`);
+    }
+    return { unit: "bytes", limit: parseSizeBytes(text) };
+  }
+  // Only as thousands: 1,500.
+  const number = (money[1] ?? money[2] ?? "").replace(/,(?=\d{3}(?:[,.]|$))/g, "");
+  const dollars = Number(number);
+  if (Number.isFinite(dollars)) return { unit: "dollars", limit: Math.round(dollars * 1e6) };
+  throw new HeadpondError("invalid", `--limit ${text}: write e.g. '$500' or '$1,500.50'`);
+}
+
+function showBudgets(output: Output, budgets: readonly BudgetStatus[]): void {
+  if (budgets.length === 0) return output.line("there are no budgets: see headpond egress budget set --help");
+  output.table(budgets, [
+    { title: "NAME", value: ({ name }) => name },
+    { title: "STATE", value: ({ state }) => output.state(state) },
+    { title: "SPENT", value: (row) => formatAmount(row, row.spent), align: "right" },
+    { title: "RESERVED", value: (row) => formatAmount(row, row.aside), align: "right" },
+    { title: "LIMIT", value: (row) => `${formatAmount(row, row.limit)} a ${row.per}`, align: "right" },
+    { title: "PATH", value: ({ path }) => path },
+    { title: "FROM", value: ({ from }) => from },
+    { title: "TO", value: ({ to }) => to },
+    {
+      title: "WHEN SPENT",
+      value: ({ hard, readers }) =>
+        hard ? `loads wait, readers ${readers === "refuse" ? "are refused" : "go on"}` : "warns",
+    },
+    { title: "RESETS (UTC)", value: ({ untilMs }) => new Date(untilMs).toISOString().slice(0, 10) },
+  ]);
+}

@@ -1,0 +1,54 @@
+/** One price of the operator's: how it is changed while others change theirs, and how it is told. */
+
+import { formatDollars, parseSpotPattern } from "../../base/egress/price-input.ts";
+import type { LinkPrice } from "../../base/egress/prices.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { PriceChange, PriceList, PriceState } from "../../client/connect.ts";
+
+/** Others may change other links meanwhile. */
+const attemptsMax = 5;
+
+export type Ends = { readonly from: string; readonly to: string };
+export type ChangedLink = {
+  readonly link: Ends;
+  readonly before: LinkPrice | undefined;
+  readonly state: PriceState;
+};
+
+/** Whoever changes another link in the same moment is not in the way. Throws `version-mismatch` when somebody else has changed this one. */
+export async function changeLink(
+  prices: Pick<PriceList, "state" | "change">,
+  from: string,
+  to: string,
+  change: (ends: { from: string; to: string }) => PriceChange,
+  signal: AbortSignal,
+): Promise<ChangedLink> {
+  let seen: { readonly text: string | undefined } | undefined;
+  for (let attempt = 1; ; attempt++) {
+    const state = await prices.state({ signal });
+    const link = { from: parseSpotPattern(from, state.places), to: parseSpotPattern(to, state.places) };
+    const before = state.links.find((one) => one.from === link.from && one.to === link.to);
+    const text = before && said(before);
+    if (seen !== undefined && seen.text !== text) {
+      const now = text ?? `${link.from} > ${link.to} has no price`;
+      throw new HeadpondError("version-mismatch", `somebody else has just changed this price: ${now}`);
+    }
+    seen = { text };
+    try {
+      return { link, before, state: await prices.change({ ...change(link), ifVersion: state.version }, { signal }) };
+    } catch (error) {
+      if (!isHeadpondError(error, "version-mismatch") || attempt === attemptsMax) throw error;
+    }
+  }
+}
+
+export function said({ from, to, dollarsPerGb, bytesPerSecond }: LinkPrice): string {
+  const rate = bytesPerSecond === undefined ? "" : `, ${formatRate(bytesPerSecond)}`;
+  return `${from} > ${to}: ${formatDollars(dollarsPerGb)} a GB${rate}`;
+}
+
+export function formatRate(bytesPerSecond: number | undefined): string {
+  if (bytesPerSecond === undefined) return "";
+  const megabits = (bytesPerSecond * 8) / 1e6;
+  return megabits >= 1000 ? `${Math.round(megabits / 100) / 10} Gbit/s` : `${Math.round(megabits * 10) / 10} Mbit/s`;
+}

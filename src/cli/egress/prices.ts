@@ -1,0 +1,184 @@
+/**
+ * `egress prices`: what a GB costs from one place to another, and how fast the link is. Without prices of one's own the public ones of the
+ * large clouds count.
+ */
+
+import type { Command } from "commander";
+import { nearestName } from "../../base/config.ts";
+import { defaultPrices, priceLists } from "../../base/egress/default-prices.ts";
+import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/price-input.ts";
+import { internet, type LinkPrice, matchesSpot, Prices, type Spot } from "../../base/egress/prices.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { PriceState } from "../../client/connect.ts";
+import { action, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { changeLink, type Ends, formatRate, said } from "./price-link.ts";
+
+const patternShownMax = 44;
+
+const examples =
+  "\nPlaces: aws/us-east-1, aws/us-*, aws/*, internet, * for all. Of links that fit the most specific one counts.\n";
+
+export function addEgressPrices(egress: Command, signal: AbortSignal): void {
+  const prices = egress
+    .command("prices")
+    .description("what a GB costs between places: the clouds' public prices, or yours");
+  leaf(
+    prices,
+    "ls",
+    "your prices, and what counts between the places of this cluster",
+    "headpond egress prices --all",
+    {
+      isDefault: true,
+    },
+  )
+    .option("--all", "the public prices of all clouds, too")
+    .action(
+      action(signal, async (context, flags) => {
+        const state = await context.client().prices.state({ signal });
+        const counted = pricesBetween(state);
+        const document = { ...state, between: counted, defaults: defaultPrices };
+        context.output.result(document, () => show(context, state, counted, flags["all"] === true));
+        return 0;
+      }),
+    );
+  leaf(
+    prices,
+    "set <from> <to> <dollars-per-gb>",
+    "what bytes from one place to another cost here",
+    "headpond egress prices set aws/us-east-1 'gcp/*' 0.02 --rate 10Gbit/s",
+  )
+    .option("--rate <rate>", "what the link carries, e.g. 10Gbit/s")
+    .addHelpText("after", examples)
+    .action(
+      action(signal, async (context, flags, from: string, to: string, price: string) => {
+        const dollarsPerGb = parseDollarsPerGb(price);
+        const rate = flags["rate"] === undefined ? {} : { bytesPerSecond: parseRate(String(flags["rate"])) };
+        const { link, state } = await changeLink(
+          context.client().prices,
+          from,
+          to,
+          (ends) => ({
+            set: [{ ...ends, dollarsPerGb, ...rate }],
+          }),
+          signal,
+        );
+        warnOfStrangers(context, link, state.places);
+        const set = { ...link, dollarsPerGb, ...rate };
+        context.output.result({ ...set, version: state.version }, () => context.output.line(`${said(set)}`));
+        return 0;
+      }),
+    );
+  leaf(
+    prices,
+    "rm <from> <to>",
+    "take a price of yours away",
+    "headpond egress prices rm aws/us-east-1 'gcp/*'",
+  ).action(
+    action(signal, async (context, _flags, from: string, to: string) => {
+      const { link, before, state } = await changeLink(
+        context.client().prices,
+        from,
+        to,
+        (ends) => ({ remove: [ends] }),
+        signal,
+      );
+      if (before === undefined) {
+        throw new HeadpondError("not-found", `no price of yours is set from ${link.from} to ${link.to}`);
+      }
+      context.output.result({ removed: before, version: state.version }, () =>
+        context.output.line(`${link.from} > ${link.to} has no price of yours any more`),
+      );
+      return 0;
+    }),
+  );
+  leaf(prices, "reset", "back to the public prices alone", "headpond egress prices reset").action(
+    action(signal, async (context) => {
+      const { links, version } = await context.client().prices.state({ signal });
+      const state = await context.client().prices.change({ reset: true, ifVersion: version }, { signal });
+      context.output.result({ removed: links, version: state.version }, () =>
+        context.output.line(`${links.length} prices of yours are gone; the public ones count`),
+      );
+      return 0;
+    }),
+  );
+}
+
+/** A pattern that fits no place of the cluster is taken, for places may come; but it may be a typing error. */
+function warnOfStrangers(context: Context, { from, to }: Ends, places: readonly string[]): void {
+  for (const pattern of [from, to]) {
+    if (pattern === internet || places.some((place) => matchesSpot(pattern, place as Spot))) continue;
+    const nearest = nearestName(pattern, places);
+    const hint = nearest === undefined ? "" : `; do you mean ${nearest}?`;
+    context.output.note(`no worker and no under store of this cluster is in ${pattern}${hint}`);
+  }
+}
+
+type Counted = LinkPrice & { readonly own: boolean };
+
+/** What counts from each place of the cluster to each other one. */
+function pricesBetween({ version, links, places }: PriceState): readonly Counted[] {
+  const prices = new Prices({ version, links });
+  return places.flatMap((from) =>
+    places.flatMap((to) => {
+      const [a, b] = [from as Spot, to as Spot];
+      if (from === to) return [];
+      const bytesPerSecond = prices.bytesPerSecond(a, b);
+      const source = prices.linkOf(a, b);
+      return [
+        {
+          from,
+          to,
+          dollarsPerGb: prices.dollarsPerGb(a, b),
+          ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
+          own: links.some((link) => link.from === source?.from && link.to === source.to),
+        },
+      ];
+    }),
+  );
+}
+
+function show(context: Context, state: PriceState, counted: readonly Counted[], isAll: boolean): void {
+  const { output } = context;
+  const table = (rows: readonly (LinkPrice & { readonly by: string })[]): void =>
+    output.table(rows, [
+      { title: "FROM", value: ({ from }) => shortened(from) },
+      { title: "TO", value: ({ to }) => shortened(to) },
+      { title: "A GB", value: ({ dollarsPerGb }) => formatDollars(dollarsPerGb), align: "right" },
+      { title: "RATE", value: ({ bytesPerSecond }) => formatRate(bytesPerSecond), align: "right" },
+      { title: "BY", value: ({ by }) => by },
+    ]);
+  const own = state.links.map((link) => ({ ...link, by: "you" }));
+  const dear = counted.filter(({ dollarsPerGb, bytesPerSecond }) => dollarsPerGb > 0 || bytesPerSecond !== undefined);
+  if (isAll) {
+    const listed = priceLists.flatMap(({ cloud, readOn, links }) =>
+      links.map((link) => ({ ...link, by: `${cloud}, ${readOn}` })),
+    );
+    table([...own, ...listed]);
+    return;
+  }
+  if (own.length > 0) table(own);
+  if (dear.length > 0) {
+    if (own.length > 0) {
+      output.line();
+      output.line("between the places of this cluster:");
+    }
+    table(dear.map((link) => ({ ...link, by: link.own ? "you" : "public price" })));
+  }
+  if (state.places.includes(internet)) {
+    output.note(
+      "nobody knows where some under stores are (`headpond mounts`): their bytes count as free, until a mount has the option place=",
+    );
+  }
+  if (own.length + dear.length === 0) {
+    output.line(
+      `nothing costs anything between the places of this cluster: ${state.places.join(", ") || "it has none yet"}`,
+    );
+    output.line("a worker's place is worker.place, an under store's the option place=aws/us-east-1 of its mount");
+  }
+}
+
+/** Some public prices are for thirty kinds of regions. */
+function shortened(pattern: string): string {
+  return pattern.length <= patternShownMax ? pattern : `${pattern.slice(0, patternShownMax - 1)}…`;
+}

@@ -1,0 +1,170 @@
+/** `egress report`: what moved between places and what it cost, as a table, as CSV that spreadsheets open, or as JSON. */
+
+import type { Command } from "commander";
+import {
+  type EgressGrouping,
+  type EgressStatement,
+  type EgressSums,
+  egressGroupings,
+} from "../../base/egress/egress.ts";
+import { formatDollars } from "../../base/egress/price-input.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { parseMoment } from "../../base/moments.ts";
+import { parsePath } from "../../base/path.ts";
+import { formatBytes } from "../../base/units.ts";
+import { action, leaf } from "../core/command.ts";
+import { answerOfClusters } from "../core/many-clusters.ts";
+import type { Column, Output } from "../core/output.ts";
+
+type Row = EgressStatement["rows"][number];
+
+export function addEgressReport(egress: Command, signal: AbortSignal): void {
+  leaf(
+    egress,
+    "report",
+    "what moved between places, what it cost, and what was saved",
+    "headpond egress report --by day --since 2026-12 --csv > december.csv",
+    { isDefault: true },
+  )
+    .option("--by <groups>", `${egressGroupings.join(", ")}; several with commas`, "model")
+    .option("--since <time>", "7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z, in UTC (default: this month)")
+    .option("--until <time>", "the same; a day or a month counts as a whole (default: now)")
+    .option("--path <path>", "only models and mounts at or below it")
+    .option("--csv", "comma-separated, for spreadsheets")
+    .action(
+      action(signal, (context, flags) => {
+        const { output, clock } = context;
+        const by = parseGroups(String(flags["by"]));
+        const moment = (name: "since" | "until", edge: "start" | "end"): number | undefined =>
+          flags[name] === undefined ? undefined : parseMoment(String(flags[name]), clock.wallMs(), edge);
+        const [sinceMs, untilMs] = [moment("since", "start"), moment("until", "end")];
+        const path = flags["path"] === undefined ? undefined : parsePath(String(flags["path"]));
+        const isCsv = flags["csv"] === true;
+        if (isCsv && (output.json || context.clusters() !== undefined)) {
+          throw new HeadpondError("invalid", "--csv is for one cluster (--cluster NAME), and not for --json");
+        }
+        return answerOfClusters(context, {
+          ask: (one) =>
+            one.client().egress.report(
+              {
+                by,
+                ...(sinceMs === undefined ? {} : { sinceMs }),
+                ...(untilMs === undefined ? {} : { untilMs }),
+                ...(path === undefined ? {} : { path }),
+              },
+              { signal },
+            ),
+          show: (statement) => (isCsv ? output.raw(csvOf(statement, by)) : showStatement(output, statement, by)),
+          rows: ({ rows, total }) => (rows.length === 0 ? [total] : rows),
+          columns: [...groupColumns(by), ...sumColumns],
+          order: (a, b) => b.dollars - a.dollars,
+        });
+      }),
+    );
+}
+
+export function parseGroups(text: string): readonly EgressGrouping[] {
+  const names = text.split(/[\s,]+/).filter((name) => name !== "");
+  const groups = names.map((name) => {
+    const wanted = name.toLowerCase().replace(/s$/, "");
+    const group = egressGroupings.find((each) => each === wanted);
+    if (group !== undefined) return group;
+    throw new HeadpondError("invalid", `--by ${name}: take ${egressGroupings.join(", ")}, or several with commas`);
+  });
+  const times = groups.filter((group) => group === "hour" || group === "day" || group === "month");
+  if (times.length > 1) throw new HeadpondError("invalid", `--by ${times.join(",")}: take one of them`);
+  return groups.length === 0 ? ["model"] : [...new Set(groups)];
+}
+
+const groupTitles = { mount: "MOUNT", store: "STORE", way: "WAY" } as const;
+
+function groupColumns(by: readonly EgressGrouping[]): readonly Column<Row>[] {
+  return by.flatMap((group): readonly Column<Row>[] => {
+    switch (group) {
+      case "hour":
+      case "day":
+      case "month":
+        return [{ title: "TIME (UTC)", value: ({ period = "-" }) => period }];
+      case "model":
+        return [
+          { title: "MODEL", value: ({ model = "-" }) => model },
+          { title: "VERSION", value: ({ version = "-" }) => version.slice(0, 12) },
+        ];
+      case "place":
+        return [
+          { title: "FROM", value: ({ from = "-" }) => from },
+          { title: "TO", value: ({ to = "-" }) => to },
+        ];
+      case "mount":
+      case "store":
+      case "way":
+        return [{ title: groupTitles[group], value: (row) => row[group] ?? "-" }];
+      default:
+        return group satisfies never;
+    }
+  });
+}
+
+const sumColumns: readonly Column<EgressSums>[] = [
+  { title: "MOVED", value: ({ bytes }) => formatBytes(bytes), align: "right" },
+  { title: "COST", value: ({ dollars }) => money(dollars), align: "right" },
+  { title: "COPIES", value: ({ copyBytes }) => formatBytes(copyBytes), align: "right" },
+  { title: "WOULD HAVE COST", value: ({ copyDollars }) => money(copyDollars), align: "right" },
+  { title: "SAVED", value: ({ savedDollars }) => money(savedDollars), align: "right" },
+];
+
+function money(dollars: number): string {
+  return dollars < 0 ? `-${formatDollars(-dollars)}` : formatDollars(dollars);
+}
+
+function showStatement(output: Output, statement: EgressStatement, by: readonly EgressGrouping[]): void {
+  const { rows, total, cutRows = 0, sinceMs, untilMs } = statement;
+  const time = `${minute(sinceMs)} to ${minute(untilMs)} UTC`;
+  if (rows.length === 0) return output.line(`nothing moved between places: ${time}`);
+  output.table(rows, [...groupColumns(by), ...sumColumns]);
+  if (cutRows > 0) output.note(`${cutRows} more rows are in the total only: ask for less at once, e.g. by --path`);
+  output.line();
+  const saved = total.savedDollars > 0 ? `, ${money(total.savedDollars)} saved` : "";
+  output.facts([
+    ["time", time],
+    ["moved", `${formatBytes(total.bytes)} for ${money(total.dollars)}`],
+    ["copies on machines", `${formatBytes(total.copyBytes)}, from the store ${money(total.copyDollars)}${saved}`],
+  ]);
+}
+
+function minute(timeMs: number): string {
+  return new Date(timeMs).toISOString().slice(0, 16).replace("T", " ");
+}
+
+/** As RFC 4180 has it. Spreadsheets need the mark at the beginning to read names right, and times in a form that they know. */
+export function csvOf({ rows }: EgressStatement, by: readonly EgressGrouping[]): string {
+  const names = by.flatMap((group) => csvFields[group]);
+  const sums = ["bytes", "dollars", "copyBytes", "copyDollars", "savedDollars"] as const;
+  const cell = (row: Row, name: (typeof names)[number] | (typeof sums)[number]): string => {
+    const value = row[name] ?? "";
+    if (typeof value === "number") return String(value);
+    return quoted(name === "period" ? value.replace(/^(.*)T(\d\d)Z$/, "$1 $2:00") : value);
+  };
+  const lines = [
+    [...names, ...sums].join(","),
+    ...rows.map((row) => [...names, ...sums].map((name) => cell(row, name)).join(",")),
+  ];
+  return `\ufeff${lines.join("\r\n")}\r\n`;
+}
+
+const csvFields = {
+  mount: ["mount"],
+  model: ["model", "version"],
+  place: ["from", "to"],
+  store: ["store"],
+  way: ["way"],
+  hour: ["period"],
+  day: ["period"],
+  month: ["period"],
+} as const satisfies Record<EgressGrouping, readonly (keyof Row)[]>;
+
+/** What begins as a formula would be read as one. */
+function quoted(text: string): string {
+  const plain = /^[=+\-@\t\r]/.test(text) ? `'${text}` : text;
+  return /[",\r\n]/.test(plain) ? `"${plain.replaceAll('"', '""')}"` : plain;
+}

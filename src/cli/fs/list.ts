@@ -1,0 +1,246 @@
+/** `fs ls|stat|tree|find|du|location`: looks, changes nothing. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileStatus } from "../../base/file.ts";
+import { baseName, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
+import { formatBytes, parseSizeBytes } from "../../base/units.ts";
+import { action, type Commands, habit, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import type { Column } from "../core/output.ts";
+import { globPattern, namedPaths } from "../core/path-arguments.ts";
+
+const treeDepthMax = 64;
+
+const rowColumns: readonly Column<FileStatus>[] = [
+  { title: "MODE", value: (row) => formatMode(row) },
+  { title: "OWNER", value: (row) => row.owner || "-" },
+  { title: "SIZE", value: (row) => (row.kind === "directory" ? "-" : formatBytes(row.sizeBytes)), align: "right" },
+  { title: "CACHED", value: (row) => cachedShare(row), align: "right" },
+  { title: "MODIFIED", value: (row) => formatTime(row.modifiedMs) },
+  { title: "NAME", value: (row) => (row.kind === "directory" ? `${baseName(row.path)}/` : baseName(row.path)) },
+];
+
+export function addFsList({ fs, signal }: Commands): void {
+  leaf(fs, "ls [paths...]", "list directories", "headpond fs ls '/models/org/*/*.json' --json")
+    .option("-R, --recursive", "the whole tree")
+    .option("--limit <n>", "at most so many rows")
+    .addOption(habit("-l", "rows are long"))
+    .addOption(habit("-a", "nothing is hidden"))
+    .addOption(habit("-h", "sizes have units"))
+    .action(
+      action(signal, async (context, flags, words: readonly string[]) => {
+        const { limit } = flags;
+        const most = limit === undefined ? Number.POSITIVE_INFINITY : parseCount(String(limit), "--limit");
+        const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
+        await listAll(context, paths, { recursive: flags["recursive"] === true, most });
+        return 0;
+      }),
+    );
+
+  leaf(
+    fs,
+    "stat <path>",
+    "all that is known of a file or directory",
+    "headpond fs stat /models/org/name/config.json",
+  ).action(
+    action(signal, async (context, _flags, word: string) => {
+      const status = await context.client().stat(parsePath(word), { signal });
+      context.output.result(status, () => context.output.facts(describeStatus(status)));
+      return 0;
+    }),
+  );
+
+  leaf(fs, "tree [path]", "the tree below a directory", "headpond fs tree /models")
+    .option("--depth <n>", "levels to show", "3")
+    .action(
+      action(signal, async (context, flags, word: string | undefined) => {
+        const depth = Math.min(treeDepthMax, parseCount(String(flags["depth"]), "--depth"));
+        const path = parsePath(word ?? "/");
+        context.output.result({ path }, () => context.output.line(path));
+        const visit = async (directory: FileStatus["path"], level: number): Promise<void> => {
+          for await (const row of context.client().list(directory, { signal })) {
+            context.output.item(row, () => {
+              const size = row.kind === "directory" ? "/" : `  ${formatBytes(row.sizeBytes)}`;
+              context.output.line(`${"  ".repeat(level)}${baseName(row.path)}${size}`);
+            });
+            if (row.kind === "directory" && level < depth) await visit(row.path, level + 1);
+          }
+        };
+        await visit(path, 1);
+        return 0;
+      }),
+    );
+
+  leaf(
+    fs,
+    "find <path>",
+    "files below a directory that match",
+    "headpond fs find /models --name '*.safetensors' --min-size 1GiB",
+  )
+    .option("--name <pattern>", "of the last name; * and ? stand for any text and any character")
+    .option("--min-size <size>", "at least so large")
+    .option("--type <kind>", "file (f) or directory (d)")
+    .action(
+      action(signal, async (context, flags, word: string) => {
+        const pattern = flags["name"] === undefined ? undefined : globPattern(String(flags["name"]));
+        const kind = kinds[String(flags["type"] ?? "any")];
+        if (kind === undefined)
+          throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file or directory`);
+        const least = flags["minSize"] === undefined ? 0 : parseSizeBytes(String(flags["minSize"]));
+        for await (const row of context.client().list(parsePath(word), { recursive: true, signal })) {
+          if (pattern !== undefined && !pattern.test(baseName(row.path))) continue;
+          if (row.sizeBytes < least || (kind !== "any" && row.kind !== kind)) continue;
+          context.output.item(row, () => context.output.line(row.path));
+        }
+        return 0;
+      }),
+    );
+
+  leaf(fs, "du [paths...]", "files, bytes and cached bytes below paths", "headpond fs du /models/org/name")
+    .addOption(habit("-s", "it sums up"))
+    .addOption(habit("-h", "sizes have units"))
+    .action(
+      action(signal, async (context, _flags, words: readonly string[]) => {
+        const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
+        for (const path of paths) {
+          const sum = await usage(context, path);
+          context.output.item(sum, () =>
+            context.output.line(
+              `${formatBytes(sum.sizeBytes)} in ${sum.files} files, ${formatBytes(sum.cachedBytes)} cached  ${path}`,
+            ),
+          );
+        }
+        return 0;
+      }),
+    );
+
+  leaf(
+    fs,
+    "location <path>",
+    "which workers hold a file's blocks",
+    "headpond fs location /models/org/name/model.safetensors",
+  ).action(
+    action(signal, async (context, _flags, word: string) => {
+      const location = await context.client().location(parsePath(word), { signal });
+      context.output.result(location, () =>
+        context.output.table(location.holders, [
+          { title: "WORKER", value: (row) => row.worker.id },
+          { title: "PLACE", value: (row) => row.worker.place },
+          { title: "BLOCKS", value: (row) => String(row.blocks), align: "right" },
+          { title: "BYTES", value: (row) => formatBytes(row.bytes), align: "right" },
+          { title: "WHOLE", value: (row) => (row.complete ? "yes" : "no") },
+        ]),
+      );
+      return 0;
+    }),
+  );
+}
+
+const kinds: Readonly<Record<string, "any" | FileStatus["kind"]>> = {
+  any: "any",
+  file: "file",
+  f: "file",
+  directory: "directory",
+  d: "directory",
+};
+
+/** Rows of one directory, or of each of several under its name; a file is its own row, as with `ls`. */
+async function listAll(
+  context: Context,
+  paths: readonly Path[],
+  { recursive, most }: { readonly recursive: boolean; readonly most: number },
+): Promise<void> {
+  const { output, signal } = context;
+  const client = context.client();
+  let shown = 0;
+  const collect = async (rows: AsyncIterable<FileStatus> | Iterable<FileStatus>): Promise<FileStatus[]> => {
+    const kept: FileStatus[] = [];
+    for await (const row of rows) {
+      if (shown++ >= most) break;
+      if (output.json) output.item(row, () => {});
+      else kept.push(row);
+    }
+    return kept;
+  };
+  const files: FileStatus[] = [];
+  const directories: Path[] = [];
+  for (const path of paths) {
+    const status = await client.stat(path, { signal });
+    if (status.kind === "directory") directories.push(path);
+    else files.push(status);
+  }
+  const ownRows = await collect(files);
+  if (ownRows.length > 0) output.table(ownRows, rowColumns);
+  for (const path of directories) {
+    const rows = await collect(client.list(path, { recursive, signal }));
+    if (output.json) continue;
+    if (paths.length > 1) output.line(`${ownRows.length > 0 || path !== directories[0] ? "\n" : ""}${path}:`);
+    const name = { title: "PATH", value: (row: FileStatus): string => relativePath(row.path, path) };
+    output.table(rows, recursive ? [...rowColumns.slice(0, -1), name] : rowColumns);
+  }
+}
+
+async function usage(
+  context: Context,
+  path: Path,
+): Promise<{ path: Path; files: number; directories: number; sizeBytes: number; cachedBytes: number }> {
+  const { signal } = context;
+  const sum = { path, files: 0, directories: 0, sizeBytes: 0, cachedBytes: 0 };
+  const add = (row: FileStatus): void => {
+    if (row.kind === "directory") sum.directories++;
+    else sum.files++;
+    sum.sizeBytes += row.sizeBytes;
+    sum.cachedBytes += row.cachedBytes;
+  };
+  const status = await context.client().stat(path, { signal });
+  add(status);
+  if (status.kind === "directory") {
+    for await (const row of context.client().list(path, { recursive: true, signal })) add(row);
+  }
+  return sum;
+}
+
+function describeStatus(status: FileStatus): readonly (readonly [string, string])[] {
+  const facts: (readonly [string, string])[] = [
+    ["path", status.path],
+    ["kind", status.kind],
+    ["inode", String(status.inodeId)],
+    ["version", String(status.version)],
+    ["mode", `${formatMode(status)} ${status.owner || "-"}:${status.group || "-"}`],
+    ["modified", formatTime(status.modifiedMs)],
+  ];
+  if (status.kind === "file") {
+    facts.push(
+      ["size", `${formatBytes(status.sizeBytes)} (${status.sizeBytes} bytes)`],
+      ["cached", cachedShare(status)],
+    );
+    if (!status.complete) facts.push(["state", "being written"]);
+  } else facts.push(["children", String(status.childCount ?? 0)]);
+  if (status.mount !== undefined) facts.push(["mount", status.mount]);
+  if (status.etag !== undefined) facts.push(["etag", status.etag]);
+  if (status.pinned) facts.push(["pinned", "yes"]);
+  if (status.ttl !== undefined) facts.push(["ttl", `${status.ttl.action} at ${formatTime(status.ttl.expiresMs)}`]);
+  if (status.replicas !== undefined) facts.push(["replicas", `${status.replicas.min} to ${status.replicas.max}`]);
+  for (const [name, value] of Object.entries(status.attributes)) facts.push([`@${name}`, value]);
+  return facts;
+}
+
+function cachedShare(row: FileStatus): string {
+  if (row.kind === "directory") return "-";
+  return row.sizeBytes === 0 ? "100 %" : `${Math.floor((row.cachedBytes / row.sizeBytes) * 100)} %`;
+}
+
+function formatMode({ kind, mode }: FileStatus): string {
+  const letters = ["r", "w", "x"];
+  const bits = Array.from({ length: 9 }, (_, i) => ((mode >> (8 - i)) & 1 ? (letters[i % 3] as string) : "-"));
+  return (kind === "directory" ? "d" : "-") + bits.join("");
+}
+
+export function formatTime(timeMs: number): string {
+  return new Date(timeMs).toISOString().replace("T", " ").slice(0, 19);
+}
+
+export function parseCount(text: string, flag: string): number {
+  if (!/^[0-9]{1,9}$/.test(text)) throw new HeadpondError("invalid", `${flag} ${text}: write a whole number`);
+  return Number(text);
+}

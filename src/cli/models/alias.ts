@@ -1,0 +1,169 @@
+/** `alias`: names such as `acme/chat@prod` that lead to one version of a model; `rollback`: back to the version before. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { type Alias, type ModelVersion, splitAlias, versionBefore } from "../../base/models/aliases.ts";
+import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { formatDuration } from "../../base/units.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { namedModel } from "../core/hub-path.ts";
+import { parseCount } from "../fs/list.ts";
+
+/** What `set` gets for a version as people write it. */
+type Target = { readonly target: Path; readonly commit?: string };
+
+export function addAlias({ program, signal }: Commands): void {
+  const group = program.command("alias").description("names that lead to a version of a model: acme/chat@prod");
+  leaf(group, "ls [model]", "where aliases lead", "headpond alias ls acme/chat", { isDefault: true }).action(
+    action(signal, async (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const aliases = await context.client().aliases.list({ ...path, signal });
+      context.output.result(aliases, () => showAliases(context, aliases));
+      return 0;
+    }),
+  );
+  leaf(group, "show <alias>", "who has switched an alias, and when", "headpond alias show acme/chat@prod").action(
+    action(signal, async (context, _flags, word: string) => {
+      const alias = await find(context, word);
+      context.output.result(alias, () => showHistory(context, alias));
+      return 0;
+    }),
+  );
+  leaf(
+    group,
+    "set <alias> <version>",
+    "let an alias lead to a version: v12, acme/chat/v12, @COMMIT, or where another alias leads, @staging",
+    "headpond alias set acme/chat@prod v12",
+  )
+    .option("--when-ready", "not before the version is READY where the present one is")
+    .option("--if-version <n>", "only if nobody has switched it since")
+    .action(
+      action(signal, async (context, flags, word: string, version: string) => {
+        const path = namedModel(context, word);
+        const { target, ...commit } = targetOf(context, path, version);
+        const wanted = flags["ifVersion"];
+        const alias = await context.client().aliases.set(path, target, {
+          ...commit,
+          ...(wanted === undefined ? {} : { ifVersion: parseCount(String(wanted), "--if-version") }),
+          whenReady: flags["whenReady"] === true,
+          signal,
+        });
+        context.output.result(alias, () => context.output.line(sentence(alias)));
+        return 0;
+      }),
+    );
+  leaf(group, "rm <alias>", "take an alias away; the versions stay", "headpond alias rm acme/chat@old").action(
+    action(signal, async (context, _flags, word: string) => {
+      const path = namedModel(context, word);
+      await context.client().aliases.remove(path, { signal });
+      context.output.result({ removed: path }, () => context.output.line(`removed ${path}`));
+      return 0;
+    }),
+  );
+  leaf(program, "rollback <alias>", "move an alias back to the version before", "headpond rollback acme/chat@prod")
+    .option("--to <version>", "to this version: v11, acme/chat/v11 or @COMMIT")
+    .option("--now", "do not wait until it is loaded: readers get it from its store meanwhile")
+    .action(
+      action(signal, async (context, flags, word: string) => {
+        const now = await find(context, word);
+        const before = flags["to"] === undefined ? versionBefore(now) : undefined;
+        if (flags["to"] === undefined && before === undefined) {
+          const first = versionText(now.path, now.target);
+          throw new HeadpondError("not-found", `${now.path} led to no version before ${first}: name one with --to`);
+        }
+        const to = before === undefined ? targetOf(context, now.path, String(flags["to"])) : asTarget(now.path, before);
+        const { target, ...commit } = to;
+        const whenReady = flags["now"] !== true && !(await isThere(context, now, to));
+        const options = { ...commit, ifVersion: now.version, whenReady, signal };
+        const alias = await context.client().aliases.set(now.path, target, options);
+        context.output.result(alias, () => context.output.line(sentence(alias)));
+        return 0;
+      }),
+    );
+}
+
+/** Whether a version is where the present one is; says how long it takes if it is not. Throws when its bytes are nowhere. */
+async function isThere(context: Context, now: Alias, { target, commit = "" }: Target): Promise<boolean> {
+  const { signal, output } = context;
+  const { series } = splitAlias(now.path);
+  const versions = await context.client().policies.versions({ path: series, signal });
+  const present = versions.find(({ aliases }) => aliases.includes(splitAlias(now.path).name));
+  const meant = versions.find((version) => version.path === target && version.commit.startsWith(commit));
+  const missing = (present?.readyOn ?? []).filter((worker) => meant?.readyOn.includes(worker) !== true);
+  if (missing.length === 0) return true;
+  if (meant?.isInStore === false) {
+    if (meant.readyOn.length > 0) return true;
+    const why = "it was overwritten in its store, and no worker has all of its bytes any more";
+    throw new HeadpondError("not-found", `${versionText(now.path, meant)} of ${series} cannot be had: ${why}`);
+  }
+  const plan = await context.client().planLoad(target, { to: `worker=${missing.join("|")}`, signal });
+  const [workers, time] = [missing.length === 1 ? "a worker" : `${missing.length} workers`, plan.boundSeconds * 1000];
+  output.note(`${target} has to be loaded onto ${workers} first: at least ${formatDuration(time)}`);
+  return false;
+}
+
+async function find(context: Context, word: string): Promise<Alias> {
+  const path = namedModel(context, word);
+  const { series } = splitAlias(path);
+  const aliases = await context.client().aliases.list({ path: series, signal: context.signal });
+  const alias = aliases.find((candidate) => candidate.path === path);
+  if (alias !== undefined) return alias;
+  const others = aliases.map((each) => each.path).join(", ");
+  const hint = others === "" ? "headpond alias set makes one" : `there are ${others}`;
+  throw new HeadpondError("not-found", `there is no alias ${path}: ${hint}`);
+}
+
+function targetOf(context: Context, alias: Path, text: string): Target {
+  const { series } = splitAlias(alias);
+  const word = text.trim();
+  const [, model = "", name = ""] = /^(.*)@([^@/]*)$/s.exec(word) ?? [];
+  const isCommit = /^[0-9a-f]{7,40}$/i.test(name);
+  if (isCommit) return { target: model === "" ? series : namedModel(context, model), commit: name.toLowerCase() };
+  if (name !== "" && model === "") return { target: `${series}@${name}` as Path };
+  if (/^[0-9a-f]{40}$/i.test(word)) return { target: series, commit: word.toLowerCase() };
+  return { target: word.includes("/") || word === "" ? namedModel(context, word) : joinPath(series, word) };
+}
+
+function asTarget(alias: Path, { path, commit }: ModelVersion): Target {
+  const isOverwritten = path === splitAlias(alias).series && commit !== undefined;
+  return { target: path, ...(isOverwritten ? { commit } : {}) };
+}
+
+/** As short as it can be said beside its alias. */
+export function versionText(alias: Path, { path, commit = "" }: ModelVersion): string {
+  const { series } = splitAlias(alias);
+  if (path === series) return `@${commit.slice(0, 12)}`;
+  return path.startsWith(`${series}/`) ? relativePath(path, series) : path;
+}
+
+function sentence({ path, target, next }: Alias): string {
+  const now = `${path} leads to ${versionText(path, target)}`;
+  return next === undefined ? now : `${now}, and to ${versionText(path, next)} as soon as that is READY`;
+}
+
+function showAliases(context: Context, aliases: readonly Alias[]): void {
+  context.output.table(
+    aliases,
+    [
+      { title: "ALIAS", value: ({ path }) => path },
+      { title: "VERSION", value: ({ path, target }) => versionText(path, target) },
+      { title: "NEXT", value: ({ path, next }) => (next === undefined ? "-" : versionText(path, next)) },
+      { title: "SINCE", value: ({ history }) => timeText(history.at(-1)?.timeMs) },
+      { title: "BY", value: ({ history }) => history.at(-1)?.by ?? "-" },
+    ],
+    "there are no aliases: see headpond alias set --help",
+  );
+}
+
+function showHistory(context: Context, { path, history }: Alias): void {
+  context.output.table(history.toReversed(), [
+    { title: "TIME", value: ({ timeMs }) => timeText(timeMs) },
+    { title: "BY", value: ({ by }) => by },
+    { title: "FROM", value: ({ from }) => (from === undefined ? "-" : versionText(path, from)) },
+    { title: "TO", value: ({ to }) => versionText(path, to) },
+  ]);
+}
+
+function timeText(timeMs: number | undefined): string {
+  return timeMs === undefined ? "-" : `${new Date(timeMs).toISOString().slice(0, 19)}Z`;
+}

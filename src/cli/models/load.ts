@@ -1,0 +1,248 @@
+/**
+ * `load`: brings a model onto workers and watches it arrive; `free`: lets cached bytes go. A load first shows its plan,
+ * then progress against the bound, and ends with who has what. It exits 0 only when every chosen worker holds every
+ * byte, checked; 5 when some of it failed, or some objects cannot be named here.
+ */
+
+import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import { formatDollars } from "../../base/egress/price-input.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
+import { loadSets } from "../artifacts/load-sets.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { modelPath } from "../core/hub-path.ts";
+import { theModel, waitForDirectory, workerHere } from "../core/model-directory.ts";
+import { ProgressBar } from "../core/progress.ts";
+import { parseCount } from "../fs/list.ts";
+
+const progressIntervalMs = 200;
+const failuresShownMax = 20;
+/** The exit code of what was done in part. */
+const partlyDone = 5;
+
+export function addLoad({ program, signal }: Commands): void {
+  leaf(
+    program,
+    "load <path>",
+    "bring a file or tree, or a model of the Hub, onto workers",
+    "headpond load hf://org/name --to all",
+  )
+    .option("--to <places>", "all (the default), a number of workers, or e.g. zone=a")
+    .option("--plan", "only say what it would do")
+    .option("--priority <p>", "0 (least) to 9", "5")
+    .option("--pin", "keep the bytes against eviction")
+    .option("--artifacts [for]", "with what engines have compiled for it: all, or e.g. vllm-0.12,h100")
+    .option("--detach", "do not wait")
+    .option("--path", "onto this machine's worker; print the directory with the files, and nothing else")
+    .action(
+      action(signal, async (context, flags, word: string) => {
+        const path = await modelPath(context, word);
+        const wantsPath = flags["path"] === true;
+        const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
+        const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
+        const client = context.client();
+        if (wantsPath) {
+          // Before all versions of a model are loaded for one of them.
+          const model = theModel(await client.models({ path, signal }), path);
+          const there = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
+          // An alias leads to one version, and not to what its store has by now.
+          if (mayHaveAlias(path) && model !== undefined && there?.directory !== undefined) {
+            const { directory, worker } = there;
+            context.output.result({ worker, path: model.path, directory }, () => context.output.line(directory));
+            return 0;
+          }
+        }
+        if (flags["plan"] === true) {
+          const plan = await client.planLoad(path, { ...request, signal });
+          context.output.result(plan, () => showPlan(context, plan));
+          return plan.problems.length === 0 ? 0 : 1;
+        }
+        const options = { ...request, pin: flags["pin"] === true, signal };
+        const load = await client.load(path, options);
+        const wanted = flags["artifacts"] as true | string | undefined;
+        // They are small, and an engine asks for them first.
+        const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
+        const job = load.started;
+        if (!context.output.json && !wantsPath) showPlan(context, load.plan);
+        if (flags["detach"] === true) {
+          context.output.result(job, () => context.output.line(`job ${job.id}: headpond jobs watch ${job.id}`));
+          return 0;
+        }
+        const finished = await follow(context, job);
+        const code = jobExitCode(finished);
+        let isPartly = (load.plan.inexpressible ?? 0) > 0;
+        for (const extra of extras) {
+          const { id, path: at, state } = await follow(context, extra);
+          if (state === "succeeded") continue;
+          isPartly = true;
+          context.output.note(`${at} is not whole there: headpond jobs show ${id} says why`);
+        }
+        if (wantsPath && code === 0) {
+          const workers = finished.workers.map(({ worker }) => worker);
+          const only = workers.length === 1 ? workers[0] : undefined;
+          const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)));
+          context.output.result(shown, () => context.output.line(shown.directory));
+          return 0;
+        }
+        if (wantsPath) {
+          const { state, reason = finished.failed[0]?.message ?? "headpond jobs show says why" } = finished;
+          context.output.note(`${path} is not whole there: job ${finished.id} ${state}: ${reason}`);
+          return code;
+        }
+        context.output.result(finished, () => showJob(context, finished));
+        return code === 0 && isPartly ? partlyDone : code;
+      }),
+    );
+  leaf(program, "free <path>", "let the cached bytes of a file or tree go", "headpond free /models/org/old").action(
+    action(signal, async (context, _flags, word: string) => {
+      const freed = await context.client().free(await modelPath(context, word), { signal });
+      context.output.result(freed, () => {
+        context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
+        const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
+        const say = (count: number, one: string, many: string, more: string): void => {
+          if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
+        };
+        say(skippedPinned, "pinned file was", "pinned files were", "kept");
+        say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
+        const more = "open on the machines of workers, or linked there: freed when that ends";
+        say(skippedInUse, "file is", "files are", more);
+      });
+      return 0;
+    }),
+  );
+}
+
+/** Watches a job to its end; shows progress to people, NDJSON nowhere: a load answers one document. */
+export async function follow(context: Context, job: JobStatus): Promise<JobStatus> {
+  const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
+  const { signal } = context;
+  let last = job;
+  const watched = context.client().watchJob(job.id, { intervalMs: progressIntervalMs, signal });
+  for await (const status of untilInterrupted(watched, signal)) {
+    last = status;
+    bar.update({
+      label: `loading ${status.path}`,
+      bytesDone: status.bytesDone,
+      bytesTotal: status.bytesTotal,
+      rate: status.rate,
+      etaSeconds: status.etaSeconds,
+      note: status.efficiency > 0 ? `${Math.round(status.efficiency * 100)} % of bound` : undefined,
+    });
+  }
+  bar.clear();
+  const isRunning = last.state === "planning" || last.state === "running";
+  if (isRunning && signal.aborted) {
+    throw new HeadpondError(
+      "cancelled",
+      `nobody watches any more, but job ${last.id} goes on: \`headpond jobs watch ${last.id}\` shows it, \`headpond jobs cancel ${last.id}\` stops it`,
+    );
+  }
+  if (isRunning) {
+    throw new HeadpondError(
+      "unavailable",
+      `job ${last.id} goes on, but the master stopped answering: headpond jobs watch ${last.id}`,
+    );
+  }
+  return last;
+}
+
+/** The items until the signal fires; an interruption is no failure of the stream. */
+async function* untilInterrupted<T>(items: AsyncIterable<T>, signal: AbortSignal): AsyncGenerator<T> {
+  try {
+    yield* items;
+  } catch (error) {
+    if (!signal.aborted) throw error;
+  }
+}
+
+export function showPlan(context: Context, plan: LoadPlan): void {
+  const { output } = context;
+  output.facts([
+    [
+      "plan",
+      `${formatCount(plan.files, "file")}, ${formatBytes(plan.bytes)} in ${formatCount(plan.blocks, "block")} → ${formatCount(plan.workers.length, "worker")}`,
+    ],
+    ["there already", formatBytes(plan.cachedBytes)],
+    ["from origin", formatBytes(plan.originBytes)],
+    [
+      "bound",
+      plan.boundSeconds === 0
+        ? "nothing to move"
+        : `${formatDuration(plan.boundSeconds * 1000)} (${plan.rates.source})`,
+    ],
+    ...(plan.egress === undefined ? [] : [["price", priceOf(plan.egress)] as const]),
+  ]);
+  if (plan.inexpressible !== undefined) {
+    output.line(
+      `left out: ${plan.inexpressible} objects, by their names or as links out of the mount; the leader's log names them`,
+    );
+  }
+  if (plan.egress !== undefined) showLinks(context, plan.egress);
+  for (const { message } of plan.exceeded ?? []) output.line(message);
+  for (const problem of plan.problems) output.line(`cannot: ${problem}`);
+}
+
+function priceOf({ dollars, copiesDollars }: NonNullable<LoadPlan["egress"]>): string {
+  return `${formatDollars(dollars)}; a copy for each worker from the origin: ${formatDollars(copiesDollars)}`;
+}
+
+function showLinks({ output }: Context, { links }: NonNullable<LoadPlan["egress"]>): void {
+  if (links.length === 0) return;
+  output.table(links, [
+    { title: "FROM", value: ({ from, store }) => (store ? `${from} (origin)` : from) },
+    { title: "TO", value: ({ to }) => to },
+    { title: "BYTES", value: ({ bytes }) => formatBytes(bytes), align: "right" },
+    { title: "PRICE", value: ({ dollars }) => formatDollars(dollars), align: "right" },
+  ]);
+}
+
+export function showJob(context: Context, job: JobStatus): void {
+  const { output } = context;
+  output.table(job.workers, [
+    { title: "WORKER", value: (row) => row.worker },
+    { title: "STATE", value: (row) => output.state(row.ready ? "READY" : "FILLING") },
+    { title: "FILES", value: (row) => `${row.filesDone}/${row.filesTotal}`, align: "right" },
+    {
+      title: "BYTES",
+      value: (row) => `${formatBytes(row.bytesDone)} of ${formatBytes(row.bytesTotal)}`,
+      align: "right",
+    },
+    { title: "FROM ORIGIN", value: (row) => formatBytes(row.originBytes), align: "right" },
+  ]);
+  const ended = job.finishedMs ?? job.createdMs;
+  const seconds = Math.max(0.001, (ended - (job.startedMs ?? job.createdMs)) / 1000);
+  output.line();
+  output.facts([
+    ["job", `${job.id} ${output.state(job.state)}${job.reason === undefined ? "" : ` (${job.reason})`}`],
+    [
+      "origin / unique bytes",
+      `${job.originAmplification.toFixed(2)} (${formatBytes(job.originBytes)} read from the under store)`,
+    ],
+    ...(job.finishedMs === undefined
+      ? []
+      : [["time", `${formatDuration(seconds * 1000)}, ${formatBytes(job.bytesDone / seconds)}/s in all`] as const]),
+  ]);
+  for (const failure of job.failed.slice(0, failuresShownMax)) {
+    output.line(`failed: ${failure.path} on ${failure.worker}: ${failure.message} (${failure.code})`);
+  }
+  if (job.failed.length > failuresShownMax) output.line(`... and ${job.failed.length - failuresShownMax} more`);
+  if (job.failed.length > 0) output.line(`try again: headpond jobs retry ${job.id}`);
+}
+
+export function jobExitCode(job: JobStatus): number {
+  switch (job.state) {
+    case "succeeded":
+    case "planning":
+    case "running":
+      return 0;
+    case "partial":
+      return partlyDone;
+    case "failed":
+    case "cancelled":
+      return 1;
+    default:
+      return job.state satisfies never;
+  }
+}

@@ -1,0 +1,146 @@
+/** `models [ls|show]`: which model version is READY, FILLING or absent, and where. */
+
+import type { ModelStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { VersionStatus } from "../../base/models/policies.ts";
+import { egressDomain } from "../../base/place.ts";
+import { formatBytes } from "../../base/units.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { namedModel } from "../core/hub-path.ts";
+import { answerOfClusters, type Question } from "../core/many-clusters.ts";
+import { theModel } from "../core/model-directory.ts";
+
+export function addModels({ program, signal }: Commands): void {
+  const models = program.command("models").description("models and where they are ready");
+  leaf(models, "ls [path]", "models below a path, one row a worker", "headpond models ls /models", {
+    isDefault: true,
+  }).action(
+    action(signal, (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      return answerOfClusters(context, {
+        ask: (one) => one.client().models({ ...path, signal }),
+        show: (list) => showModels(context, list),
+        ...picture(context),
+      });
+    }),
+  );
+  leaf(models, "show <path>", "one model", "headpond models show org/name").action(
+    action(signal, (context, _flags, word: string) => {
+      const path = namedModel(context, word);
+      return answerOfClusters(context, {
+        ask: async (one) => {
+          const model = theModel(await one.client().models({ path, signal }), path);
+          if (model !== undefined) return model;
+          throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
+        },
+        show: (model) => showModels(context, [model]),
+        ...picture(context),
+        rows: (model) => regionsOf([model]),
+      });
+    }),
+  );
+  leaf(
+    models,
+    "versions [model]",
+    "versions that policies and aliases care for, and where they are ready",
+    "headpond models versions acme/chat",
+  ).action(
+    action(signal, async (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const versions = await context.client().policies.versions({ ...path, signal });
+      context.output.result(versions, () => showVersions(context, versions));
+      return 0;
+    }),
+  );
+}
+
+/** A model in one region of a cluster: many workers are one row. */
+type ModelInRegion = {
+  readonly model: ModelStatus;
+  readonly region: string;
+  readonly places: ModelStatus["places"];
+};
+
+/** Which model is READY where, over all clusters: the same model stands side by side. */
+function picture({
+  output,
+}: Context): Pick<Question<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
+  const readyOf = ({ places }: ModelInRegion): number => places.filter(({ state }) => state === "READY").length;
+  return {
+    rows: regionsOf,
+    order: (a, b) => (a.model.path === b.model.path ? 0 : a.model.path < b.model.path ? -1 : 1),
+    columns: [
+      { title: "MODEL", value: ({ model }) => model.path },
+      { title: "VERSION", value: ({ model }) => model.version.slice(0, 12) },
+      { title: "ALIASES", value: ({ model }) => aliasesOf(model) },
+      { title: "SIZE", value: ({ model }) => formatBytes(model.bytes), align: "right" },
+      { title: "REGION", value: ({ region }) => region },
+      { title: "STATE", value: (row) => output.state(bestState(row.places)) },
+      { title: "READY ON", value: (row) => `${readyOf(row)} of ${row.places.length}`, align: "right" },
+    ],
+  };
+}
+
+function regionsOf(models: readonly ModelStatus[]): readonly ModelInRegion[] {
+  return models.flatMap((model): readonly ModelInRegion[] => {
+    const regions = Map.groupBy(model.places, ({ place }) => egressDomain(place));
+    if (regions.size === 0) return [{ model, region: "-", places: [] }];
+    return [...regions].map(([region, places]) => ({ model, region, places }));
+  });
+}
+
+/** Of the worker that has most of it: from there the others of the region take it. */
+function bestState(places: ModelStatus["places"]): string {
+  return (["READY", "FILLING"] as const).find((state) => places.some((place) => place.state === state)) ?? "ABSENT";
+}
+
+function showModels(context: Context, models: readonly ModelStatus[]): void {
+  type Row = { readonly model: ModelStatus; readonly place: ModelStatus["places"][number] | undefined };
+  const rows = models.flatMap((model): readonly Row[] =>
+    model.places.length === 0 ? [{ model, place: undefined }] : model.places.map((place) => ({ model, place })),
+  );
+  const isNamed = models.some(({ aliases }) => aliases !== undefined);
+  const isGoverned = models.some(({ policy }) => policy !== undefined);
+  const isShown = rows.some(({ place }) => place?.directory !== undefined);
+  const filesOf = ({ place }: Row): string =>
+    place?.directory === undefined ? "-" : `${place.directory}${place.inUse === undefined ? "" : " (in use)"}`;
+  context.output.table(
+    rows,
+    [
+      { title: "MODEL", value: ({ model }) => model.path },
+      { title: "VERSION", value: ({ model }) => model.version.slice(0, 12) },
+      ...(isNamed ? [{ title: "ALIASES", value: ({ model }: Row) => aliasesOf(model) }] : []),
+      ...(isGoverned ? [{ title: "POLICY", value: ({ model }: Row) => model.policy ?? "-" }] : []),
+      { title: "SIZE", value: ({ model }) => formatBytes(model.bytes), align: "right" },
+      { title: "WORKER", value: ({ place }) => place?.worker ?? "-" },
+      { title: "STATE", value: ({ place }) => context.output.state(place?.state ?? "ABSENT") },
+      { title: "HELD", value: ({ place }) => formatBytes(place?.bytes ?? 0), align: "right" },
+      ...(isShown ? [{ title: "FILES", value: filesOf }] : []),
+    ],
+    "no model is known there: headpond fs ls and headpond load look into the under store",
+  );
+}
+
+function aliasesOf({ aliases = [] }: Pick<ModelStatus, "aliases">): string {
+  return aliases.map((name) => `@${name}`).join(" ") || "-";
+}
+
+function showVersions(context: Context, versions: readonly VersionStatus[]): void {
+  if (versions.length === 0) {
+    return context.output.line("no policy and no alias is for it: headpond models ls shows all models");
+  }
+  context.output.table(versions, [
+    { title: "VERSION", value: ({ path }) => path },
+    { title: "COMMIT", value: ({ commit }) => commit.slice(0, 12) },
+    { title: "SIZE", value: ({ bytes }) => formatBytes(bytes), align: "right" },
+    { title: "STATE", value: ({ state }) => context.output.state(state) },
+    { title: "ALIASES", value: aliasesOf },
+    {
+      title: "READY ON",
+      value: ({ readyOn }) => (readyOn.length > 4 ? `${readyOn.length} workers` : readyOn.join(" ") || "-"),
+    },
+    { title: "POLICY", value: ({ policy = "-" }) => policy },
+    { title: "", value: ({ reason = "" }) => reason },
+  ]);
+}

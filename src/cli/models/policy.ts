@@ -1,0 +1,201 @@
+/** `policy`: what becomes of models that are published, without a person or a script. What a policy would do is shown before it does it. */
+
+import type { WorkerStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { areasOf, parseSpread } from "../../base/models/placement.ts";
+import {
+  freeAfterMsDefault,
+  type PlannedStep,
+  type Policy,
+  type PolicyPlan,
+  type PolicyStatus,
+} from "../../base/models/policies.ts";
+import { PathPattern } from "../../base/path-pattern.ts";
+import { egressDomain } from "../../base/place.ts";
+import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { hubRootOf } from "../core/hub-path.ts";
+import { parseCount } from "../fs/list.ts";
+
+type Flags = Readonly<Record<string, unknown>>;
+
+const stepsShownMax = 50;
+
+export function addPolicy({ program, signal }: Commands): void {
+  const group = program.command("policy").description("where new versions of models are loaded, and which are kept");
+  leaf(group, "ls", "policies, and how many models each decides on", "headpond policy ls", { isDefault: true }).action(
+    action(signal, async (context) => {
+      const policies = await context.client().policies.list({ signal });
+      context.output.result(policies, () => showPolicies(context, policies));
+      return 0;
+    }),
+  );
+  leaf(
+    group,
+    "set <name>",
+    "make or replace a policy",
+    "headpond policy set chat --match 'acme/*' --to region:2 --keep 2 --alias prod",
+  )
+    .requiredOption("--match <pattern...>", "models: acme/chat, acme/*, /models/acme/**")
+    .option("--to <places>", "where the newest version goes: all, 3, cloud=aws, region:2 (two in each)")
+    .option("--replicas <n>", "on so many of the workers that --to names")
+    .option("--keep <n>", "versions that stay on their workers (default: 1)")
+    .option("--no-pin", "let what was loaded be evicted, and do not load it again")
+    .option("--free [after]", "free what is not kept, so long after the newest version was ready (default: 10m)")
+    .option("--make-room", "give up the version before first where both do not fit")
+    .option("--ttl <duration>", "free a version so long after it was published")
+    .option("--priority <p>", "priority of its loads: 0 (least) to 9")
+    .option("--alias <name>", "moves to the newest version of each model when that is ready everywhere")
+    .option("--marker <file>", "a version is published when it has this file")
+    .option("--plan", "only say what it would do")
+    .option("--yes", "also if it matches everything, or frees something now")
+    .action(
+      action(signal, async (context, flags, name: string) => {
+        const { policy, isEverything } = policyOf(context, flags);
+        const client = context.client();
+        const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
+        if (policy.to !== undefined) {
+          const { workers } = await client.cluster({ signal });
+          const warning = warningOfNobody(policy.to, workers);
+          if (warning !== undefined) context.output.note(warning);
+        }
+        if (flags["plan"] === true) {
+          context.output.result(plan, () => {
+            showPlan(context, plan);
+            context.output.line(`policy ${name} was not set: this is its plan only`);
+          });
+          return 0;
+        }
+        const freedBytes = bytesFreedBy(name, plan);
+        if ((isEverything || freedBytes > 0) && flags["yes"] !== true) {
+          if (!context.output.json) showPlan(context, plan);
+          const why = isEverything ? "it matches every model" : `it frees ${formatBytes(freedBytes)}`;
+          throw new HeadpondError(
+            "invalid",
+            `policy ${name} was not set, because ${why}: look at the plan, then add --yes`,
+          );
+        }
+        const stored = await client.policies.set(name, policy, { signal });
+        context.output.result(stored, () => {
+          showPlan(context, plan);
+          context.output.line(`policy ${name} is set`);
+        });
+        return 0;
+      }),
+    );
+  leaf(group, "plan", "what all policies would do now: load, free, hold", "headpond policy plan").action(
+    action(signal, async (context) => {
+      const plan = await context.client().policies.plan({}, { signal });
+      context.output.result(plan, () => showPlan(context, plan));
+      return 0;
+    }),
+  );
+  leaf(group, "rm <name>", "take a policy away; what is cached stays", "headpond policy rm chat").action(
+    action(signal, async (context, _flags, name: string) => {
+      await context.client().policies.remove(name, { signal });
+      context.output.result({ removed: name }, () => context.output.line(`removed policy ${name}`));
+      return 0;
+    }),
+  );
+}
+
+function policyOf(context: Context, flags: Flags): { readonly policy: Policy; readonly isEverything: boolean } {
+  const words = (flags["match"] as readonly string[]).flatMap((word) => word.split(","));
+  const needsRoot = words.some((word) => !word.trim().startsWith("/"));
+  const root = needsRoot ? hubRootOf(context) : ("/" as ReturnType<typeof hubRootOf>);
+  const patterns = words.map((word) => PathPattern.parse(word, root));
+  const number = (flag: string): number | undefined =>
+    flags[flag] === undefined ? undefined : parseCount(String(flags[flag]), `--${flag}`);
+  const replicas = number("replicas");
+  const places = flags["to"] === undefined ? undefined : String(flags["to"]);
+  const to = replicas === undefined ? places : places === undefined ? String(replicas) : `${places},${replicas}`;
+  if (to !== undefined) parseSpread(to);
+  const [keep, priority] = [number("keep"), number("priority")];
+  const free = flags["free"] === true ? freeAfterMsDefault : parseDurationMs(String(flags["free"] ?? 0));
+  const policy: Policy = {
+    match: [...new Set(patterns.map(({ text }) => text))],
+    ...(to === undefined ? {} : { to }),
+    ...(keep === undefined ? {} : { keep }),
+    ...(flags["pin"] === false ? { pin: false } : {}),
+    ...(flags["free"] === undefined ? {} : { freeAfterMs: free }),
+    ...(flags["makeRoom"] === true ? { makeRoom: true } : {}),
+    ...(flags["ttl"] === undefined ? {} : { ttlMs: parseDurationMs(String(flags["ttl"])) }),
+    ...(priority === undefined ? {} : { priority }),
+    ...(flags["alias"] === undefined ? {} : { alias: String(flags["alias"]).replace(/^@/, "") }),
+    ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
+  };
+  return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
+}
+
+/** Places may still come, or be a typing error. */
+export function warningOfNobody(
+  to: string,
+  workers: readonly Pick<WorkerStatus, "id" | "place">[],
+): string | undefined {
+  if (areasOf(parseSpread(to), workers).length > 0) return undefined;
+  const regions = [...new Set(workers.map(({ place }) => egressDomain(place)))].toSorted();
+  return `--to ${to}: no worker is there, so nothing is loaded yet; there are workers in ${regions.join(", ") || "no place"}`;
+}
+
+/** The plan is that of all policies: what others free is not asked about again. */
+export function bytesFreedBy(name: string, { steps }: Pick<PolicyPlan, "steps">): number {
+  const own = steps.filter(({ kind, policy }) => kind === "free" && policy === name);
+  return own.reduce((sum, { bytes }) => sum + bytes, 0);
+}
+
+function showPolicies(context: Context, policies: readonly PolicyStatus[]): void {
+  const { output } = context;
+  output.table(
+    policies,
+    [
+      { title: "NAME", value: ({ name }) => name },
+      { title: "MATCHES", value: ({ match }) => match.join(" ") },
+      { title: "TO", value: ({ to = "-" }) => to },
+      { title: "KEEPS", value: ({ keep = 1, pin = true }) => (pin ? String(keep) : "-"), align: "right" },
+      { title: "ALIAS", value: ({ alias }) => (alias === undefined ? "-" : `@${alias}`) },
+      { title: "ALSO", value: alsoOf },
+      { title: "MODELS", value: ({ models }) => String(models), align: "right" },
+    ],
+    "there are no policies: see headpond policy set --help",
+  );
+  for (const { name, problems } of policies) for (const problem of problems) output.line(`${name}: ${problem}`);
+}
+
+function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker }: Policy): string {
+  const also = [
+    ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
+    ...(makeRoom === true ? ["makes room"] : []),
+    ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),
+    ...(priority === undefined ? [] : [`priority ${priority}`]),
+    ...(marker === undefined ? [] : [`with ${marker}`]),
+  ];
+  return also.join(", ") || "-";
+}
+
+function showPlan(context: Context, plan: PolicyPlan): void {
+  const { output } = context;
+  const steps = plan.steps.slice(0, stepsShownMax);
+  const workersOf = ({ workers }: PlannedStep): string =>
+    workers.length > 4 ? `${workers.length} workers` : workers.join(" ") || "-";
+  if (steps.length > 0) {
+    output.table(steps, [
+      { title: "DOES", value: ({ kind }) => kind },
+      { title: "VERSION", value: ({ path }) => path },
+      { title: "COMMIT", value: ({ commit }) => commit.slice(0, 12) },
+      { title: "POLICY", value: ({ policy }) => policy },
+      { title: "WORKERS", value: workersOf },
+      { title: "BYTES", value: ({ bytes }) => formatBytes(bytes), align: "right" },
+      { title: "", value: ({ reason = "" }) => reason },
+    ]);
+  }
+  if (plan.steps.length > steps.length) output.line(`... and ${plan.steps.length - steps.length} more`);
+  const models = Object.entries(plan.models).map(([name, count]) => `${name} ${count}`);
+  output.facts([
+    ["models", models.join(", ") || "none"],
+    ["to load", formatBytes(plan.loadBytes)],
+    ["to free", formatBytes(plan.freeBytes)],
+    ...(plan.dollars === undefined ? [] : [["costs", `$${plan.dollars.toFixed(2)}`] as const]),
+  ]);
+  for (const problem of plan.problems) output.line(`note: ${problem}`);
+}

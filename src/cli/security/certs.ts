@@ -1,0 +1,170 @@
+/**
+ * `certs`: an authority and certificates for a cluster whose people have none. Keys are written so that only their owner reads them, and a
+ * certificate that is issued again takes the place of the former one, which a running part notices by itself.
+ */
+
+import { randomBytes, type X509Certificate } from "node:crypto";
+import { existsSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { HeadpondError } from "../../base/errors.ts";
+import { certificatesIn } from "../../io/tls/certificates.ts";
+import { daysLeft, isOverdue } from "../../io/tls/expiry.ts";
+import { readAuthority, readText, writePair } from "../core/certificate-files.ts";
+import { action, type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
+import { addInvite } from "./certs-invite.ts";
+
+const directoryDefault = "certs";
+const authorityDays = 3650;
+const certificateDays = 365;
+const daysMax = 36_500;
+const cluster = { isCluster: true };
+
+export function addCerts({ program, signal }: Commands): void {
+  const certs = program.command("certs").description("the cluster's own authority and its certificates");
+  leaf(certs, "init", "make an authority", "headpond certs init --dir certs", cluster)
+    .option("--dir <directory>", "where its files are", directoryDefault)
+    .option("--days <count>", "how long it is good", String(authorityDays))
+    .action(
+      action(signal, async (context, flags) => {
+        const directory = String(flags["dir"]);
+        const days = parseDays(flags["days"]);
+        const [ca, key] = [join(directory, "ca.pem"), join(directory, "ca.key")];
+        for (const path of [ca, key]) {
+          if (existsSync(path)) {
+            throw new HeadpondError(
+              "already-exists",
+              `${path} is there: what it has issued is worth nothing without it. Choose another --dir for a new authority`,
+            );
+          }
+        }
+        const { makeAuthority } = await import("../../io/tls/authority.ts");
+        const name = `headpond authority ${randomBytes(4).toString("hex")}`;
+        const made = await makeAuthority(name, context.clock.wallMs(), days);
+        mkdirSync(directory, { recursive: true, mode: 0o700 });
+        writeFileSync(key, made.key, { mode: 0o600, flag: "wx" });
+        writeFileSync(ca, made.certificate, { flag: "wx" });
+        context.output.result({ ca, key, name }, () => {
+          context.output.facts([
+            [ca, "its certificate, for every machine of the cluster"],
+            [key, "its key: whoever has it lets himself in. Keep it off the cluster, and a copy in a safe place"],
+          ]);
+          context.output.line(`next, for each machine: headpond certs issue NAME --dir ${directory}`);
+        });
+        return 0;
+      }),
+    );
+  leaf(
+    certs,
+    "issue [names...]",
+    "issue a certificate for the names and addresses of a machine; without any for those of this one",
+    "headpond certs issue gpu-17.internal 10.0.0.17",
+    cluster,
+  )
+    .option("--dir <directory>", "where the authority is, and the files go", directoryDefault)
+    .option("--client", "for people and programs: who has it cannot pass for a master or worker")
+    .option("--days <count>", "how long it is good", String(certificateDays))
+    .action(action(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given)));
+  addInvite(certs, signal);
+  leaf(
+    certs,
+    "ls [files...]",
+    "certificates and until when they are good: those in --dir and in the configuration, or in these files",
+    "headpond certs ls",
+    cluster,
+  )
+    .option("--dir <directory>", "where to look", directoryDefault)
+    .action(
+      action(signal, async (context, flags, files: readonly string[]) => {
+        const nowMs = context.clock.wallMs();
+        const paths = files.length > 0 ? files : knownFiles(context, String(flags["dir"]));
+        const rows = paths.flatMap((file) =>
+          certificatesIn(file, readText(file)).map((certificate) => describe(file, certificate, nowMs)),
+        );
+        context.output.result(rows, () =>
+          context.output.table(rows, [
+            { title: "FILE", value: (row) => row.file },
+            { title: "FOR", value: (row) => row.use },
+            { title: "NAMES", value: (row) => row.names.join(" ") },
+            { title: "UNTIL", value: (row) => row.expires.slice(0, 10) },
+            { title: "DAYS", value: (row) => String(row.days), align: "right" },
+            { title: "STATE", value: (row) => context.output.state(row.state) },
+          ]),
+        );
+        return rows.some(({ state }) => state === "expired") ? 1 : 0;
+      }),
+    );
+}
+
+async function issueFiles(
+  context: Context,
+  flags: Readonly<Record<string, unknown>>,
+  given: readonly string[],
+): Promise<number> {
+  const directory = String(flags["dir"]);
+  const days = parseDays(flags["days"]);
+  const use = flags["client"] === true ? "client" : "part";
+  if (use === "client" && given.length === 0) throw new HeadpondError("invalid", "--client needs a name: whose is it?");
+  const wanted = given.length > 0 ? given : namesOfThisMachine();
+  const names = use === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
+  const [first = ""] = names;
+  const ca = join(directory, "ca.pem");
+  const authority = readAuthority(directory);
+  const { issue } = await import("../../io/tls/authority.ts");
+  const issued = await issue(authority, { names, use, nowMs: context.clock.wallMs(), days });
+  const at = join(directory, first.replaceAll("*", "_").replaceAll(":", "-"));
+  const [certificate, key] = [`${at}.pem`, `${at}.key`];
+  writePair({ certificate, key }, issued);
+  const [known] = certificatesIn(certificate, issued.certificate);
+  const expires = known?.validToDate.toISOString() ?? "";
+  context.output.result({ ca, certificate, key, names, use, expires }, () => {
+    context.output.line(`${certificate}, ${key}: for ${names.join(", ")}, until ${expires.slice(0, 10)}`);
+    context.output.line("in the configuration, with the paths that the files have there:");
+    const section = { ca, certificate, key };
+    const settings = Object.entries(section).map(([name, path]) => `${name}: ${resolve(path)}`);
+    context.output.line(`tls: { ${settings.join(", ")} }`);
+  });
+  return 0;
+}
+
+type Row = {
+  readonly file: string;
+  readonly use: "authority" | "part" | "client" | "server";
+  readonly names: readonly string[];
+  readonly expires: string;
+  readonly days: number;
+  readonly state: "ok" | "renew" | "expired";
+};
+
+function describe(file: string, certificate: X509Certificate, nowMs: number): Row {
+  const { ca, subject, subjectAltName, validToDate, keyUsage: uses } = certificate;
+  const isServer = uses === undefined || uses.includes("1.3.6.1.5.5.7.3.1");
+  const isClient = uses === undefined || uses.includes("1.3.6.1.5.5.7.3.2");
+  const names = subjectAltName?.split(", ").map((name) => name.replace(/^(DNS|IP Address):/, ""));
+  const isExpired = validToDate.getTime() <= nowMs;
+  return {
+    file,
+    use: ca ? "authority" : isServer && isClient ? "part" : isServer ? "server" : "client",
+    names: names ?? [/^CN=(.*)$/m.exec(subject)?.[1] ?? subject],
+    expires: validToDate.toISOString(),
+    days: daysLeft(certificate, nowMs),
+    state: isExpired ? "expired" : isOverdue(certificate, nowMs) ? "renew" : "ok",
+  };
+}
+
+function knownFiles(context: Context, directory: string): string[] {
+  const { config } = context.loadConfig();
+  const configured = [config["tls.ca"], config["tls.certificate"]].filter((path) => path !== undefined);
+  const present = existsSync(directory) ? readdirSync(directory).filter((name) => name.endsWith(".pem")) : [];
+  const paths = [...configured, ...present.map((name) => join(directory, name))];
+  const unique = [...new Map(paths.map((path) => [resolve(path), path])).values()];
+  if (unique.length > 0) return unique;
+  throw new HeadpondError("not-found", `no certificates in ${directory}, and none in the configuration: name files`);
+}
+
+function parseDays(raw: unknown): number {
+  const days = Number(raw);
+  if (Number.isInteger(days) && days >= 1 && days <= daysMax) return days;
+  throw new HeadpondError("invalid", `--days ${String(raw)}: write a whole number from 1 to ${daysMax}`);
+}

@@ -1,0 +1,129 @@
+import assert from "node:assert/strict";
+import { beforeEach, test } from "node:test";
+import { HeadpondError } from "../base/errors.ts";
+import { type Path, rootPath } from "../base/path.ts";
+import type { HeadpondClient } from "../client/connect.ts";
+import { ManualClock } from "../io/memory/manual-clock.ts";
+import { MemoryPolicy } from "../testing/memory/policy.ts";
+import { DoorCallers, knownMs } from "./gateway-callers.ts";
+
+const models = "/models" as Path;
+const alice = { token: "hp_a_secret" };
+
+let clock: ManualClock;
+let policy: MemoryPolicy;
+let callers: DoorCallers;
+beforeEach(() => {
+  clock = new ManualClock();
+  policy = new MemoryPolicy().token(alice.token, "alice").grant("alice", "read", "/models");
+  callers = new DoorCallers({ client: { identify: policy.identify } as unknown as HeadpondClient, clock });
+});
+
+test("a thousand requests of one caller cost the masters one question", async () => {
+  const all = await Promise.all(Array.from({ length: 1000 }, async () => callers.find(alice)));
+  assert.ok(all.every((caller) => caller === all[0] && caller.mayDo("read", models)));
+  assert.equal(policy.asked, 1);
+  // And nobody waits for an answer that is there.
+  assert.ok(!(callers.find(alice) instanceof Promise));
+});
+
+test("who loses a right or his token is refused after the stated time, also while he asks without a pause", async () => {
+  await callers.find(alice);
+  policy.revoke("alice");
+  const askFor = async (durationMs: number): Promise<void> => {
+    for (let passedMs = 0; passedMs < durationMs; passedMs += 500) {
+      await clock.advance(500);
+      await callers.find(alice);
+    }
+  };
+  await askFor(knownMs);
+  assert.equal((await callers.find(alice)).mayDo("read", models), false);
+  policy.takeBack(alice.token);
+  await clock.advance(knownMs);
+  await assert.rejects(async () => callers.find(alice), { code: "unauthenticated" });
+});
+
+test("a wrong token is not asked for again and again, and counts a second after it was made", async () => {
+  const bob = { token: "hp_b_secret" };
+  for (let i = 0; i < 100; i++) await assert.rejects(async () => callers.find(bob), { code: "unauthenticated" });
+  assert.equal(policy.asked, 1);
+  policy.token(bob.token, "bob");
+  await clock.advance(1000);
+  assert.equal((await callers.find(bob)).name, "bob");
+});
+
+test("who shows nothing is nobody, and not the door that asks for him", async () => {
+  const stranger = await callers.find({});
+  assert.deepEqual([stranger.isStranger, stranger.mayDo("read", rootPath)], [true, false]);
+  assert.throws(() => stranger.require("read", models), { code: "unauthenticated" });
+});
+
+test("as long as access is off one answer stands for everybody, and it ends when access is on", async () => {
+  policy.isOn = false;
+  const everybody = await callers.find({});
+  assert.equal(await callers.find({ token: "anything" }), everybody);
+  assert.deepEqual([everybody.isLimited, everybody.mayDo("admin", rootPath), policy.asked], [false, true, 1]);
+  policy.isOn = true;
+  await clock.advance(knownMs);
+  assert.equal((await callers.find({})).mayDo("read", models), false);
+  await assert.rejects(async () => callers.find({ token: "anything" }), { code: "unauthenticated" });
+});
+
+test("while no master can be reached the last word holds, and who has never been heard of is not let in", async () => {
+  await callers.find(alice);
+  policy.trouble = new HeadpondError("unavailable", "no master can be reached");
+  await clock.advance(3600_000);
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+  await assert.rejects(async () => callers.find({}), { code: "unavailable" });
+});
+
+test("while no master can be reached and access was off, who comes for the first time is let in, too", async () => {
+  policy.isOn = false;
+  await callers.find({});
+  policy.trouble = new HeadpondError("unavailable", "no master can be reached");
+  await clock.advance(3600_000);
+  assert.equal((await callers.find({ accessKeyId: "of-the-configuration" })).isLimited, false);
+});
+
+test("an issuer of tokens that cannot be reached is in nobody else's way", async () => {
+  policy.trouble = new HeadpondError("unavailable", "the keys that tokens are checked by cannot be had");
+  await assert.rejects(async () => callers.find({ token: "eyJ.of.pod" }), { code: "unavailable" });
+  policy.trouble = undefined;
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+});
+
+test("an issuer of tokens that cannot be reached does not keep a door open when access is on", async () => {
+  policy.isOn = false;
+  await callers.find({});
+  await clock.advance(knownMs);
+  policy.trouble = new HeadpondError("unavailable", "the keys that tokens are checked by cannot be had");
+  await assert.rejects(async () => callers.find({ token: "eyJ.of.pod" }), { code: "unavailable" });
+});
+
+test("a token that was taken back is not good again when the masters go away", async () => {
+  await callers.find(alice);
+  policy.takeBack(alice.token);
+  await clock.advance(knownMs);
+  await assert.rejects(async () => callers.find(alice), { code: "unauthenticated" });
+  policy.trouble = new HeadpondError("unavailable", "no master can be reached");
+  await clock.advance(knownMs);
+  await assert.rejects(async () => callers.find(alice), { code: "unavailable" });
+});
+
+test("masters of a release that knows no callers limit nobody", async () => {
+  const details = { missingMethod: "identify" };
+  policy.trouble = new HeadpondError("unsupported", "master m1 (0.1.0) has no method identify: upgrade it", {
+    details,
+  });
+  assert.equal((await callers.find({})).isLimited, false);
+});
+
+test("an access key that a master cannot open lets nobody in", async () => {
+  policy.trouble = new HeadpondError(
+    "unsupported",
+    "access key HPKEY is sealed by a key that this master does not have",
+  );
+  await assert.rejects(async () => callers.find({ accessKeyId: "HPKEY" }), { code: "unsupported" });
+  policy.trouble = undefined;
+  assert.equal((await callers.find({})).mayDo("read", models), false);
+});

@@ -1,0 +1,125 @@
+/** The JSON that Hub clients read: no more than they need, and no hint of Xet, which would lead them past the mirror. */
+
+import { digestHex } from "../../io/hash/hash.ts";
+import type { HubCommit, HubEntry, HubFile } from "./commit.ts";
+import type { Repository } from "./routes.ts";
+
+/** What Git keeps instead of an LFS file (git-lfs, docs/spec.md). */
+function pointer(file: HubFile): string {
+  return `version https://git-lfs.github.com/spec/v1\noid sha256:${file.sha256}\nsize ${file.file.sizeBytes}\n`;
+}
+
+function pointerSize(file: HubFile): number {
+  return pointer(file).length;
+}
+
+function lfs(file: HubFile): object {
+  if (file.sha256 === undefined) return {};
+  return { lfs: { oid: file.sha256, size: file.file.sizeBytes, pointerSize: pointerSize(file) } };
+}
+
+/** Git's id of an LFS file is that of its pointer. */
+function blobId(file: HubFile): string {
+  return file.sha256 === undefined ? file.oid : digestHex("sha1", `blob ${pointerSize(file)}\0${pointer(file)}`);
+}
+
+export function treeEntry(entry: HubEntry, commit: HubCommit, expand: boolean): object {
+  const lastCommit = expand
+    ? { lastCommit: { id: commit.commit, title: "headpond", date: isoDate(commit.modifiedMs) } }
+    : {};
+  if (entry.kind === "directory")
+    return { type: "directory", oid: entry.oid, size: 0, path: entry.path, ...lastCommit };
+  const { path, file } = entry;
+  return { type: "file", oid: blobId(entry), size: file.sizeBytes, ...lfs(entry), path, ...lastCommit };
+}
+
+/** `notes`: what the Hub says of a repository that comes from there. */
+export function repositoryDocument(
+  repository: Repository,
+  commit: HubCommit,
+  { blobs, notes }: { readonly blobs: boolean; readonly notes: Readonly<Record<string, string>> },
+): object {
+  const sibling = (file: HubFile): object => {
+    if (!blobs) return { rfilename: file.path };
+    const { oid, ...rest } = { oid: file.sha256, size: file.file.sizeBytes };
+    const lfsOf = oid === undefined ? {} : { lfs: { sha256: oid, size: rest.size, pointerSize: pointerSize(file) } };
+    return { rfilename: file.path, size: rest.size, blobId: blobId(file), ...lfsOf };
+  };
+  const date = isoDate(commit.modifiedMs);
+  const { license, gated } = notes;
+  return {
+    ...summaryDocument(repository),
+    ...(license === undefined ? {} : { tags: [`license:${license}`], cardData: { license } }),
+    ...(gated === undefined ? {} : { gated }),
+    sha: commit.commit,
+    lastModified: date,
+    createdAt: date,
+    usedStorage: commit.sizeBytes,
+    siblings: commit.files.map(sibling),
+  };
+}
+
+/** What a listing of repositories says of each. */
+export function summaryDocument(repository: Repository): object {
+  const { kind, name } = repository;
+  const author = name.includes("/") ? { author: name.slice(0, name.indexOf("/")) } : {};
+  return {
+    _id: digestHex("sha1", `${kind}\0${name}`).slice(0, 24),
+    id: name,
+    ...(kind === "model" ? { modelId: name } : {}),
+    ...author,
+    private: false,
+    gated: false,
+    disabled: false,
+    downloads: 0,
+    likes: 0,
+    tags: [],
+    // The JavaScript client wants these to be there.
+    createdAt: isoDate(0),
+    lastModified: isoDate(0),
+    updatedAt: isoDate(0),
+  };
+}
+
+type NamedCommit = { readonly name: string; readonly commit: string };
+
+export function refsDocument(
+  { commit: main }: HubCommit,
+  { tags, branches }: { readonly tags: readonly NamedCommit[]; readonly branches: readonly NamedCommit[] },
+): object {
+  return {
+    branches: [{ name: "main", commit: main }, ...branches].map(({ name, commit }) => ({
+      name,
+      ref: `refs/heads/${name}`,
+      targetCommit: commit,
+    })),
+    converts: [],
+    tags: tags.map((tag) => ({ name: tag.name, ref: `refs/tags/${tag.name}`, targetCommit: tag.commit })),
+    pullRequests: [],
+  };
+}
+
+/** The history of a directory is not known: a commit is its own. */
+export function commitsDocument(commit: HubCommit): object {
+  const title = "headpond";
+  return [{ id: commit.commit, title, message: "", authors: [{ user: title }], date: isoDate(commit.modifiedMs) }];
+}
+
+/** Whoever shows a token. */
+export function whoamiDocument(name: string): object {
+  return {
+    type: "user",
+    id: name,
+    name,
+    fullname: name,
+    isPro: false,
+    orgs: [],
+    auth: { type: "access_token", accessToken: { displayName: name, role: "read" } },
+  };
+}
+
+export const agentHarnessesDocument = { standardEnvVars: [], harnesses: {} };
+
+function isoDate(timeMs: number): string {
+  return new Date(timeMs).toISOString();
+}

@@ -1,0 +1,64 @@
+/**
+ * Which GGUF file a quantization means: `org/name:Q4_K_M`, as llama.cpp and node-llama-cpp write it. They take the name of the file from
+ * here, and fetch it as any other.
+ */
+
+import type { HubCommit, HubFile } from "./commit.ts";
+
+/** Without a tag: the first of these that is there, else the first file. */
+const preferred = ["Q4_K_M", "Q4_K_S", "Q4_0", "Q5_K_M", "Q8_0"];
+/** Further parts are found by the name of the first. */
+const laterPart = /-(?!00001-)[0-9]{5}-of-[0-9]{5}\.gguf$/i;
+const projectorTypes = ["F16", "BF16", "F32"];
+
+/** `tag`: a quantization in any case, the name of a file, or `latest`. Undefined: there is no such file. */
+export function ggufManifest(commit: HubCommit, tag: string): object | undefined {
+  const all = commit.files.filter(({ path }) => /\.gguf$/i.test(path) && !laterPart.test(path));
+  const projectors = all.filter(({ path }) => /mmproj/i.test(path));
+  const models = all.filter((file) => !projectors.includes(file));
+  const tags = tag === "latest" ? preferred : [tag];
+  const chosen =
+    firstOf(models, tags) ?? (tag === "latest" ? models[0] : models.find(({ path }) => isNamed(path, tag)));
+  if (chosen === undefined) return undefined;
+  const projector = firstOf(projectors, projectorTypes) ?? projectors[0];
+  return { ggufFile: fileOf(chosen), ...(projector === undefined ? {} : { mmprojFile: fileOf(projector) }) };
+}
+
+/** What can be asked for, to say it to whoever asked for something else. */
+export function ggufNames(commit: HubCommit): readonly string[] {
+  return commit.files.map(({ path }) => path).filter((path) => /\.gguf$/i.test(path) && !laterPart.test(path));
+}
+
+function firstOf(files: readonly HubFile[], tags: readonly string[]): HubFile | undefined {
+  for (const tag of tags) {
+    const found = files.filter(({ path }) => hasTag(path, tag));
+    // `Q4_K_M` is also the end of `UD-Q4_K_M`: the plain one has the shorter name.
+    if (found.length > 0) return found.reduce((best, file) => (file.path.length < best.path.length ? file : best));
+  }
+  return undefined;
+}
+
+/** `tiny-Q4_K_M.gguf`, `tiny.q4_k_m-00001-of-00002.gguf`, `Q4_K_M/tiny.gguf`: whole words only, `Q4_K` is not `Q4_K_M`. */
+function hasTag(path: string, tag: string): boolean {
+  const [text, word] = [path.toLowerCase(), tag.toLowerCase()];
+  for (let at = text.indexOf(word); at >= 0 && word !== ""; at = text.indexOf(word, at + 1)) {
+    const isBegin = at === 0 || "-._/".includes(text[at - 1] as string);
+    if (isBegin && "-./".includes(text[at + word.length] ?? "/")) return true;
+  }
+  return false;
+}
+
+function isNamed(path: string, tag: string): boolean {
+  const name = path.toLowerCase();
+  return [tag, `${tag}.gguf`].some((text) => name === text.toLowerCase() || name.endsWith(`/${text.toLowerCase()}`));
+}
+
+function fileOf({ path, oid, sha256, file }: HubFile): object {
+  const { sizeBytes } = file;
+  return {
+    rfilename: path,
+    blobId: oid,
+    size: sizeBytes,
+    ...(sha256 === undefined ? {} : { lfs: { sha256, size: sizeBytes } }),
+  };
+}

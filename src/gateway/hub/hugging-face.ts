@@ -1,0 +1,361 @@
+/**
+ * The Hugging Face mirror: stock clients pointed at it by `HF_ENDPOINT` find the models of the cluster as repositories, and all others as
+ * the Hub has them.
+ * Which requests come, and which answers the clients need, was captured from the clients themselves
+ * (docs/hugging-face.md).
+ *
+ * Promises: no answer hints at Xet, which would lead clients past the mirror; a busy mirror says 429 with `Retry-After`
+ * where bytes are asked for; every answer comes in bounded time; a listing comes in one piece, because the address of a next page is
+ * not the one that a client behind a proxy can use. Leaves out: uploads, accounts of its own.
+ */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
+import { shownTokens } from "../../io/http/shown-tokens.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import type { DoorCallers } from "../gateway-callers.ts";
+import { publicAddress } from "../public-address.ts";
+import { RefusedEnds } from "../refused-ends.ts";
+import { encodePath } from "../request-path.ts";
+import { HubCallers } from "./callers.ts";
+import type { HubEntry } from "./commit.ts";
+import {
+  agentHarnessesDocument,
+  commitsDocument,
+  refsDocument,
+  repositoryDocument,
+  summaryDocument,
+  treeEntry,
+  whoamiDocument,
+} from "./documents.ts";
+import { entryNotFound, HubError, sendHubError } from "./error.ts";
+import { ggufManifest, ggufNames } from "./gguf-manifest.ts";
+import { HubOrigin, type HubOriginSettings } from "./origin.ts";
+import { HubRepositories, type HubRepositoriesLimits, type HubRoots, type MirrorCaller } from "./repositories.ts";
+import { resolveFile } from "./resolve.ts";
+import { type HubRoute, parseHubRoute, type RepositoryKind } from "./routes.ts";
+
+export type HuggingFaceLimits = HubRepositoriesLimits & {
+  /** How long masters may take that have to ask the Hub. */
+  readonly originTimeoutMs: number;
+  readonly firstBytesMs: number;
+  /** Entries of a tree and repositories that are told at once. */
+  readonly pageEntriesMax: number;
+  /** Paths that one `paths-info` may ask for. */
+  readonly pathsMax: number;
+};
+
+const firstBytesMsDefault = 8000;
+/** Clients wait ten seconds for the answer to a HEAD. */
+const originTimeoutDefault = 8000;
+const pageEntriesDefault = 1_000_000;
+const pathsMaxDefault = 10_000;
+/** Who asks for so many repositories wants pages, and would go on by `Link`: all at once need no link. */
+const limitOfPages = 500;
+/** Entries that are written at once: others have their turn between. */
+const entriesPerWrite = 2000;
+/** Files that are named to whoever asked for one that is not there. */
+const namesTold = 20;
+
+/** The mirror only reads, and browsers send it no token by themselves: a page of any origin may read what anybody may, or what its own token is good for. */
+const crossOrigin = {
+  "access-control-allow-origin": "*",
+  "access-control-expose-headers": [
+    ...["accept-ranges", "content-disposition", "content-length", "content-range", "etag", "last-modified", "link"],
+    ...["retry-after", "x-error-code", "x-error-message", "x-linked-etag", "x-linked-size", "x-repo-commit"],
+  ].join(", "),
+};
+
+export class HuggingFaceGateway {
+  readonly #client: HeadpondClient;
+  readonly #callers: DoorCallers;
+  readonly #clock: Clock;
+  readonly #logger: Logger;
+  readonly #repositories: HubRepositories;
+  readonly #refused: RefusedEnds;
+  readonly #sender: FileSender | undefined;
+  readonly #limits: Pick<HuggingFaceLimits, "firstBytesMs" | "pageEntriesMax" | "pathsMax">;
+
+  constructor(parts: {
+    readonly client: HeadpondClient;
+    readonly callers: DoorCallers;
+    readonly clock: Clock;
+    readonly logger: Logger;
+    readonly roots?: Partial<HubRoots>;
+    /** Absent: nothing is taken from the Hub. */
+    readonly origin?: HubOriginSettings | undefined;
+    /** Sends what this machine holds past this process. */
+    readonly sender?: FileSender | undefined;
+    readonly limits?: Partial<HuggingFaceLimits>;
+  }) {
+    const { client, roots, limits } = parts;
+    this.#client = client;
+    this.#callers = parts.callers;
+    this.#clock = parts.clock;
+    this.#logger = parts.logger;
+    this.#refused = new RefusedEnds(parts.clock);
+    this.#sender = parts.sender;
+    const timeoutMs = limits?.originTimeoutMs ?? originTimeoutDefault;
+    const { clock, origin: settings } = parts;
+    const origin = settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs });
+    this.#repositories = new HubRepositories({
+      client,
+      origin,
+      callers: new HubCallers({ client, clock, timeoutMs }),
+      ...(roots === undefined ? {} : { roots }),
+      ...(limits === undefined ? {} : { limits }),
+    });
+    this.#limits = {
+      firstBytesMs: limits?.firstBytesMs ?? firstBytesMsDefault,
+      pageEntriesMax: limits?.pageEntriesMax ?? pageEntriesDefault,
+      pathsMax: limits?.pathsMax ?? pathsMaxDefault,
+    };
+  }
+
+  readonly handle = async (request: HttpRequest, response: HttpResponse): Promise<void> => {
+    let forBytes = false;
+    response.set(crossOrigin);
+    try {
+      if (request.method === "OPTIONS") return preflight(request, response);
+      const route = parseHubRoute(request.path);
+      forBytes = route.kind === "resolve" && request.method === "GET";
+      await this.#answer(route, request, response);
+    } catch (thrown) {
+      if (response.headSent) throw thrown;
+      const error = thrown instanceof HubError ? thrown : toHeadpondError(thrown);
+      if (!(error instanceof HubError) && error.code === "internal") {
+        this.#logger.error("a request to the Hub mirror failed", { target: request.target, error: thrown });
+      }
+      sendHubError(response, error, forBytes);
+    }
+  };
+
+  async #answer(route: HubRoute, request: HttpRequest, response: HttpResponse): Promise<void> {
+    const isRead = request.method === "GET" || request.method === "HEAD";
+    if (!isRead && !(route.kind === "paths-info" && request.method === "POST")) {
+      throw new HubError(405, `${request.method} ${request.path} is not served: the mirror is read only`);
+    }
+    if (route.kind === "agent-harnesses") return response.json(200, agentHarnessesDocument);
+    const caller = await this.#callerOf(request);
+    switch (route.kind) {
+      case "whoami":
+        if (request.headers["authorization"] === undefined) throw new HubError(401, "Invalid username or password.");
+        return response.json(200, whoamiDocument(caller.door.accountName));
+      case "repositories":
+        return this.#listRepositories(route.of, caller, request, response);
+      case "info": {
+        const commit = await this.#repositories.commit(route.repository, route.revision, caller);
+        const blobs = isTrue(request.query.get("blobs"));
+        const notes = await this.#repositories.notes(route.repository, commit, caller);
+        return response.json(200, repositoryDocument(route.repository, commit, { blobs, notes }));
+      }
+      case "refs": {
+        const { repository } = route;
+        const commit = await this.#repositories.commit(repository, "main", caller);
+        const [tags, branches] = await Promise.all([
+          this.#repositories.tags(repository),
+          this.#repositories.branches(repository),
+        ]);
+        return response.json(200, refsDocument(commit, { tags, branches }));
+      }
+      case "commits":
+        return response.json(
+          200,
+          commitsDocument(await this.#repositories.commit(route.repository, route.revision, caller)),
+        );
+      case "auth-check":
+        await this.#repositories.commit(route.repository, "main", { ...caller, to: "bytes" });
+        return response.json(200, {});
+      case "manifest":
+        return this.#manifest(route, caller, request, response);
+      case "tree":
+        return this.#tree(route, caller, request, response);
+      case "paths-info":
+        return this.#pathsInfo(route, caller, request, response);
+      case "resolve": {
+        const parts = {
+          client: this.#client,
+          repositories: this.#repositories,
+          caller,
+          clock: this.#clock,
+          refused: this.#refused,
+          firstBytesMs: this.#limits.firstBytesMs,
+          sender: this.#sender,
+        };
+        return resolveFile(parts, route, request, response);
+      }
+      case "unknown":
+        throw new HubError(404, `${request.path} is not served by this mirror`);
+    }
+  }
+
+  /** Who asks for names; the bytes are another matter (resolve.ts). */
+  async #callerOf(request: HttpRequest): Promise<MirrorCaller> {
+    const { own, hub } = shownTokens(request.headers);
+    const door = await this.#callers.find(own === undefined ? {} : { token: own });
+    door.enter(request);
+    return { door, token: hub, to: "names" };
+  }
+
+  async #tree(
+    route: Extract<HubRoute, { kind: "tree" }>,
+    caller: MirrorCaller,
+    request: HttpRequest,
+    response: HttpResponse,
+  ): Promise<void> {
+    const { query } = request;
+    const commit = await this.#repositories.commit(route.repository, route.revision, caller);
+    const entries = commit.list(route.path, isTrue(query.get("recursive")));
+    if (entries === undefined) throw entryNotFound(route.repository.name, route.path, commit.commit);
+    const limit = this.#pageLimit(request);
+    const start = Number(query.get("cursor") ?? 0);
+    if (!Number.isSafeInteger(start) || start < 0)
+      throw new HubError(400, `cursor ${query.get("cursor")} is not one of ours`);
+    const page = entries.slice(start, start + limit);
+    const expand = isTrue(query.get("expand"));
+    // The commit, not the branch: pages of one listing belong to one commit.
+    const api = `/api/${route.repository.kind}s/${route.repository.name}/tree/${commit.commit}`;
+    const path = route.path === "" ? api : `${api}/${route.path}`;
+    const more = start + limit < entries.length ? { link: nextLink(request, path, start + limit) } : {};
+    const headers = { "x-repo-commit": commit.commit, ...more };
+    await sendList(request, response, headers, page, (entry) => treeEntry(entry, commit, expand));
+  }
+
+  async #manifest(
+    { repository, tag }: Extract<HubRoute, { kind: "manifest" }>,
+    caller: MirrorCaller,
+    request: HttpRequest,
+    response: HttpResponse,
+  ): Promise<void> {
+    if ((request.headers["accept"] ?? "").includes("docker")) {
+      throw new HubError(404, "this mirror is no registry of images: fetch the GGUF file, and make a model of it");
+    }
+    const commit = await this.#repositories.commit(repository, "main", caller);
+    const manifest = ggufManifest(commit, tag);
+    if (manifest === undefined) {
+      const names = ggufNames(commit).slice(0, namesTold).join(", ") || "none";
+      throw new HubError(
+        404,
+        `${repository.name} has no GGUF file ${tag}; it has ${names}`,
+        "EntryNotFound",
+        commit.commit,
+      );
+    }
+    response.json(200, manifest, { "x-repo-commit": commit.commit });
+  }
+
+  async #pathsInfo(
+    route: Extract<HubRoute, { kind: "paths-info" }>,
+    caller: MirrorCaller,
+    request: HttpRequest,
+    response: HttpResponse,
+  ): Promise<void> {
+    const { paths, expand } = await this.#pathsAsked(request);
+    const commit = await this.#repositories.commit(route.repository, route.revision, caller);
+    const entries = paths.map((path) => commit.entry(path.replace(/^\/+|\/+$/g, "")));
+    const found = entries.filter((entry): entry is HubEntry => entry !== undefined);
+    response.json(
+      200,
+      found.map((entry) => treeEntry(entry, commit, expand)),
+      { "x-repo-commit": commit.commit },
+    );
+  }
+
+  /** From a form (Python) or from JSON (JavaScript). */
+  async #pathsAsked(request: HttpRequest): Promise<{ readonly paths: readonly string[]; readonly expand: boolean }> {
+    if (request.method !== "POST") throw new HubError(405, "paths-info takes POST");
+    let paths: unknown;
+    let expand: unknown;
+    if ((request.headers["content-type"] ?? "").includes("application/json")) {
+      ({ paths, expand } = ((await request.json()) ?? {}) as { paths?: unknown; expand?: unknown });
+      if (typeof paths === "string") paths = [paths];
+    } else {
+      const form = new URLSearchParams(await request.text());
+      paths = form.getAll("paths");
+      expand = form.get("expand");
+    }
+    if (!Array.isArray(paths) || !paths.every((path) => typeof path === "string")) {
+      throw new HubError(400, "paths must be a list of paths");
+    }
+    if (paths.length > this.#limits.pathsMax) {
+      throw new HubError(400, `${paths.length} paths at once are too many: ask for at most ${this.#limits.pathsMax}`);
+    }
+    return { paths: paths as string[], expand: isTrue(String(expand ?? "")) };
+  }
+
+  async #listRepositories(
+    kind: RepositoryKind,
+    { door, token }: MirrorCaller,
+    request: HttpRequest,
+    response: HttpResponse,
+  ): Promise<void> {
+    const { query } = request;
+    const limit = this.#pageLimit(request);
+    const search = query.get("search")?.toLowerCase();
+    const author = query.get("author");
+    const after = query.get("cursor") ?? "";
+    const matches = (name: string): boolean =>
+      (search === undefined || name.toLowerCase().includes(search)) &&
+      (author === null || name.startsWith(`${author}/`));
+    const names = await this.#repositories.names(
+      kind,
+      { limit: limit + 1, after, matches },
+      door.clientWith(token),
+      request.signal,
+    );
+    const last = names[limit - 1];
+    const more = names.length > limit && last !== undefined ? { link: nextLink(request, `/api/${kind}s`, last) } : {};
+    await sendList(request, response, more, names.slice(0, limit), (name) => summaryDocument({ kind, name }));
+  }
+
+  #pageLimit(request: HttpRequest): number {
+    const text = request.query.get("limit");
+    const asked = Number(text ?? this.#limits.pageEntriesMax);
+    if (!Number.isSafeInteger(asked) || asked < 1) throw new HubError(400, `limit ${text} is not a number from 1`);
+    return asked >= limitOfPages ? this.#limits.pageEntriesMax : Math.min(asked, this.#limits.pageEntriesMax);
+  }
+}
+
+function preflight({ headers }: HttpRequest, response: HttpResponse): void {
+  const asked = headers["access-control-request-headers"];
+  response.empty(204, {
+    "access-control-allow-methods": "GET, HEAD, POST, OPTIONS",
+    "access-control-max-age": 86_400,
+    ...(asked === undefined ? {} : { "access-control-allow-headers": asked }),
+  });
+}
+
+/** A list in JSON, in parts if it is long. */
+async function sendList<T>(
+  request: HttpRequest,
+  response: HttpResponse,
+  headers: HttpHeaders,
+  items: readonly T[],
+  document: (item: T) => object,
+): Promise<void> {
+  if (items.length <= entriesPerWrite) return response.json(200, items.map(document), headers);
+  response.head(200, { ...headers, "content-type": "application/json" });
+  if (request.method !== "HEAD") {
+    for (let at = 0; at < items.length; at += entriesPerWrite) {
+      const text = JSON.stringify(items.slice(at, at + entriesPerWrite).map(document)).slice(1, -1);
+      await response.write(Buffer.from(`${at === 0 ? "[" : ","}${text}`));
+    }
+    await response.write(Buffer.from("]\n"));
+  }
+  response.end();
+}
+
+/** Clients follow only absolute links. */
+function nextLink(request: HttpRequest, path: string, cursor: string | number): string {
+  const query = new URLSearchParams(request.query);
+  query.set("cursor", String(cursor));
+  return `<${publicAddress(request.headers)}${encodePath(path)}?${query.toString()}>; rel="next"`;
+}
+
+function isTrue(text: string | null): boolean {
+  return text !== null && /^(true|1)$/i.test(text);
+}

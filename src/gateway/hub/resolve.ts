@@ -1,0 +1,132 @@
+/**
+ * The bytes of a repository's file, as Hub clients fetch them. The ETag names the bytes and never changes for a version;
+ * the commit goes with every answer. HEAD is answered as GET is. A file of a commit that is no longer to be had answers that its revision is
+ * gone, never with other bytes; of `main` it is the file that has taken its place.
+ */
+
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
+import type { Clock } from "../../io/clock.ts";
+import { httpDate, judge } from "../../io/http/conditions.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import type { HttpResponse } from "../../io/http/response.ts";
+import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import { contentType } from "../content-type.ts";
+import type { RefusedEnds } from "../refused-ends.ts";
+import { sendFile } from "../send-file.ts";
+import type { HubCommit, HubFile } from "./commit.ts";
+import { entryNotFound, fileReplaced, HubError } from "./error.ts";
+import { commitPattern } from "./named-commits.ts";
+import type { HubRepositories, MirrorCaller } from "./repositories.ts";
+import type { HubRoute } from "./routes.ts";
+
+type ResolveRoute = Extract<HubRoute, { kind: "resolve" }>;
+
+/** Clients refuse to fetch more than this over plain HTTP, if the HEAD tells them the size. */
+export const toldSizeBytesMax = 50_000_000_000;
+
+export type HubResolveParts = {
+  readonly client: HeadpondClient;
+  readonly repositories: HubRepositories;
+  readonly caller: MirrorCaller;
+  readonly clock: Clock;
+  /** Clients give up after ten seconds without a byte. */
+  readonly firstBytesMs: number;
+  readonly refused: RefusedEnds;
+  readonly sender?: FileSender | undefined;
+};
+
+export async function resolveFile(
+  parts: HubResolveParts,
+  route: ResolveRoute,
+  request: HttpRequest,
+  response: HttpResponse,
+): Promise<void> {
+  try {
+    await answerFile(parts, route, request, response);
+  } catch (error) {
+    const isReplaced = error instanceof HubError && error.isReplaced;
+    if (!isReplaced || response.headSent || commitPattern.test(route.revision)) throw error;
+    // Who asks for `main` wants what is there now, and not to hear that it was something else before.
+    await parts.repositories.lookAgain(route.repository);
+    try {
+      await answerFile(parts, route, request, response);
+    } catch (again) {
+      if (!(again instanceof HubError && again.isReplaced) || response.headSent) throw again;
+      throw new HeadpondError("overloaded", `${route.repository.name} is being replaced just now: ask again`);
+    }
+  }
+}
+
+async function answerFile(
+  { repositories, caller, client, clock, firstBytesMs, refused, sender }: HubResolveParts,
+  { repository, path, revision }: ResolveRoute,
+  request: HttpRequest,
+  response: HttpResponse,
+): Promise<void> {
+  const commit = await repositories.commit(repository, revision, { ...caller, to: "bytes" });
+  const entry = commit.entry(path);
+  if (entry?.kind !== "file") throw entryNotFound(repository.name, path, commit.commit);
+  const { sizeBytes, modifiedMs } = entry.file;
+  const headers = fileHeaders(entry, commit);
+  const verdict = judge(refused.followed(entry.file, request.headers), { etag: headers.etag, modifiedMs, sizeBytes });
+  if (verdict.kind === "failed") {
+    const error = new HeadpondError("version-mismatch", `${path}: its ETag is ${headers.etag}`);
+    return response.json(412, { error: error.message }, headers);
+  }
+  const isHead = request.method === "HEAD";
+  if (isHead && !(await repositories.isServable(entry))) throw fileReplaced(repository.name, path, revision);
+  if (verdict.kind === "not-modified") return response.empty(304, headers);
+  if (verdict.kind === "unsatisfiable" && sizeBytes > 0) {
+    const message = `${path} has ${sizeBytes} bytes: the range lies behind its end`;
+    return response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
+  }
+  // Of an empty file no range can be satisfied; clients that learn the size from `Content-Range` still want to see one.
+  const emptyRange = verdict.kind === "unsatisfiable" ? { "content-range": "bytes */0" } : {};
+  const part = verdict.kind === "part" ? verdict : { position: 0, length: sizeBytes };
+  const last = part.position + part.length - 1;
+  const range =
+    verdict.kind === "part" ? { "content-range": `bytes ${part.position}-${last}/${sizeBytes}` } : emptyRange;
+  const status = verdict.kind === "part" ? 206 : 200;
+  const told = { ...headers, "content-type": contentType(path), ...range };
+  if (isHead) {
+    const isTold = sizeBytes <= toldSizeBytesMax || verdict.kind === "part";
+    const length = isTold ? { "content-length": part.length, "x-linked-size": sizeBytes } : {};
+    const resumable = refused.isRefused(entry.file) ? { "accept-ranges": "none" } : {};
+    response.head(status, { ...told, ...length, ...resumable });
+    response.end();
+    return;
+  }
+  try {
+    const file = client.openVersion(entry.file);
+    const patienceMs = firstBytesMs;
+    const body = {
+      file,
+      clock,
+      firstBytesMs,
+      patienceMs,
+      refused,
+      sender,
+      position: part.position,
+      length: part.length,
+      status,
+    } as const;
+    await sendFile(request, response, { ...body, headers: { ...told, "x-linked-size": sizeBytes } });
+  } catch (error) {
+    if (response.headSent || !isHeadpondError(toHeadpondError(error), "not-found", "compacted")) throw error;
+    throw fileReplaced(repository.name, path, revision);
+  }
+}
+
+function fileHeaders(entry: HubFile, commit: HubCommit): { readonly etag: string } & Record<string, string> {
+  const name = entry.path.slice(entry.path.lastIndexOf("/") + 1);
+  const plainName = name.replace(/[^\x20-\x7e]|["\\]/g, "_");
+  return {
+    etag: `"${entry.oid}"`,
+    ...(entry.sha256 === undefined ? {} : { "x-linked-etag": `"${entry.sha256}"` }),
+    "x-repo-commit": commit.commit,
+    "accept-ranges": "bytes",
+    "last-modified": httpDate(entry.file.modifiedMs),
+    "content-disposition": `inline; filename*=UTF-8''${encodeURIComponent(name)}; filename="${plainName}";`,
+  };
+}

@@ -1,0 +1,326 @@
+/**
+ * Linux system calls that Node has no words for, through `koffi`, an optional package. Where it is missing, or the system is
+ * another one, `systemCalls()` is undefined and whoever asked does without.
+ *
+ * They return what the kernel returns, or the negated error number; they throw nothing. Memory that the kernel writes to
+ * belongs to the caller and outlives the call, because all of them are synchronous.
+ */
+
+import { assert } from "../../base/assert.ts";
+import { MiB } from "../../base/units.ts";
+
+export type SystemCalls = {
+  /** A second number for the same open socket or file. */
+  duplicate(descriptor: number): number;
+  close(descriptor: number): number;
+  /** Bytes from a file to a socket, without a copy in this process. `position` and `lengthBytes` below 2^53. */
+  sendFile(socket: number, file: number, position: number, lengthBytes: number): number;
+  /** Whether the byte at `position` is in memory; true where the file system cannot tell. Asks nothing of the disk, where that can be helped. */
+  isInMemory(file: number, position: number): boolean;
+  /** What the socket takes of the bytes without waiting; returns how many. */
+  send(socket: number, bytes: Uint8Array): number;
+  /** The socket counts as readable when so many bytes are there, or none will come any more. */
+  setReceiveLowWater(socket: number, bytes: number): number;
+  /** Its name (`TCP_CONGESTION`, tcp(7)); undefined: it is no TCP socket. */
+  congestionControl(socket: number): string | undefined;
+  setCongestionControl(socket: number, name: string): number;
+  /** Whether this process may give it to a socket that has another one. */
+  mayChooseCongestionControl(name: string): boolean;
+  /** Undefined: it is no TCP socket. */
+  arrivals(socket: number): Arrivals | undefined;
+  /** Gives the room of whole pages in the middle of a file back; they read as zeros. */
+  punch(file: number, position: number, lengthBytes: number): number;
+  /**
+   * Whether any other descriptor of the file is open or mapped, in any process of this machine and by any of its names; undefined where the
+   * system does not tell: not our file, or a file system of another machine.
+   */
+  isOpenElsewhere(file: number): boolean | undefined;
+  /**
+   * Brings a range of a file into memory, in pages as large as the kernel has them. It works in the thread pool, for a thread that comes
+   * back to its event loop.
+   */
+  willNeed(file: number, position: number, lengthBytes: number): void;
+  /** Anonymous memory that is touched from now on comes in pages of 2 MiB, where the system has them (`MADV_HUGEPAGE`, madvise(2)). */
+  useHugePages(bytes: Uint8Array): void;
+  /** Gives whole pages of anonymous memory back to the system; they read as zeros then. */
+  discard(bytes: Uint8Array): void;
+  /** Pages of the memory that are touched from now on come from that NUMA node, while it has any (`MPOL_PREFERRED`, mbind(2)). */
+  preferNode(bytes: Uint8Array, node: number): number;
+  /** The thread that calls runs on these processors only (sched_setaffinity(2)). */
+  keepTo(processors: readonly number[]): number;
+  /** Two local sockets that are connected, and never wait; the first one holds up to `bytes` for the other. Undefined: no descriptors are left. */
+  socketPair(bytes: number): readonly [number, number] | undefined;
+  epoll(): number;
+  /** A counter that can be waited for with `epoll`. */
+  eventCounter(): number;
+  raise(counter: number): void;
+  reset(counter: number): void;
+  /** `key`: what `wait` gives back, from 0 to 2^31. `events`: `epollIn`, `epollOut` or 0. */
+  watch(epoll: number, change: "add" | "modify" | "delete", descriptor: number, events: number, key: number): number;
+  /** Keys of up to `keys.length` descriptors that are ready; returns how many. */
+  wait(epoll: number, keys: Uint32Array, timeoutMs: number): number;
+};
+
+/** How bytes come into a TCP socket. */
+export type Arrivals = {
+  /** Wait to be read. */
+  readonly unreadBytes: number;
+  /** The most that has come within one round trip. */
+  readonly roundTripBytes: number;
+  /** Since the last ones came. */
+  readonly quietMs: number;
+};
+
+export const epollIn = 1;
+export const epollOut = 4;
+
+export const errorNumbers = { EINTR: 4, EIO: 5, EAGAIN: 11, EINVAL: 22, EPIPE: 32, ECONNRESET: 104 } as const;
+
+const fcntlDuplicateCloseOnExec = 1030;
+const fcntlSetSignal = 10;
+const fcntlSetLease = 1024;
+const writeLease = 1;
+const noLease = 2;
+/** SIGURG: nobody minds it. The signal that a lease sends by itself would end the process. */
+const harmlessSignal = 23;
+const closeOnExec = 0o2000000;
+const nonBlocking = 0o4000;
+const readNoWait = 8;
+const adviceWillNeed = 3;
+const memoryDontNeed = 4;
+const memoryHugePage = 14;
+const memoryPopulateRead = 22;
+const readable = 1;
+const shared = 1;
+/** One number on all processors. */
+const cachestatCall = 451;
+/** Reads that begin and end at its multiples can have the largest pages. */
+export const hugePageBytes = 2 * MiB;
+const keepSize = 1;
+const punchHole = 2;
+/** Do not wait, and no signal when the other end has gone. */
+const sendFlags = 0x40 | 0x4000;
+const socketLevel = 1;
+const sendBuffer = 7;
+const receiveLowWater = 18;
+const localSockets = 1;
+const internetSockets = 2;
+const streamSocket = 1;
+const preferredNode = 1;
+const askUnread = 0x541b;
+const tcpLevel = 6;
+const tcpInfo = 11;
+const tcpCongestion = 13;
+const congestionNameBytes = 16;
+/** `tcpi_last_data_recv` and `tcpi_rcv_space` of `struct tcp_info`. */
+const lastReceivedAt = 52;
+const receiveSpaceAt = 96;
+const epollChange = { add: 1, delete: 2, modify: 3 } as const;
+const eventsMax = 256;
+
+/** Of an event of epoll, which the kernel packs on x64 only; and the number of `mbind`, for which the C library has no word. */
+type Layout = { readonly bytes: number; readonly keyAt: number; readonly mbindCall: number };
+const layouts: Readonly<Record<string, Layout>> = {
+  x64: { bytes: 12, keyAt: 4, mbindCall: 237 },
+  arm64: { bytes: 16, keyAt: 8, mbindCall: 235 },
+};
+
+let loaded: Promise<SystemCalls | undefined> | undefined;
+
+/** Undefined where there is no `koffi`, or no Linux on x64 or arm64. One for each thread. */
+export function systemCalls(): Promise<SystemCalls | undefined> {
+  loaded ??= load();
+  return loaded;
+}
+
+async function load(): Promise<SystemCalls | undefined> {
+  const layout = layouts[process.arch];
+  if (process.platform !== "linux" || layout === undefined) return undefined;
+  try {
+    const { default: koffi } = await import("koffi");
+    return bind(koffi, layout);
+  } catch {
+    // Not installed, not for this machine, or a C library without one of the calls.
+    return undefined;
+  }
+}
+
+/** One bit for each number, in words of 64. */
+function maskOf(numbers: readonly number[]): Buffer {
+  const mask = Buffer.alloc(((Math.max(...numbers) >> 6) + 1) * 8);
+  for (const number of numbers) mask[number >> 3] = (mask[number >> 3] as number) | (1 << (number & 7));
+  return mask;
+}
+
+function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCalls {
+  const library = koffi.load(null);
+  type Call = (...values: readonly unknown[]) => number;
+  const call = (prototype: string): Call => {
+    const raw = library.func(prototype) as unknown as Call;
+    return (...values) => {
+      const result = raw(...values);
+      return result === -1 ? -koffi.errno() : result;
+    };
+  };
+  const fcntl = call("int fcntl(int, int, int)");
+  const close = call("int close(int)");
+  const fallocate = call("int fallocate(int, int, int64_t, int64_t)");
+  const sendfile = call("int64_t sendfile(int, int, void *, size_t)");
+  const fadvise = call("int posix_fadvise(int, int64_t, int64_t, int)");
+  koffi.struct("headpond_iovec", { base: "void *", length: "size_t" });
+  const preadv2 = call("int64_t preadv2(int, headpond_iovec *, int, int64_t, int)");
+  const send = call("int64_t send(int, void *, size_t, int)");
+  const setsockopt = call("int setsockopt(int, int, int, void *, unsigned int)");
+  const getsockopt = call("int getsockopt(int, int, int, void *, void *)");
+  const ioctl = call("int ioctl(int, unsigned long, void *)");
+  const madvise = call("int madvise(void *, size_t, int)");
+  const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
+  const mbind = call("int64_t syscall(int64_t, void *, size_t, int64_t, void *, size_t, size_t)");
+  const setAffinity = call("int sched_setaffinity(int, size_t, void *)");
+  const newSocket = call("int socket(int, int, int)");
+  const socketpair = call("int socketpair(int, int, int, void *)");
+  // Addresses of mappings are numbers here: there is no buffer behind them.
+  const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
+  const unmap = call("int munmap(int64_t, size_t)");
+  const mincore = call("int mincore(int64_t, size_t, void *)");
+  const adviseMapped = library.func("int madvise(int64_t, size_t, int)");
+  const pageBytes = call("int getpagesize()")();
+  const epollCreate = call("int epoll_create1(int)");
+  const epollControl = call("int epoll_ctl(int, int, int, void *)");
+  const epollWait = call("int epoll_wait(int, void *, int, int)");
+  const eventfd = call("int eventfd(unsigned int, int)");
+  const read = call("int64_t read(int, void *, size_t)");
+  const write = call("int64_t write(int, void *, size_t)");
+
+  const offset = new DataView(new ArrayBuffer(8));
+  const range = new DataView(new ArrayBuffer(16));
+  range.setUint32(8, 1, true);
+  const cached = Buffer.alloc(40);
+  const residence = Buffer.alloc(1);
+  const byte = Buffer.alloc(8);
+  const vector = { base: byte, length: 1 };
+  const one = Buffer.from(BigUint64Array.of(1n).buffer);
+  const counted = Buffer.alloc(8);
+  const option = Buffer.alloc(4);
+  const optionView = new DataView(option.buffer, option.byteOffset, 4);
+  const info = Buffer.alloc(receiveSpaceAt + 4);
+  const infoLength = Buffer.alloc(4);
+  const change = new DataView(new ArrayBuffer(layout.bytes));
+  const ready = new DataView(new ArrayBuffer(layout.bytes * eventsMax));
+  const bytesOf = (view: DataView): Buffer => Buffer.from(view.buffer as ArrayBuffer);
+  const [offsetBytes, rangeBytes] = [bytesOf(offset), bytesOf(range)];
+  const [changeBytes, readyBytes] = [bytesOf(change), bytesOf(ready)];
+  const putLong = (view: DataView, at: number, value: number): void => {
+    view.setUint32(at, value % 2 ** 32, true);
+    view.setUint32(at + 4, Math.floor(value / 2 ** 32), true);
+  };
+  const setNumber = (socket: number, level: number, name: number, value: number): number => {
+    optionView.setInt32(0, value, true);
+    return setsockopt(socket, level, name, option, 4);
+  };
+  const setCongestionControl = (socket: number, name: string): number =>
+    setsockopt(socket, tcpLevel, tcpCongestion, Buffer.from(name), name.length);
+  /** Quick, and always false on file systems that lie over another one; true where the system has no such call. */
+  const hasPage = (file: number, position: number): boolean => {
+    putLong(range, 0, position);
+    return cachestat(cachestatCall, file, rangeBytes, cached, 0) !== 0 || cached[0] === 1;
+  };
+  const isResident = (file: number, position: number): boolean => {
+    const address = map(0, pageBytes, readable, shared, file, position - (position % pageBytes));
+    if (address < 0) return true;
+    const answer = mincore(address, pageBytes, residence);
+    unmap(address, pageBytes);
+    return answer !== 0 || residence[0] === 1;
+  };
+
+  return {
+    duplicate: (descriptor) => fcntl(descriptor, fcntlDuplicateCloseOnExec, 0),
+    close: (descriptor) => close(descriptor),
+    punch: (file, position, lengthBytes) => fallocate(file, keepSize | punchHole, position, lengthBytes),
+    isOpenElsewhere: (file) => {
+      // A write lease is given only to who has the file alone.
+      if (fcntl(file, fcntlSetSignal, harmlessSignal) < 0) return undefined;
+      const answer = fcntl(file, fcntlSetLease, writeLease);
+      if (answer === 0) fcntl(file, fcntlSetLease, noLease);
+      return answer === 0 ? false : answer === -errorNumbers.EAGAIN ? true : undefined;
+    },
+    sendFile: (socket, file, position, lengthBytes) => {
+      putLong(offset, 0, position);
+      return sendfile(socket, file, offsetBytes, lengthBytes);
+    },
+    // To try to read what is not there makes the kernel read it, in its smallest pages: so that comes last.
+    isInMemory: (file, position) =>
+      (hasPage(file, position) || isResident(file, position)) &&
+      preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,
+    send: (socket, bytes) => send(socket, bytes, bytes.length, sendFlags),
+    setReceiveLowWater: (socket, bytes) => setNumber(socket, socketLevel, receiveLowWater, bytes),
+    congestionControl: (socket) => {
+      infoLength.writeUInt32LE(congestionNameBytes);
+      if (getsockopt(socket, tcpLevel, tcpCongestion, info, infoLength) < 0) return undefined;
+      return info.toString("latin1", 0, congestionNameBytes).split("\0")[0];
+    },
+    setCongestionControl,
+    mayChooseCongestionControl: (name) => {
+      const socket = newSocket(internetSockets, streamSocket | closeOnExec, 0);
+      if (socket < 0) return false;
+      // To ask for the one that a socket has is never refused.
+      const may = setCongestionControl(socket, "reno") === 0 && setCongestionControl(socket, name) === 0;
+      close(socket);
+      return may;
+    },
+    arrivals: (socket) => {
+      infoLength.writeUInt32LE(info.length);
+      if (getsockopt(socket, tcpLevel, tcpInfo, info, infoLength) < 0 || ioctl(socket, askUnread, option) < 0) {
+        return undefined;
+      }
+      return {
+        unreadBytes: optionView.getInt32(0, true),
+        roundTripBytes: info.readUInt32LE(receiveSpaceAt),
+        quietMs: info.readUInt32LE(lastReceivedAt),
+      };
+    },
+    willNeed: (file, position, lengthBytes) => {
+      const begin = position - (position % hugePageBytes);
+      const bytes = position + lengthBytes - begin;
+      const address = map(0, bytes, readable, shared, file, begin);
+      if (address >= 0 && adviseMapped(address, bytes, memoryHugePage) === 0) {
+        adviseMapped.async(address, bytes, memoryPopulateRead, () => unmap(address, bytes));
+        return;
+      }
+      if (address >= 0) unmap(address, bytes);
+      fadvise(file, position, lengthBytes, adviceWillNeed);
+    },
+    useHugePages: (bytes) => void madvise(bytes, bytes.length, memoryHugePage),
+    discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
+    preferNode: (bytes, node) => {
+      const mask = maskOf([node]);
+      // The kernel reads one bit less than it is told.
+      return mbind(layout.mbindCall, bytes, bytes.length, preferredNode, mask, mask.length * 8 + 1, 0);
+    },
+    keepTo: (processors) => {
+      const mask = maskOf(processors);
+      return setAffinity(0, mask.length, mask);
+    },
+    socketPair: (bytes) => {
+      const pair = Buffer.alloc(8);
+      if (socketpair(localSockets, streamSocket | nonBlocking | closeOnExec, 0, pair) < 0) return undefined;
+      setNumber(pair.readInt32LE(0), socketLevel, sendBuffer, bytes);
+      return [pair.readInt32LE(0), pair.readInt32LE(4)];
+    },
+    epoll: () => epollCreate(closeOnExec),
+    eventCounter: () => eventfd(0, closeOnExec | nonBlocking),
+    raise: (counter) => void write(counter, one, 8),
+    reset: (counter) => void read(counter, counted, 8),
+    watch: (epoll, kind, descriptor, events, key) => {
+      change.setUint32(0, events, true);
+      change.setUint32(layout.keyAt, key, true);
+      return epollControl(epoll, epollChange[kind], descriptor, changeBytes);
+    },
+    wait: (epoll, keys, timeoutMs) => {
+      assert(keys.length <= eventsMax, `at most ${eventsMax} events are asked for at once`);
+      const count = epollWait(epoll, readyBytes, keys.length, timeoutMs);
+      for (let i = 0; i < count; i++) keys[i] = ready.getUint32(i * layout.bytes + layout.keyAt, true);
+      return count;
+    },
+  };
+}

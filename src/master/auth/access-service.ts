@@ -1,0 +1,180 @@
+/**
+ * Who may do what, over RPC: to look it up, and to change it. An administrator may everything; who is one below a path gives and takes rights there; anybody makes and
+ * takes back tokens of his own, which are never good for more than the one that he shows.
+ */
+
+import { anonymousCaller, type Caller, contains, type Limit } from "../../base/auth/access.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { isWithin, parsePath, rootPath } from "../../base/path.ts";
+import type { SecretKeys } from "../../io/crypto/seal.ts";
+import type { ChangeAccess, NamedCredential } from "../../namespace/command.ts";
+import type { StoredCredential } from "../../namespace/policy.ts";
+import type { CredentialInfo, NewCredential } from "../../rpc/access-schemas.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import { type Leadership, stampOf } from "../leader/leadership.ts";
+import type { FeatureLevels } from "../state/feature-levels.ts";
+import { type Access, type Asker, accessKeyContext } from "./access.ts";
+import type { WorkerOwners } from "./worker-owners.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+/** In one message. */
+const workersNamedMax = 5;
+
+export type AccessServiceDependencies = {
+  readonly access: Access;
+  readonly leadership: Leadership;
+  readonly features: Pick<FeatureLevels, "allow">;
+  readonly owners: Pick<WorkerOwners, "strangers" | "older">;
+  readonly secrets: Pick<SecretKeys, "seal">;
+};
+
+export class AccessService {
+  readonly #deps: AccessServiceDependencies;
+
+  constructor(dependencies: AccessServiceDependencies) {
+    this.#deps = dependencies;
+  }
+
+  identify(request: Request<"identify">, context: RequestContext): Reply<"identify"> | Promise<Reply<"identify">> {
+    const { access } = this.#deps;
+    const learnt = access.policy.isOn ? access.learn(request.token) : undefined;
+    return learnt === undefined
+      ? access.identify(request, context)
+      : learnt.then(() => access.identify(request, context));
+  }
+
+  state(context: RequestContext): Reply<"access"> {
+    const { access } = this.#deps;
+    const { isOn, version, grants, credentials } = access.policy;
+    const asker = isOn ? access.askerOf(context) : undefined;
+    const shown = [...credentials.values()].filter((credential) => asker === undefined || isFrom(asker, credential));
+    return {
+      isOn,
+      version,
+      grants: grants.filter(
+        (grant) => asker === undefined || asker.may("admin", grant.path) || asker.grants.includes(grant),
+      ),
+      credentials: shown.map((credential) => infoOf(credential, access.usedMs(credential.id))),
+    };
+  }
+
+  async change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
+    const { access, leadership, features } = this.#deps;
+    const { proposer } = leadership;
+    const asker = access.policy.isOn ? access.askerOf(context) : undefined;
+    if (asker !== undefined) this.#check(request, asker);
+    else if (request.isOn === true) this.#checkWorkers();
+    const { isOn, addCredentials = [], removeCredentials = [], grant = [], revoke = [] } = request;
+    const command: ChangeAccess = {
+      kind: "change-access",
+      ...(isOn === undefined ? {} : { isOn }),
+      addCredentials: addCredentials.map((made) => this.#stored(made, asker?.caller.name ?? "anonymous")),
+      removeCredentials,
+      grant: grant.map(({ to, right, path }) => ({ to, right, path: parsePath(path) })),
+      revoke: revoke.map(({ to, path }) => ({ to, path: parsePath(path) })),
+      ...stampOf(request, proposer.nowMs()),
+    };
+    await features.allow(command, context.signal);
+    const { version } = await proposer.propose(command);
+    return { version };
+  }
+
+  #stored({ secret, within, ...made }: NewCredential, madeBy: string): NamedCredential {
+    const { id, hash, groups = [] } = made;
+    if ((hash === undefined) === (secret === undefined)) {
+      throw new HeadpondError("invalid", `${id}: give the hash of a token's secret, or the secret of an access key`);
+    }
+    return {
+      ...made,
+      groups,
+      ...(secret === undefined ? {} : { sealed: this.#deps.secrets.seal(secret, accessKeyContext(id)) }),
+      ...(within === undefined ? {} : { within: within.map(({ right, path }) => ({ right, path: parsePath(path) })) }),
+      madeBy,
+    };
+  }
+
+  /** Whoever cannot show that he is a part would be shut out with his bytes; whoever knows no callers would give them to everybody. */
+  #checkWorkers(): void {
+    const { owners } = this.#deps;
+    const strangers = owners.strangers();
+    const named = (ids: readonly string[]): string => ids.slice(0, workersNamedMax).join(", ");
+    const older = owners.older();
+    if (older.length > 0) {
+      throw new HeadpondError(
+        "unsupported",
+        `${older.length} workers are of an older release, which gives files to everybody (${named(older)}): update them first`,
+      );
+    }
+    if (strangers.length === 0) return;
+    throw new HeadpondError(
+      "invalid",
+      `${strangers.length} workers could not show that they are parts of this cluster (${named(strangers)}): give them certificates, or the same access.tokenFile as the masters`,
+    );
+  }
+
+  #check(request: Request<"changeAccess">, asker: Asker): void {
+    if (asker.may("admin", rootPath)) return;
+    const { name } = asker.caller;
+    const refuse = (what: string): never => {
+      throw new HeadpondError("denied", `${name} may not ${what}`);
+    };
+    if (request.isOn !== undefined) refuse("turn access control on or off: that takes `admin` on /");
+    for (const { to, path } of [...(request.grant ?? []), ...(request.revoke ?? [])]) {
+      if (!asker.may("admin", path)) refuse(`change what ${to} may on ${path}: that takes \`admin\` there`);
+    }
+    for (const made of request.addCredentials ?? []) {
+      if (!isOwn(made, asker)) refuse(`make token ${made.id}: it would be good for more than the one that is shown`);
+    }
+    const { credentials } = this.#deps.access.policy;
+    for (const id of request.removeCredentials ?? []) {
+      const credential = credentials.get(id);
+      if (credential === undefined || !isFrom(asker, credential)) refuse(`take back token ${id}`);
+    }
+  }
+}
+
+/** Whether a token is one of the caller's own. One that is good for less than he may does not reach the others. */
+function isFrom(asker: Asker, { name, isPart }: StoredCredential): boolean {
+  if (asker.may("admin", rootPath)) return true;
+  return name === asker.caller.name && asker.caller.within === undefined && isPart !== true;
+}
+
+/** Whether a new token is for the caller himself, and for no more and no longer than what he shows. */
+function isOwn({ name, groups = [], within, expiresMs, isPart }: NewCredential, { caller, ...shown }: Asker): boolean {
+  const limits = within?.map(({ right, path }) => ({ right, path: parsePath(path) }));
+  return (
+    isPart !== true &&
+    name === caller.name &&
+    caller !== anonymousCaller &&
+    groups.every((group) => caller.groups.includes(group)) &&
+    (expiresMs ?? Number.POSITIVE_INFINITY) <= shown.expiresMs &&
+    isNoMore(limits, caller)
+  );
+}
+
+function isNoMore(limits: readonly Limit[] | undefined, { within }: Caller): boolean {
+  if (within === undefined) return true;
+  const isCovered = (limit: Limit): boolean =>
+    within.some(({ right, path }) => contains(right, limit.right) && isWithin(limit.path, path));
+  return limits?.every(isCovered) ?? false;
+}
+
+function infoOf(credential: StoredCredential, usedMs: number | undefined): CredentialInfo {
+  const { id, hash, name, groups, isPart = false, within, expiresMs, madeMs, madeBy } = credential;
+  return {
+    id,
+    kind: hash === undefined ? "key" : "token",
+    name,
+    groups,
+    isPart,
+    madeMs,
+    madeBy,
+    ...(within === undefined ? {} : { within }),
+    ...(expiresMs === undefined ? {} : { expiresMs }),
+    ...(usedMs === undefined ? {} : { usedMs }),
+  };
+}

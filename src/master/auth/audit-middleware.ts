@@ -1,0 +1,229 @@
+/**
+ * Counts and records what callers ask of a master, while access is on: changes and refusals each time, files that are opened once in a while. It stands before everything else that
+ * answers a request, so it hears of every outcome. Parts of the cluster are not counted, and what they read is recorded by the gateway that read for somebody.
+ */
+
+import { anonymousCaller, type Caller } from "../../base/auth/access.ts";
+import { type Audit, type AuditEntry, isRefusal } from "../../base/auth/audit.ts";
+import type { CallerRates } from "../../base/auth/caller-rates.ts";
+import { toHeadpondError } from "../../base/errors.ts";
+import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
+import type { AnyMethod } from "../../rpc/method.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Access } from "./access.ts";
+
+export type RecordedDependencies = {
+  readonly access: Access;
+  readonly audit: Audit;
+  readonly rates: CallerRates | undefined;
+};
+
+/** `quiet`: only refusals are recorded. */
+type Kind = "change" | "read" | "quiet";
+type Handler = (request: unknown, context: RequestContext) => unknown;
+
+const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
+  openSession: "quiet",
+  keepSession: "quiet",
+  closeSession: "quiet",
+  create: "change",
+  // Of a file whose creation was recorded.
+  complete: "quiet",
+  abandon: "quiet",
+  mkdir: "change",
+  remove: "change",
+  rename: "change",
+  setAttributes: "change",
+  pin: "change",
+  ttl: "change",
+  replicas: "change",
+  mount: "change",
+  unmount: "change",
+  checkChain: "quiet",
+  stat: "quiet",
+  list: "quiet",
+  mounts: "quiet",
+  watch: "quiet",
+  sync: "quiet",
+  open: "read",
+  describe: "quiet",
+  holders: "quiet",
+  location: "quiet",
+  workers: "quiet",
+  authorize: "quiet",
+  confirm: "quiet",
+  signpost: "quiet",
+  revision: "read",
+  planLoad: "quiet",
+  load: "change",
+  free: "change",
+  jobs: "quiet",
+  job: "quiet",
+  watchJob: "quiet",
+  cancelJob: "change",
+  retryJob: "change",
+  drain: "change",
+  drains: "quiet",
+  models: "quiet",
+  aliases: "quiet",
+  setAlias: "change",
+  removeAlias: "change",
+  versions: "quiet",
+  policies: "quiet",
+  setPolicy: "change",
+  removePolicy: "change",
+  planPolicies: "quiet",
+  masters: "quiet",
+  members: "quiet",
+  addMember: "change",
+  promoteMember: "change",
+  removeMember: "change",
+  transferLeadership: "change",
+  clusterStatus: "quiet",
+  journalStatus: "quiet",
+  journalCheckpoint: "change",
+  journalBackup: "change",
+  journalMove: "change",
+  journalVerify: "quiet",
+  audit: "change",
+  secretKeys: "change",
+  serverInfo: "quiet",
+  hooks: "quiet",
+  setHook: "change",
+  testHook: "quiet",
+  lookAtStores: "quiet",
+  identify: "quiet",
+  access: "quiet",
+  changeAccess: "change",
+  egress: "quiet",
+  egressBudgets: "quiet",
+  setEgressBudget: "change",
+  removeEgressBudget: "change",
+  prices: "quiet",
+  changePrices: "change",
+  attachWorker: "quiet",
+  reportHoldings: "quiet",
+  heartbeat: "quiet",
+  reportLoad: "quiet",
+  leaseOrigins: "quiet",
+  copiers: "quiet",
+  keepers: "quiet",
+  reportEgress: "quiet",
+  workerChanges: "quiet",
+};
+
+export function recorded(handlers: Handlers<MasterMethods>, given: RecordedDependencies): Handlers<MasterMethods> {
+  const deps = { ...given, rates: given.rates?.isLimited === true ? given.rates : undefined };
+  const methods = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>);
+  const entries = methods.map(([key, method]) => {
+    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
+    const kind = kinds[key as keyof MasterMethods];
+    return [
+      key,
+      method.kind === "unary" ? recordUnary(key, kind, handler, deps) : recordStream(key, kind, handler, deps),
+    ];
+  });
+  return Object.fromEntries(entries) as Handlers<MasterMethods>;
+}
+
+/** Without a promise where the handler has none: `stat` is asked very often. */
+function recordUnary(key: string, kind: Kind, handler: Handler, deps: RecordedDependencies): Handler {
+  const { access, rates } = deps;
+  return (request, context) => {
+    if (!access.policy.isOn) return handler(request, context);
+    try {
+      if (rates !== undefined) rates.take(callerOf(access, context));
+      const reply = handler(request, context);
+      if (!(reply instanceof Promise)) {
+        if (kind !== "quiet") record(key, kind, request, context, "ok", deps);
+        return reply;
+      }
+      return reply.then(
+        (answer: unknown) => {
+          if (kind !== "quiet") record(key, kind, request, context, "ok", deps);
+          return answer;
+        },
+        (error: unknown) => {
+          record(key, kind, request, context, toHeadpondError(error).code, deps);
+          throw error;
+        },
+      );
+    } catch (error) {
+      record(key, kind, request, context, toHeadpondError(error).code, deps);
+      throw error;
+    }
+  };
+}
+
+/** Recorded when it ends, or fails. */
+function recordStream(key: string, kind: Kind, handler: Handler, deps: RecordedDependencies): Handler {
+  return async function* (request, context) {
+    const { access, rates } = deps;
+    let outcome: AuditEntry["outcome"] = "ok";
+    try {
+      if (access.policy.isOn) rates?.take(callerOf(access, context));
+      yield* handler(request, context) as AsyncIterable<unknown>;
+    } catch (error) {
+      outcome = toHeadpondError(error).code;
+      throw error;
+    } finally {
+      if (access.policy.isOn && (kind !== "quiet" || outcome !== "ok")) {
+        record(key, kind, request, context, outcome, deps);
+      }
+    }
+  };
+}
+
+function record(
+  action: string,
+  kind: Kind,
+  request: unknown,
+  context: RequestContext,
+  outcome: AuditEntry["outcome"],
+  { access, audit }: RecordedDependencies,
+): void {
+  // Who asks a master that does not lead asks the leader next.
+  if ((kind === "quiet" && !isRefusal(outcome)) || outcome === "not-leader") return;
+  const caller = callerOf(access, context);
+  const isRead = kind === "read" && !isRefusal(outcome);
+  if (caller.isPart && kind !== "change") return;
+  audit.record({
+    caller: caller.name,
+    from: context.remote,
+    door: "master",
+    action,
+    target: targetOf(request as Fields),
+    outcome,
+    isRead,
+  });
+}
+
+function callerOf(access: Access, context: RequestContext): Caller {
+  try {
+    return access.askerOf(context).caller;
+  } catch {
+    // What he showed is worth nothing.
+    return anonymousCaller;
+  }
+}
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** What the request is about: no secret that may be among its fields. */
+function targetOf({ path, from, to, target, id, worker, step, name, match, ...fields }: Fields): string {
+  if (from !== undefined) return `${String(from)} -> ${String(to)}`;
+  if (target !== undefined) return `${String(path)} -> ${String(target)}`;
+  if (Array.isArray(match)) return `${String(name)} ${match.join(" ")}`;
+  const named = path ?? id ?? worker ?? step ?? name;
+  if (named !== undefined) return String(named);
+  const { isOn, addCredentials, removeCredentials, grant, revoke } = fields;
+  const list = (word: string, items: unknown, text: (item: Fields) => string): string[] =>
+    Array.isArray(items) ? items.map((item: unknown) => `${word} ${text(item as Fields)}`) : [];
+  return [
+    ...(isOn === undefined ? [] : [isOn === true ? "on" : "off"]),
+    ...list("add", addCredentials, (credential) => `${String(credential["id"])} of ${String(credential["name"])}`),
+    ...(Array.isArray(removeCredentials) ? removeCredentials.map((one: unknown) => `remove ${String(one)}`) : []),
+    ...list("grant", grant, (each) => `${String(each["to"])} ${String(each["right"])} ${String(each["path"])}`),
+    ...list("revoke", revoke, (each) => `${String(each["to"])} ${String(each["path"])}`),
+  ].join(", ");
+}

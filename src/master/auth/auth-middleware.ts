@@ -1,0 +1,129 @@
+/**
+ * Puts the rules of access-rules.ts before the handlers of a master. While access is off, requests go through as they are. A refusal says the same whether or not there is
+ * something at the path.
+ */
+
+import { anonymousCaller } from "../../base/auth/access.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Policy } from "../../namespace/policy.ts";
+import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
+import type { AnyMethod } from "../../rpc/method.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Access, Asker } from "./access.ts";
+import { type Rule, rules, type View, type Whereabouts } from "./access-rules.ts";
+
+type AnyRule = Rule<unknown, unknown>;
+/** Whom a stream serves, as long as the policy is the same and what he has shown is good. */
+type Pass = { readonly policy: Policy; readonly asker: Asker | undefined; readonly view: View<unknown> | undefined };
+type Handler = (request: unknown, context: RequestContext) => unknown;
+
+export type GuardDependencies = {
+  readonly access: Access;
+  readonly where: Whereabouts;
+  /** Resolves when the state has all that was acknowledged before; undefined: it has. */
+  readonly catchUp: () => Promise<void> | undefined;
+};
+
+export function guarded(handlers: Handlers<MasterMethods>, dependencies: GuardDependencies): Handlers<MasterMethods> {
+  const guard = new Guard(dependencies);
+  const entries = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>).map(([key, method]) => {
+    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
+    const rule = (rules as unknown as Record<string, AnyRule>)[key] as AnyRule;
+    return [key, method.kind === "unary" ? guard.unary(rule, handler) : guard.stream(rule, handler)];
+  });
+  return Object.fromEntries(entries) as Handlers<MasterMethods>;
+}
+
+class Guard {
+  readonly #deps: GuardDependencies;
+
+  constructor(dependencies: GuardDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Without a promise where the handler has none: `stat` is asked very often. */
+  unary(rule: AnyRule, handler: Handler): Handler {
+    const { access } = this.#deps;
+    const answer = (request: unknown, context: RequestContext, asker: Asker): unknown => {
+      const { asks, ticketed } = rule;
+      const view = asker.seesAll ? undefined : rule.view?.(asker, request);
+      if (view === undefined && ticketed === undefined) return handler(request, context);
+      const told = (reply: unknown): unknown => {
+        const shown = view === undefined ? reply : view.show(reply);
+        return ticketed === undefined ? shown : ticketed(shown, (subject) => access.ticket(asker, subject));
+      };
+      const reply = handler(view === undefined ? request : (asks?.(request) ?? request), context);
+      return reply instanceof Promise ? reply.then(told) : told(reply);
+    };
+    return (request, context) => {
+      if (!access.policy.isOn) return handler(request, context);
+      const asker = this.#admit(rule, request, context);
+      return asker instanceof Promise
+        ? asker.then((admitted) => answer(request, context, admitted))
+        : answer(request, context, asker);
+    };
+  }
+
+  /** A stream can be open for long: who has lost his right meanwhile gets nothing more. */
+  stream(rule: AnyRule, handler: Handler): Handler {
+    const { access } = this.#deps;
+    const admit = async (request: unknown, context: RequestContext): Promise<Pass> => {
+      const { policy } = access;
+      const asker = policy.isOn ? await this.#admit(rule, request, context) : undefined;
+      return { policy, asker, view: asker === undefined || asker.seesAll ? undefined : rule.view?.(asker, request) };
+    };
+    const serve = async function* (
+      request: unknown,
+      context: RequestContext,
+      begun: AsyncIterable<unknown> | undefined,
+    ): AsyncGenerator<unknown> {
+      let pass = await admit(request, context);
+      const asked = pass.view === undefined ? request : (rule.asks?.(request) ?? request);
+      for await (const item of begun ?? (handler(asked, context) as AsyncIterable<unknown>)) {
+        const isOver = pass.asker !== undefined && access.isOver(pass.asker);
+        if (isOver || pass.policy !== access.policy) pass = await admit(request, context);
+        const shown = pass.view === undefined ? item : pass.view.show(item);
+        if (shown !== undefined) yield shown;
+        if (pass.view?.isFull?.() === true) return;
+      }
+    };
+    return (request, context) => {
+      const begun = access.policy.isOn ? undefined : (handler(request, context) as AsyncIterable<unknown>);
+      return serve(request, context, begun);
+    };
+  }
+
+  /** Throws, or rejects with, `denied` or `unauthenticated`. Who is refused is refused by the newest policy: he may just have been given what he asks for. */
+  #admit(rule: AnyRule, request: unknown, context: RequestContext, hasLearnt = false): Asker | Promise<Asker> {
+    try {
+      return this.#admitNow(rule, request, context);
+    } catch (error) {
+      const learnt = hasLearnt ? undefined : this.#deps.access.learn(context.peer.token);
+      if (learnt !== undefined) return learnt.then(() => this.#admit(rule, request, context, true));
+      const newer = this.#deps.catchUp();
+      if (newer === undefined) throw error;
+      return newer.then(
+        () => this.#admitNow(rule, request, context),
+        () => {
+          throw error;
+        },
+      );
+    }
+  }
+
+  #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Asker {
+    const asker = this.#deps.access.askerOf(context);
+    if (rule.allows(asker, request, this.#deps.where)) return asker;
+    throw refusal(asker, rule.names(request));
+  }
+}
+
+function refusal({ caller }: Asker, what: string): HeadpondError {
+  if (caller.name === anonymousCaller.name) {
+    return new HeadpondError("unauthenticated", `who shows no token may not ${what}: log in, or set HEADPOND_TOKEN`);
+  }
+  return new HeadpondError(
+    "denied",
+    `${caller.name} may not ${what}: an administrator can allow it (headpond access grant)`,
+  );
+}

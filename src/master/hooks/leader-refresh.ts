@@ -1,0 +1,73 @@
+/**
+ * Has the leader look at under stores, from any master: a sender knows one address, and not all of them come again after a refusal. A standby asks the leader over RPC, and answers what that answers.
+ */
+
+import { parseAddress } from "../../base/address.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Network } from "../../io/network.ts";
+import { RpcClient } from "../../rpc/client.ts";
+import type { PeerInfo } from "../../rpc/hello.ts";
+import type { StoreLook } from "../../rpc/hook-schemas.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { StoreLooks } from "./store-refresh.ts";
+
+export type LeaderLooksDependencies = {
+  readonly leadership: Pick<Leadership, "leads" | "journal" | "requireLeader">;
+  readonly looks: StoreLooks;
+  readonly network: Network;
+  /** How this master introduces itself to the leader. */
+  readonly self: PeerInfo;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
+export class LeaderLooks {
+  readonly #deps: LeaderLooksDependencies;
+  #leader: { readonly address: string; readonly client: RpcClient } | undefined;
+
+  constructor(dependencies: LeaderLooksDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Resolves when all was looked at. Rejects with `not-leader`, `overloaded` or `unavailable` when nobody can look now. */
+  async look(hook: string, looks: readonly StoreLook[], timeoutMs: number): Promise<void> {
+    const { leadership } = this.#deps;
+    if (leadership.leads) return this.#deps.looks.look(looks, hook);
+    const { leaderAddress } = leadership.journal;
+    if (leaderAddress === undefined || leadership.journal.role === "leader") return leadership.requireLeader();
+    const request = { hook, looks: [...looks] };
+    await this.#client(leaderAddress).call(masterService.methods.lookAtStores, request, { timeoutMs });
+  }
+
+  async close(): Promise<void> {
+    await this.#leader?.client.close();
+    this.#leader = undefined;
+  }
+
+  #client(address: string): RpcClient {
+    if (this.#leader?.address === address) return this.#leader.client;
+    this.#leader?.client.close().catch(() => {});
+    const { network, self, clock, logger } = this.#deps;
+    const client = new RpcClient({
+      network,
+      address: parseAddress(address),
+      service: masterService,
+      self,
+      clock,
+      logger,
+    });
+    this.#leader = { address, client };
+    return client;
+  }
+}
+
+/** What a sender hears that has to come again: most do after a 503 only. */
+export function notNow(reason: HeadpondError): HeadpondError {
+  return new HeadpondError("unavailable", `this cannot be looked at now, tell it again: ${reason.message}`, {
+    cause: reason,
+    details: { retryAfterMs: 5000 },
+  });
+}

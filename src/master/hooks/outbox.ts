@@ -1,0 +1,119 @@
+/**
+ * Messages to receivers as the journal keeps them until they are taken: a setting `hook-mail/NAME/ID` for each, so that the next leader goes on with them under the same ids; and `hook-told/NAME`,
+ * what came of the last one. Ids are in the order of time.
+ */
+
+import { formatBytes } from "../../base/units.ts";
+import type { Documents } from "../../namespace/documents.ts";
+import type { Notice } from "../state/notices.ts";
+import type { Proposer } from "../state/proposer.ts";
+
+export type Mail = {
+  readonly id: string;
+  readonly type: string;
+  /** When it happened, by the cluster's time. */
+  readonly timeMs: number;
+  readonly data: Readonly<Record<string, unknown>>;
+  /** For people. */
+  readonly text: string;
+  /** The same for what was told twice, e.g. by two leaders. */
+  readonly about: string;
+};
+
+export type Told = {
+  /** `taken`: the last one was. */
+  readonly state: "taken" | "failed" | "gone";
+  readonly atMs: number;
+  readonly answer: string;
+  readonly givenUp: number;
+  /** What the last ones were about, with the times when they happened. */
+  readonly recent: readonly (readonly [about: string, timeMs: number])[];
+};
+
+/** Of one receiver. What is beyond is not delivered, the oldest first. */
+export const mailMax = 1000;
+
+export class MailBook {
+  readonly #documents: () => Documents;
+  readonly #proposer: Pick<Proposer, "propose" | "nowMs">;
+
+  constructor(parts: { readonly documents: () => Documents; readonly proposer: Pick<Proposer, "propose" | "nowMs"> }) {
+    this.#documents = parts.documents;
+    this.#proposer = parts.proposer;
+  }
+
+  /** The oldest first. */
+  mail(hook: string): Mail[] {
+    return this.#documents()
+      .settings(`hook-mail/${hook}/`, mailMax + 1)
+      .map(({ value }) => JSON.parse(value) as Mail);
+  }
+
+  told(hook: string): Told | undefined {
+    const text = this.#documents().setting(`hook-told/${hook}`);
+    return text === undefined ? undefined : (JSON.parse(text) as Told);
+  }
+
+  add(hook: string, mail: Mail): Promise<void> {
+    return this.#set(`hook-mail/${hook}/${mail.id}`, JSON.stringify(mail));
+  }
+
+  remove(hook: string, { id }: Pick<Mail, "id">): Promise<void> {
+    return this.#set(`hook-mail/${hook}/${id}`, null);
+  }
+
+  setTold(hook: string, told: Told | undefined): Promise<void> {
+    return this.#set(`hook-told/${hook}`, told === undefined ? null : JSON.stringify(told));
+  }
+
+  async #set(key: string, value: string | null): Promise<void> {
+    await this.#proposer.propose({ kind: "set-setting", key, value, timeMs: this.#proposer.nowMs() });
+  }
+}
+
+/** `timeMs`: by the cluster's time. */
+export function mailOf(notice: Notice, timeMs: number): Mail {
+  const random = Buffer.from(crypto.getRandomValues(new Uint8Array(9))).toString("base64url");
+  const id = `msg_${timeMs.toString(36).padStart(9, "0")}${random}`;
+  const { kind: _kind, ...data } = notice;
+  return { id, timeMs, data, ...described(notice) };
+}
+
+function described(notice: Notice): Pick<Mail, "type" | "about" | "text"> {
+  switch (notice.kind) {
+    case "published": {
+      const { path, commit } = notice;
+      return { type: "model.published", about: `published ${path} ${commit}`, text: `${path} has a new version` };
+    }
+    case "ready": {
+      const { path, commit, places } = notice;
+      return {
+        type: "model.ready",
+        about: `ready ${path} ${commit}`,
+        text: `${path} is READY in ${places.join(", ") || "no place"}`,
+      };
+    }
+    case "failed": {
+      const { path, commit = "", reason } = notice;
+      return {
+        type: "model.failed",
+        about: `failed ${path} ${commit}`,
+        text: `${path} could not be loaded: ${reason}`,
+      };
+    }
+    case "budget": {
+      const { budget, state, spentDollars, limitDollars, spentBytes, limitBytes } = notice;
+      const spent =
+        spentBytes === undefined || limitBytes === undefined
+          ? `$${spentDollars.toFixed(2)} of $${limitDollars.toFixed(2)}`
+          : `${formatBytes(spentBytes)} of ${formatBytes(limitBytes)}`;
+      return {
+        type: `budget.${state}`,
+        about: `budget ${budget} ${state}`,
+        text: `budget ${budget}: ${spent} ${state === "over" ? "are spent, it is over" : "are spent"}`,
+      };
+    }
+    default:
+      return notice satisfies never;
+  }
+}

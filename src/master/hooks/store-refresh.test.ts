@@ -1,0 +1,83 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { StoreLooks, type StoreLooksDependencies } from "./store-refresh.ts";
+
+/** A leader whose store answers when `answer` resolves. */
+function looksOver(answer: () => Promise<void>) {
+  const clock = new ManualClock();
+  const asked: string[] = [];
+  const mount = { id: 1, path: "/m" };
+  const leadership = {
+    mountOf: () => mount,
+    proposer: { nowMs: () => clock.wallMs() },
+    namespace: { find: () => ({ kind: "file" }) },
+    sync: {
+      lookAgain: async (path: string) => {
+        asked.push(path);
+        await answer();
+      },
+      sync: async function* (path: string, _mount: unknown, recursive: boolean) {
+        asked.push(`${path}/${recursive ? "**" : "*"}`);
+        await answer();
+        yield { done: true };
+      },
+    },
+  } as unknown as StoreLooksDependencies["leadership"];
+  const looks = new StoreLooks({ leadership, clock, logger: silentLogger });
+  const many = (from: number, count: number) =>
+    Array.from({ length: count }, (_, n) => looks.look([{ path: `/m/d/${from + n}`, isTree: false }]));
+  return { clock, looks, asked, many };
+}
+
+test("a thousand events for a directory make two looks: one runs, and all that came meanwhile wait for the next", async () => {
+  let release = (): void => {};
+  const { clock, asked, many } = looksOver(() => new Promise<void>((resolve) => (release = resolve)));
+  const first = many(0, 500);
+  await clock.advance(0);
+  const second = many(500, 500);
+  await clock.advance(0);
+  assert.deepEqual(asked, ["/m/d/*"]);
+  release();
+  await Promise.all(first);
+  await clock.advance(0);
+  assert.deepEqual(asked, ["/m/d/*", "/m/d/*"]);
+  release();
+  await Promise.all(second);
+});
+
+test("a directory of which something is told all the time is looked at a few times a second", async () => {
+  const { clock, asked, many } = looksOver(async () => {});
+  const all: Promise<void>[] = [];
+  for (let ms = 0; ms < 10_000; ms += 10) {
+    all.push(...many(ms, 10));
+    await clock.advance(10);
+  }
+  await clock.advance(1000);
+  await Promise.all(all);
+  assert.ok(asked.length < 100, `${asked.length} looks in 10 s`);
+});
+
+test("who waits hears of a failure at once, and the look is tried again for him", async () => {
+  let failures = 2;
+  const { clock, asked, looks } = looksOver(async () => {
+    if (failures-- > 0) throw new HeadpondError("under-store", "away");
+  });
+  const look = looks.look([{ path: "/m/d/a", isTree: false }]);
+  const failed = assert.rejects(look, { code: "under-store" });
+  await clock.advance(0);
+  await failed;
+  await clock.advance(60_000);
+  assert.deepEqual(asked, ["/m/d/a", "/m/d/a", "/m/d/a"]);
+});
+
+test("a master that leads no more says so to all who wait", async () => {
+  const { clock, looks, many } = looksOver(() => new Promise<void>(() => {}));
+  void many(0, 1);
+  await clock.advance(0);
+  const [waiting] = many(1, 1);
+  looks.close();
+  await assert.rejects(waiting as Promise<void>, { code: "unavailable" });
+});

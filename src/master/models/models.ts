@@ -1,0 +1,248 @@
+/**
+ * Models (base/models/model-roots.ts), and on which worker each of them is READY. READY means
+ * that the worker holds every file of the model whole, as the block map shows at the moment of the answer. Which
+ * directories are models is remembered while the namespace does not change, and for a moment while it does.
+ */
+
+import type { ModelStatus } from "../../base/cluster.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
+import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
+import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
+import { commitOf } from "./revisions.ts";
+import type { TreeFiles } from "./tree-files.ts";
+
+export type ModelLimits = {
+  /** Inodes that one look at the namespace visits; models behind are not seen, and that is logged as a metric. */
+  readonly visitedMax: number;
+  readonly modelsMax: number;
+  readonly rememberedMs: number;
+};
+
+/** What cost a millisecond to find may be ten milliseconds old: small trees are always looked at anew. */
+const rememberedPerCost = 10;
+
+export const modelLimits: ModelLimits = { visitedMax: 500_000, modelsMax: 10_000, rememberedMs: 1000 };
+
+type Model = {
+  readonly path: Path;
+  readonly commit: string;
+  readonly bytes: number;
+  readonly files: readonly FileDescriptor[];
+};
+
+type Found = {
+  readonly path: Path;
+  readonly version: number;
+  readonly atMs: number;
+  /** How long it took to find. */
+  readonly costMs: number;
+  readonly models: readonly Model[];
+  readonly byPath: ReadonlyMap<Path, Model>;
+};
+
+type Place = ModelStatus["places"][number];
+
+class TooMany extends Error {}
+
+export class Models {
+  readonly #leadership: Leadership;
+  readonly #files: TreeFiles;
+  readonly #blockMap: BlockMap;
+  readonly #registry: WorkerRegistry;
+  readonly #clock: Clock;
+  readonly #limits: ModelLimits;
+  readonly #hubRoot: Path | undefined;
+  #found: Found | undefined;
+  #finding: Promise<Found> | undefined;
+
+  constructor(dependencies: {
+    readonly leadership: Leadership;
+    readonly files: TreeFiles;
+    readonly blockMap: BlockMap;
+    readonly registry: WorkerRegistry;
+    readonly clock: Clock;
+    /** Where the repositories of the Hub are; the usual place, if absent. */
+    readonly hubRoot?: Path | undefined;
+    readonly limits?: Partial<ModelLimits>;
+  }) {
+    this.#leadership = dependencies.leadership;
+    this.#files = dependencies.files;
+    this.#blockMap = dependencies.blockMap;
+    this.#registry = dependencies.registry;
+    this.#clock = dependencies.clock;
+    this.#limits = { ...modelLimits, ...dependencies.limits };
+    this.#hubRoot = dependencies.hubRoot;
+  }
+
+  /** Models at or below `path`, in the order of their paths; `readyOn`: those that are READY on a worker, with that place only. */
+  async list(path: Path, limit: number, readyOn?: WorkerId): Promise<ModelStatus[]> {
+    const { models } = await this.#all();
+    const within = models.filter((model) => isWithin(model.path, path));
+    if (readyOn === undefined) return within.slice(0, limit).map((model) => this.#statusOf(model));
+    const worker = this.#registry.serving().find(({ id }) => id === readyOn);
+    if (worker === undefined) return [];
+    return within
+      .filter(({ files }) => files.every((file) => this.#isComplete(readyOn, file)))
+      .slice(0, limit)
+      .map((model) => statusAt(model, [placeOf(model, worker, { bytes: model.bytes, complete: model.files.length })]));
+  }
+
+  /** The model that the files of a directory belong to; undefined: none, as far as is known. */
+  async holding(directory: Path): Promise<{ readonly path: Path; readonly commit: string } | undefined> {
+    const { byPath } = await this.#all();
+    for (let path = directory; path.length > 1; path = path.slice(0, Math.max(1, path.lastIndexOf("/"))) as Path) {
+      const model = byPath.get(path);
+      if (model !== undefined) return model;
+    }
+    return undefined;
+  }
+
+  /** Of a commit that may have been overwritten since. */
+  statusOf({ path, commit, files }: Pick<Model, "path" | "commit" | "files">): ModelStatus {
+    return this.#statusOf({ path, commit, files, bytes: files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) });
+  }
+
+  #isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
+    return this.#blockMap.isComplete(worker, inodeId, contentVersion);
+  }
+
+  async #all(): Promise<Found> {
+    const found = this.#found;
+    if (found !== undefined) {
+      if (found.version === this.#leadership.namespace.version) return found;
+      const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * rememberedPerCost);
+      if (this.#clock.monotonicMs() - found.atMs < rememberedMs) return found;
+    }
+    this.#finding ??= this.#find().finally(() => {
+      this.#finding = undefined;
+    });
+    return this.#finding;
+  }
+
+  async #find(): Promise<Found> {
+    const atMs = this.#clock.monotonicMs();
+    const { version } = this.#leadership.namespace;
+    const files: FileDescriptor[] = [];
+    let visited = 0;
+    try {
+      await this.#files.forEach(
+        "/" as Path,
+        (status) => {
+          if (++visited > this.#limits.visitedMax) throw new TooMany();
+          const file = this.#files.describe(status);
+          if (file === undefined) return;
+          files.push(file);
+        },
+        undefined,
+      );
+    } catch (error) {
+      if (!(error instanceof TooMany)) throw error;
+    }
+    const models = groupByModel(files, {
+      max: this.#limits.modelsMax,
+      hubRoot: this.#hubRoot,
+      mountOf: (id) => this.#leadership.mountById(id),
+    });
+    const found = {
+      path: "/" as Path,
+      version,
+      atMs,
+      costMs: this.#clock.monotonicMs() - atMs,
+      models,
+      byPath: new Map(models.map((model) => [model.path, model])),
+    };
+    this.#found = found;
+    return found;
+  }
+
+  #statusOf(model: Model): ModelStatus {
+    const held = new Map<WorkerId, { bytes: number; complete: number }>();
+    for (const { inodeId, contentVersion, sizeBytes, blockSizeBytes } of model.files) {
+      this.#blockMap.forEachHolder(inodeId, contentVersion, (id, coverage) => {
+        const part = held.get(id) ?? { bytes: 0, complete: 0 };
+        part.bytes += coverageBytes(coverage, sizeBytes, blockSizeBytes);
+        if (coverage.complete) part.complete++;
+        held.set(id, part);
+      });
+    }
+    const places = this.#registry
+      .serving()
+      .map((worker) => placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
+    places.sort((a, b) => (a.worker < b.worker ? -1 : 1));
+    return statusAt(model, places);
+  }
+}
+
+function statusAt({ path, commit, bytes, files }: Model, places: Place[]): ModelStatus {
+  return { path, version: commit, bytes, files: files.length, places };
+}
+
+function placeOf(
+  { path, commit, files }: Model,
+  { id, address, shown }: Pick<RegisteredWorker, "id" | "address" | "shown">,
+  { bytes, complete }: { readonly bytes: number; readonly complete: number },
+): Place {
+  const state = complete === files.length ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT";
+  // Of a repository of the Hub the worker knows the Hub's own commit, which is in its path.
+  const there = shownAt(shown, path).find((model) => model.commit === commit || path.endsWith(model.commit));
+  return {
+    worker: id,
+    place: address.place,
+    state,
+    bytes,
+    ...(there === undefined ? {} : { directory: there.directory }),
+    ...(there?.inUse === undefined ? {} : { inUse: there.inUse }),
+  };
+}
+
+type Shown = NonNullable<RegisteredWorker["shown"]>;
+
+/** Of lists that workers have sent: thousands of models are looked for in each. */
+const shownByPath = new WeakMap<Shown, ReadonlyMap<Path, Shown>>();
+
+function shownAt(shown: Shown = [], path: Path): Shown {
+  let byPath = shownByPath.get(shown);
+  if (byPath === undefined) {
+    byPath = Map.groupBy(shown, (model) => model.path as Path);
+    shownByPath.set(shown, byPath);
+  }
+  return byPath.get(path) ?? [];
+}
+
+type Grouping = {
+  readonly max: number;
+  readonly hubRoot: Path | undefined;
+  readonly mountOf: Parameters<typeof commitOf>[1];
+};
+
+function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, mountOf }: Grouping): Model[] {
+  const roots = modelRoots(
+    files.map(({ path }) => path),
+    hubRoot,
+  );
+  const groups = new Map<Path, FileDescriptor[]>();
+  for (const file of files) {
+    const root = modelOf(file.path, roots);
+    if (root === undefined) continue;
+    const group = groups.get(root);
+    if (group === undefined) groups.set(root, [file]);
+    else group.push(file);
+  }
+  return [...groups]
+    .sort(([a], [b]) => (a < b ? -1 : 1))
+    .slice(0, max)
+    .map(([path, group]) => ({
+      path,
+      commit: commitOf(
+        group.map((file) => ({ path: relativePath(file.path, path), file })),
+        mountOf,
+      ),
+      bytes: group.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
+      files: group,
+    }));
+}

@@ -1,0 +1,154 @@
+/**
+ * The aliases of the state: a switch is one journaled command, so all masters, and with them all doors, turn at the same entry. Who asks again
+ * for what has been done gets the same answer.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import {
+  type Alias,
+  type AliasSwitch,
+  isSameVersion,
+  type ModelVersion,
+  mayHaveAlias,
+  movedPath,
+  splitAlias,
+} from "../../base/models/aliases.ts";
+import { joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+
+export const aliasesMax = 10_000;
+/** Switches that are remembered of one alias. */
+const historyMax = 50;
+
+/** A path that goes through an alias. */
+export type Followed = {
+  readonly alias: Alias;
+  /** Where it leads. */
+  readonly path: Path;
+};
+
+export class AliasBook {
+  readonly #stored: StoredDocuments<Alias>;
+  #tag: string | undefined;
+
+  constructor(parts: StoredDocumentsParts) {
+    this.#stored = new StoredDocuments(parts, "alias/", aliasesMax);
+  }
+
+  /** Another one whenever an alias has changed, the same at every leader. */
+  get tag(): string {
+    this.#tag ??= digestHex(
+      "sha1",
+      JSON.stringify(this.all().map(({ path, version, target }) => [path, version, target])),
+    );
+    return this.#tag;
+  }
+
+  /** Another leader may have changed some. */
+  forget(): void {
+    this.#tag = undefined;
+    this.#stored.forget();
+  }
+
+  get(path: Path): Alias | undefined {
+    return this.#stored.get(path);
+  }
+
+  /** In the order of their paths. */
+  all(): Alias[] {
+    return this.#stored.all();
+  }
+
+  /** Undefined: the path is what it says. */
+  follow(path: Path): Followed | undefined {
+    if (!mayHaveAlias(path)) return undefined;
+    let at: Path = rootPath;
+    for (const name of pathNames(path)) {
+      at = joinPath(at, name);
+      const alias = name.lastIndexOf("@") > 0 ? this.get(at) : undefined;
+      if (alias !== undefined) return { alias, path: movedPath(path, at, alias.target.path) };
+    }
+    return undefined;
+  }
+
+  /** The version that clients of a model call so: by an alias, or by a commit that an alias leads to, or has led to. */
+  named(series: Path, revision: string): ModelVersion | undefined {
+    const alias = this.get(`${series}@${revision}` as Path);
+    if (alias !== undefined) return alias.target;
+    for (const { target, history } of this.#stored.all(`${series}@`)) {
+      const known = [target, ...history.map(({ to }) => to)].find(({ commit }) => commit === revision);
+      if (known !== undefined) return known;
+    }
+    return undefined;
+  }
+
+  /**
+   * Durable when it resolves. The same again changes nothing. `ifVersion`: only if nobody else has switched it (0: there is none), else
+   * `version-mismatch`. `heldAt`: as in `Alias`.
+   */
+  switch(
+    path: Path,
+    to: ModelVersion,
+    { by, ifVersion, heldAt }: { readonly by: string; readonly ifVersion?: number; readonly heldAt?: ModelVersion },
+  ): Promise<Alias> {
+    const { series } = splitAlias(path);
+    return this.#change(path, (now) => {
+      const isThere = isSameVersion(now?.target, to, series);
+      if (now !== undefined && isThere && now.next === undefined) return now;
+      if (!isThere) checkVersion(path, now, ifVersion);
+      const from = now === undefined ? {} : { from: now.target };
+      const step: AliasSwitch = { timeMs: this.#stored.nowMs, by, ...from, to };
+      const history = now?.history ?? [];
+      return {
+        path,
+        target: to,
+        version: (now?.version ?? 0) + 1,
+        ...(heldAt === undefined ? {} : { heldAt }),
+        history: isThere ? history : [...history, step].slice(-historyMax),
+      };
+    }) as Promise<Alias>;
+  }
+
+  /** It goes to `next` when that is READY; undefined: it stays where it is. Throws `not-found`. */
+  await(path: Path, next: Alias["next"], ifVersion?: number): Promise<Alias> {
+    const { series } = splitAlias(path);
+    return this.#change(path, (now) => {
+      if (now === undefined) throw absent(path);
+      if (isSameVersion(now.next, next, series)) return now;
+      checkVersion(path, now, ifVersion);
+      const { next: _before, ...rest } = now;
+      return { ...rest, version: now.version + 1, ...(next === undefined ? {} : { next }) };
+    }) as Promise<Alias>;
+  }
+
+  /** False: there was none. */
+  async remove(path: Path): Promise<boolean> {
+    let wasThere = false;
+    await this.#change(path, (now) => {
+      wasThere = now !== undefined;
+      return undefined;
+    });
+    return wasThere;
+  }
+
+  async #change(path: Path, step: (now: Alias | undefined) => Alias | undefined): Promise<Alias | undefined> {
+    try {
+      return await this.#stored.change(path, step);
+    } finally {
+      this.#tag = undefined;
+    }
+  }
+}
+
+function checkVersion(path: Path, now: Alias | undefined, ifVersion: number | undefined): void {
+  const version = now?.version ?? 0;
+  if (ifVersion === undefined || ifVersion === version) return;
+  const who = now?.history.at(-1)?.by ?? "nobody";
+  const message = `${path} has version ${version}, not ${ifVersion}: it was switched last by ${who}`;
+  throw new HeadpondError("version-mismatch", message, { details: { version } });
+}
+
+export function absent(path: Path): HeadpondError {
+  return new HeadpondError("not-found", `there is no alias ${path}: see headpond alias ls`);
+}

@@ -1,0 +1,121 @@
+/** The policies of the state, and which of them decides on a model. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
+import { parseSpread, type Spread } from "../../base/models/placement.ts";
+import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
+import { type Path, rootPath } from "../../base/path.ts";
+import { PathPattern } from "../../base/path-pattern.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+
+const policiesMax = 1000;
+
+/** A policy with its texts understood. */
+export type Rule = {
+  readonly policy: StoredPolicy;
+  readonly patterns: readonly PathPattern[];
+  readonly spread: Spread | undefined;
+};
+
+export type Governing = {
+  readonly rule: Rule;
+  /** Others whose patterns say as much about where. */
+  readonly rivals: readonly string[];
+};
+
+export class PolicyBook {
+  readonly #stored: StoredDocuments<StoredPolicy>;
+  readonly #rules = new WeakMap<StoredPolicy, Rule>();
+
+  constructor(parts: StoredDocumentsParts) {
+    this.#stored = new StoredDocuments(parts, "policy/", policiesMax);
+  }
+
+  /** Another leader may have changed some. */
+  forget(): void {
+    this.#stored.forget();
+  }
+
+  get(name: string): StoredPolicy | undefined {
+    return this.#stored.get(name);
+  }
+
+  /** In the order of their names. */
+  rules(): Rule[] {
+    return this.#stored.all().map((policy) => this.ruleOf(policy));
+  }
+
+  /** Throws `invalid`. */
+  ruleOf(policy: StoredPolicy): Rule {
+    let rule = this.#rules.get(policy);
+    if (rule === undefined) {
+      const patterns = policy.match.map((text) => PathPattern.parse(text, rootPath));
+      rule = { policy, patterns, spread: policy.to === undefined ? undefined : parseSpread(policy.to) };
+      this.#rules.set(policy, rule);
+    }
+    return rule;
+  }
+
+  /** What would be kept. Throws `invalid`, `already-exists` for a pattern that another policy has. */
+  draft(name: string, policy: Policy, by: string): StoredPolicy {
+    const now = this.#stored.get(name);
+    const draft = { name, ...policy, version: (now?.version ?? 0) + 1, changedMs: this.#stored.nowMs, changedBy: by };
+    const { patterns } = this.ruleOf(draft);
+    // Throws for a name that no alias can have.
+    if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
+    for (const other of this.rules()) {
+      if (other.policy.name === name) continue;
+      const same = patterns.find(({ text }) => other.patterns.some((pattern) => pattern.text === text));
+      if (same === undefined) continue;
+      const message = `policy ${other.policy.name} has the pattern ${same.text} already: change that one, or write another pattern`;
+      throw new HeadpondError("already-exists", message);
+    }
+    return draft;
+  }
+
+  /** Durable when it resolves. The same again changes nothing. */
+  set(name: string, policy: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
+    return this.#stored.change(name, (now) => {
+      if (now !== undefined && isSame(now, policy)) return now;
+      const version = now?.version ?? 0;
+      if (ifVersion !== undefined && ifVersion !== version) {
+        const message = `policy ${name} has version ${version}, not ${ifVersion}: ${now?.changedBy ?? "nobody"} has changed it`;
+        throw new HeadpondError("version-mismatch", message, { details: { version } });
+      }
+      return this.draft(name, policy, by);
+    }) as Promise<StoredPolicy>;
+  }
+
+  /** False: there was none. */
+  async remove(name: string): Promise<boolean> {
+    let wasThere = false;
+    await this.#stored.change(name, (now) => {
+      wasThere = now !== undefined;
+      return undefined;
+    });
+    return wasThere;
+  }
+}
+
+/** Which of these rules decides on a path; undefined: none. */
+export function governing(path: Path, rules: readonly Rule[]): Governing | undefined {
+  let best: { readonly rule: Rule; readonly pattern: PathPattern } | undefined;
+  let rivals: string[] = [];
+  for (const rule of rules) {
+    const matching = rule.patterns.filter((pattern) => pattern.matches(path)).sort((a, b) => a.compare(b));
+    const [pattern] = matching;
+    if (pattern === undefined) continue;
+    const order = best === undefined ? -1 : pattern.compare(best.pattern);
+    if (order < 0) {
+      best = { rule, pattern };
+      rivals = [];
+    } else if (order === 0) rivals.push(rule.policy.name);
+  }
+  return best === undefined ? undefined : { rule: best.rule, rivals };
+}
+
+function isSame(now: StoredPolicy, policy: Policy): boolean {
+  const { name: _name, version: _version, changedMs: _ms, changedBy: _by, ...rest } = now;
+  const text = (one: Policy): string => JSON.stringify(Object.entries(one).sort(([a], [b]) => (a < b ? -1 : 1)));
+  return text(rest) === text(policy);
+}

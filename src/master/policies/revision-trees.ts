@@ -1,0 +1,164 @@
+/**
+ * The files of a commit that the state has kept (master/models/revisions.ts), as a tree: what an alias shows when the model has been overwritten since. A
+ * commit never changes, so a tree is made once.
+ */
+
+import { blockSizeBytesDefault } from "../../base/blocks.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import { fileVersionId, type InodeId } from "../../base/ids.ts";
+import { joinPath, type Path } from "../../base/path.ts";
+import type { RevisionFile } from "../../namespace/command.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+
+const treesMax = 100;
+
+/** By path, relative to the tree's root; `""` is the root itself. */
+type Tree = {
+  readonly files: ReadonlyMap<string, RevisionFile>;
+  /** Names in a directory, in the order of their bytes. */
+  readonly children: ReadonlyMap<string, readonly string[]>;
+};
+
+export class KeptTrees {
+  readonly #namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
+  readonly #blockMap: Pick<BlockMap, "cachedBytes">;
+  readonly #trees = new Map<string, Tree>();
+
+  constructor(dependencies: {
+    readonly namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
+    readonly blockMap: Pick<BlockMap, "cachedBytes">;
+  }) {
+    this.#namespace = dependencies.namespace;
+    this.#blockMap = dependencies.blockMap;
+  }
+
+  /** All files of a commit. Throws `not-found` when the state keeps it no more. */
+  filesOf(root: Path, commit: string): FileDescriptor[] {
+    return [...this.#tree(root, commit).files.values()].map((file) => descriptorOf(root, file));
+  }
+
+  /** Throws `not-found`, `is-a-directory`. */
+  file(root: Path, commit: string, relative: string): FileDescriptor {
+    const tree = this.#tree(root, commit);
+    const file = tree.files.get(relative);
+    if (file !== undefined) return descriptorOf(root, file);
+    if (tree.children.has(relative)) throw new HeadpondError("is-a-directory", `${root}/${relative} is a directory`);
+    throw missing(root, commit, relative);
+  }
+
+  /** Throws `not-found`. */
+  status(root: Path, commit: string, relative: string): FileStatus {
+    return this.#statusOf(root, this.#tree(root, commit), commit, relative);
+  }
+
+  /** A file is its own listing. */
+  *list(
+    root: Path,
+    commit: string,
+    relative: string,
+    options: { readonly recursive: boolean; readonly afterName?: string | undefined },
+  ): Generator<FileStatus> {
+    const tree = this.#tree(root, commit);
+    const names = tree.children.get(relative);
+    if (names === undefined) {
+      yield this.#statusOf(root, tree, commit, relative);
+      return;
+    }
+    const { afterName } = options;
+    for (const name of names) {
+      if (afterName !== undefined && compareBytes(name, afterName) <= 0) continue;
+      const child = relative === "" ? name : `${relative}/${name}`;
+      yield this.#statusOf(root, tree, commit, child);
+      if (options.recursive && tree.children.has(child)) yield* this.list(root, commit, child, { recursive: true });
+    }
+  }
+
+  #tree(root: Path, commit: string): Tree {
+    const { inodeId } = this.#namespace.stat(root);
+    const key = `${inodeId} ${commit}`;
+    const known = this.#trees.get(key);
+    if (known !== undefined) return known;
+    const kept = this.#namespace.revisions(inodeId).findLast((revision) => revision.commit === commit);
+    if (kept === undefined) {
+      throw new HeadpondError("not-found", `${root} was overwritten, and its commit ${commit} is not kept any more`);
+    }
+    const tree = treeOf(kept.files);
+    this.#trees.set(key, tree);
+    if (this.#trees.size > treesMax) this.#trees.delete(this.#trees.keys().next().value as string);
+    return tree;
+  }
+
+  #statusOf(root: Path, { files, children }: Tree, commit: string, relative: string): FileStatus {
+    const directory = this.#namespace.stat(root);
+    const path = relative === "" ? root : joinPath(root, relative);
+    const names = children.get(relative);
+    const shared = { path, owner: directory.owner, group: directory.group, attributes: {}, complete: true };
+    if (names !== undefined) {
+      return { ...directory, ...shared, childCount: names.length };
+    }
+    const file = files.get(relative);
+    if (file === undefined) throw missing(root, commit, relative);
+    const { sizeBytes, contentVersion, modifiedMs, etag, digest } = file;
+    const inodeId = file.inodeId as InodeId;
+    const mount = this.#namespace.mountWithSecrets(file.mountId);
+    return {
+      ...shared,
+      kind: "file",
+      inodeId,
+      version: contentVersion,
+      sizeBytes,
+      mode: 0o444,
+      createdMs: modifiedMs,
+      modifiedMs,
+      cachedBytes: this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytesDefault),
+      contentVersion,
+      pinned: false,
+      etag,
+      ...(mount === undefined ? {} : { mount: mount.path }),
+      ...(digest === undefined ? {} : { digest }),
+    };
+  }
+}
+
+function treeOf(list: readonly RevisionFile[]): Tree {
+  const files = new Map(list.map((file) => [file.path, file]));
+  const children = new Map<string, Set<string>>([["", new Set()]]);
+  for (const { path } of list) {
+    for (let at = path; at !== ""; ) {
+      const slash = at.lastIndexOf("/");
+      const parent = slash < 0 ? "" : at.slice(0, slash);
+      const names = children.get(parent);
+      const name = at.slice(slash + 1);
+      if (names?.has(name) === true) break;
+      if (names === undefined) children.set(parent, new Set([name]));
+      else names.add(name);
+      at = parent;
+    }
+  }
+  const sorted = Array.from(children, ([path, names]) => [path, [...names].sort(compareBytes)] as const);
+  return { files, children: new Map(sorted) };
+}
+
+function descriptorOf(root: Path, file: RevisionFile): FileDescriptor {
+  const { path, digest, ...rest } = file;
+  const inodeId = file.inodeId as InodeId;
+  return {
+    ...rest,
+    id: fileVersionId(inodeId, file.contentVersion),
+    inodeId,
+    path: joinPath(root, path),
+    blockSizeBytes: blockSizeBytesDefault,
+    pinned: false,
+    ...(digest === undefined ? {} : { digest }),
+  };
+}
+
+function missing(root: Path, commit: string, relative: string): HeadpondError {
+  return new HeadpondError("not-found", `commit ${commit} of ${root} has no ${JSON.stringify(relative)}`);
+}
+
+function compareBytes(a: string, b: string): number {
+  return Buffer.compare(Buffer.from(a), Buffer.from(b));
+}

@@ -1,0 +1,70 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { TimeSlices } from "../state/time-slices.ts";
+import type { MappedVersion } from "../workers/block-map.ts";
+import { PinNews } from "./pin-sync.ts";
+
+class Stage {
+  readonly clock = new ManualClock();
+  readonly pinned = new Set<number>([1]);
+  readonly told: string[] = [];
+  looks = 0;
+  /** While a file is looked at. */
+  onLook: () => void = () => {};
+  readonly news: PinNews;
+
+  constructor() {
+    const held = [1, 2, 3].map((inodeId): MappedVersion => {
+      return { id: `${inodeId}-1` as FileVersionId, inodeId: inodeId as InodeId, contentVersion: 1, blockCount: 1 };
+    });
+    this.news = new PinNews({
+      blockMap: { heldBy: () => held },
+      files: {
+        current: (inodeId) => {
+          this.looks++;
+          const isPinned = this.pinned.has(inodeId);
+          this.onLook();
+          // The third is no file's content any more.
+          return inodeId === 3 ? undefined : ({ pinned: isPinned } as FileDescriptor);
+        },
+      },
+      slices: new TimeSlices({ clock: this.clock }),
+      orders: {
+        pin: (byWorker, pinned) => {
+          for (const [worker, versions] of byWorker) this.told.push(`${worker} ${versions.join()} ${pinned}`);
+        },
+      },
+      clock: this.clock,
+    });
+  }
+
+  async tell(...workers: readonly string[]): Promise<void> {
+    const { signal } = new AbortController();
+    await Promise.all(workers.map((worker) => this.news.tell(worker as WorkerId, signal)));
+  }
+}
+
+test("workers that come back together are told what is pinned, and each file is looked at once for all of them", async () => {
+  const stage = new Stage();
+  await stage.tell("w1", "w2");
+  assert.deepEqual(stage.told, ["w1 1-1 true", "w1 2-1 false", "w2 1-1 true", "w2 2-1 false"]);
+  assert.equal(stage.looks, 3);
+});
+
+test("a pin that changes while a worker is being told is not taken back by what was known before", async () => {
+  const stage = new Stage();
+  await stage.tell("w1");
+  stage.told.length = 0;
+  await stage.clock.advance(2000);
+  stage.looks = 0;
+  stage.onLook = () => {
+    if (stage.looks !== 2) return;
+    stage.pinned.delete(1);
+    stage.news.noteChange();
+  };
+  await stage.tell("w1");
+  assert.deepEqual(stage.told, ["w1 1-1,2-1 false"]);
+});

@@ -1,0 +1,270 @@
+/**
+ * Lets requests go through aliases: whoever asks for `/models/acme/chat@prod/config.json` gets that file of the version that `prod` is, under
+ * the name that he asked for. It stands before the rules of access, so that rights are judged by where an alias leads. A version that was
+ * overwritten at its path is read from the commit that the state has kept (`pinnedReads`, behind those rules).
+ *
+ * Nothing is changed through an alias: it is not the alias that would change.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import { type Alias, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
+import { isVersionName } from "../../base/models/version-names.ts";
+import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { Models } from "../models/models.ts";
+import type { AliasBook, Followed } from "../policies/alias-store.ts";
+import type { PolicyService } from "../policies/policy-service.ts";
+import type { KeptTrees } from "../policies/revision-trees.ts";
+import type { DataService } from "./data.ts";
+
+type Key = keyof MasterMethods;
+type Handler = (request: { readonly path: string }, context: RequestContext) => unknown;
+
+/** They only need the right path. */
+const followed = ["authorize", "confirm", "watch", "sync"] as const satisfies readonly Key[];
+const refused = [
+  ...(["create", "mkdir", "remove", "setAttributes", "pin", "ttl", "replicas", "mount", "unmount"] as const),
+] as const satisfies readonly Key[];
+
+/** Which commit a request is about. On no wire: it lives between `aliased` and `pinnedReads`. */
+const pinned: unique symbol = Symbol("the commit that an alias leads to");
+type Pinned = { readonly [pinned]?: { readonly root: Path; readonly commit: string } };
+
+const entriesPerPage = 500;
+const notElsewhere = "its bytes are on the workers that have them, and cannot be loaded onto others";
+
+export type AliasedDependencies = {
+  readonly aliases: AliasBook;
+  readonly leadership: Pick<Leadership, "barrier" | "namespace">;
+};
+
+export function aliased(handlers: Handlers<MasterMethods>, deps: AliasedDependencies): Handlers<MasterMethods> {
+  const { aliases, leadership } = deps;
+  const find = (path: string): Followed | undefined =>
+    mayHaveAlias(path) ? aliases.follow(parsePath(path)) : undefined;
+  const changed: Record<string, Handler> = {};
+  for (const key of followed) {
+    const handler = handlers[key] as Handler;
+    changed[key] = (request, context) => {
+      const found = find(request.path);
+      return handler(found === undefined ? request : { ...request, path: found.path }, context);
+    };
+  }
+  for (const key of refused) {
+    const handler = handlers[key] as Handler;
+    changed[key] = (request, context) => {
+      const found = find(request.path);
+      if (found !== undefined) throw unchangeable(found.alias);
+      return handler(request, context);
+    };
+  }
+  const at = <Request extends { readonly path: string }>(
+    request: Request,
+    { alias, path }: Followed,
+  ): Request & Pinned => {
+    const { target } = alias;
+    const { commit } = target;
+    // Where versions lie side by side, the directory is the version.
+    const isOverwritten = commit !== undefined && alias.path.startsWith(`${target.path}@`);
+    return { ...request, path, ...(isOverwritten ? { [pinned]: { root: target.path, commit } } : {}) };
+  };
+  /** As the asker called it. */
+  const shown = (status: FileStatus, { alias }: Followed): FileStatus => ({
+    ...status,
+    path: movedPath(status.path, alias.target.path, alias.path),
+    target: status.path,
+  });
+  return {
+    ...handlers,
+    ...(changed as Partial<Handlers<MasterMethods>>),
+    rename: (request, context) => {
+      const found = find(request.from) ?? find(request.to);
+      if (found !== undefined) throw unchangeable(found.alias);
+      return handlers.rename(request, context);
+    },
+    stat: (request, context) => {
+      if (!mayHaveAlias(request.path)) return handlers.stat(request, context);
+      return after(leadership.barrier(request), async () => {
+        const found = find(request.path);
+        if (found === undefined) return handlers.stat(request, context);
+        const reply = await handlers.stat(at(request, found), context);
+        return { ...reply, status: shown(reply.status, found) };
+      });
+    },
+    open: (request, context) => {
+      if (!mayHaveAlias(request.path)) return handlers.open(request, context);
+      return after(leadership.barrier(request), async () => {
+        const found = find(request.path);
+        return handlers.open(found === undefined ? request : at(request, found), context);
+      });
+    },
+    location: (request, context) => {
+      const found = find(request.path);
+      return handlers.location(found === undefined ? request : at(request, found), context);
+    },
+    models: (request, context) => {
+      const { path } = request;
+      const found = path === undefined ? undefined : find(path);
+      return handlers.models(
+        path === undefined || found === undefined ? request : at({ ...request, path }, found),
+        context,
+      );
+    },
+    planLoad: (request, context) => {
+      const found = find(request.path);
+      return handlers.planLoad(found === undefined ? request : at(request, found), context);
+    },
+    load: (request, context) => {
+      const found = find(request.path);
+      return handlers.load(found === undefined ? request : at(request, found), context);
+    },
+    free: (request, context) => {
+      const found = find(request.path);
+      return handlers.free(found === undefined ? request : at(request, found), context);
+    },
+    list: async function* (request, context) {
+      if (mayHaveAlias(request.path)) await leadership.barrier(request);
+      const found = find(request.path);
+      if (found === undefined) {
+        yield* handlers.list(request, context);
+        return;
+      }
+      for await (const page of handlers.list(at(request, found), context)) {
+        yield { ...page, entries: page.entries.map((status) => shown(status, found)) };
+      }
+    },
+    revision: (request, context) => revision(request, context, handlers, deps),
+  };
+}
+
+/** Clients of the Hub name versions as revisions: by an alias, by the name of a directory, by a commit. */
+async function revision(
+  request: RequestOf<MasterMethods["revision"]>,
+  context: RequestContext,
+  handlers: Handlers<MasterMethods>,
+  { aliases, leadership }: AliasedDependencies,
+): Promise<ReplyOf<MasterMethods["revision"]>> {
+  await leadership.barrier({});
+  const path = parsePath(request.path);
+  const asked = request.revision;
+  const isNewest = asked === "main" || asked === "HEAD";
+  const found = aliases.follow(path);
+  if (found !== undefined) {
+    const { target } = found.alias;
+    const isOverwritten = found.alias.path.startsWith(`${target.path}@`);
+    const meant = isNewest && isOverwritten ? (target.commit ?? asked) : asked;
+    return handlers.revision({ ...request, path: found.path, revision: meant }, context);
+  }
+  const named = isNewest ? undefined : aliases.named(path, asked);
+  if (named !== undefined) {
+    // Who names a commit gets that one, whatever the directory of the version holds by now.
+    const newest = named.path === path ? (named.commit ?? "main") : "main";
+    const meant = named.commit === asked ? asked : newest;
+    return handlers.revision({ ...request, path: named.path, revision: meant }, context);
+  }
+  try {
+    return await handlers.revision(request, context);
+  } catch (error) {
+    if (!isHeadpondError(error, "not-found") || !isVersionName(asked)) throw error;
+    const version = joinPath(path, asked);
+    if (leadership.namespace.find(version)?.kind !== "directory") throw error;
+    return handlers.revision({ ...request, path: version, revision: "main" }, context);
+  }
+}
+
+export type PinnedDependencies = {
+  readonly trees: KeptTrees;
+  readonly leadership: Pick<Leadership, "readInfo" | "requireLeader">;
+  readonly data: Pick<DataService, "opened" | "located">;
+  readonly models: Pick<Models, "statusOf">;
+  readonly policies: Pick<PolicyService, "labelled">;
+};
+
+/** Answers what is asked of a commit that an alias leads to, whatever lies at its path now. */
+export function pinnedReads(
+  handlers: Handlers<MasterMethods>,
+  { trees, leadership, data, models, policies }: PinnedDependencies,
+): Handlers<MasterMethods> {
+  type Asked = { readonly path: string } & Pinned;
+  const fileOf = (request: Asked): FileDescriptor | undefined => {
+    const at = request[pinned];
+    const path = request.path as Path;
+    return at === undefined ? undefined : trees.file(at.root, at.commit, relativePath(path, at.root));
+  };
+  /** What is not in its store any more is only held on to. */
+  const requireCurrent = async (request: Asked, context: RequestContext, why: string): Promise<void> => {
+    const at = request[pinned];
+    if (at === undefined) return;
+    const now = await handlers.revision({ path: at.root, revision: "main", known: at.commit }, context);
+    if (now.commit === at.commit) return;
+    throw new HeadpondError("unsupported", `${at.root} was overwritten since ${at.commit}: ${why}`);
+  };
+  return {
+    ...handlers,
+    planLoad: async (request, context) => {
+      await requireCurrent(request, context, notElsewhere);
+      return handlers.planLoad(request, context);
+    },
+    load: async (request, context) => {
+      await requireCurrent(request, context, notElsewhere);
+      return handlers.load(request, context);
+    },
+    free: async (request, context) => {
+      await requireCurrent(request, context, "its bytes stay for as long as the alias leads there");
+      return handlers.free(request, context);
+    },
+    models: (request, context) => {
+      const at = (request as Pinned)[pinned];
+      if (at === undefined) return handlers.models(request, context);
+      leadership.requireLeader();
+      const files = trees.filesOf(at.root, at.commit);
+      return { models: policies.labelled([models.statusOf({ path: at.root, commit: at.commit, files })]) };
+    },
+    stat: (request, context) => {
+      const at = (request as Pinned)[pinned];
+      if (at === undefined) return handlers.stat(request, context);
+      const read = leadership.readInfo(request);
+      const status = trees.status(at.root, at.commit, relativePath(request.path as Path, at.root));
+      return { status, ...(read === undefined ? {} : { read }) };
+    },
+    open: (request, context) => {
+      const file = fileOf(request);
+      return file === undefined ? handlers.open(request, context) : data.opened(file, request);
+    },
+    location: (request, context) => {
+      const file = fileOf(request);
+      return file === undefined ? handlers.location(request, context) : data.located(file, request);
+    },
+    list: async function* (request, context): AsyncGenerator<ItemOf<MasterMethods["list"]>> {
+      const at = (request as Pinned)[pinned];
+      if (at === undefined) {
+        yield* handlers.list(request, context);
+        return;
+      }
+      const { afterName, recursive = false, limit = Number.POSITIVE_INFINITY } = request;
+      const relative = relativePath(request.path as Path, at.root);
+      let entries: FileStatus[] = [];
+      let count = 0;
+      for (const status of trees.list(at.root, at.commit, relative, { recursive, afterName })) {
+        if (count++ >= limit) break;
+        if (entries.push(status) < entriesPerPage) continue;
+        yield { entries };
+        entries = [];
+      }
+      if (entries.length > 0) yield { entries };
+    },
+  };
+}
+
+function unchangeable({ path, target }: Alias): HeadpondError {
+  const cure = "change what is there, or switch the alias (headpond alias set)";
+  return new HeadpondError("invalid", `${path} is an alias and leads to ${target.path}: ${cure}`);
+}
+
+function after<T>(wait: Promise<void> | undefined, then: () => Promise<T>): Promise<T> {
+  return wait === undefined ? then() : wait.then(then);
+}

@@ -1,0 +1,255 @@
+/** Which content a path has now, and who holds it: for readers, gateways and workers. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { egressDomain } from "../../base/place.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { WorkerOrders } from "../leader/worker-orders.ts";
+import type { Revisions } from "../models/revisions.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
+import type { KnownWorkers } from "../workers/known-workers.ts";
+import type { LastHolders } from "../workers/last-holders.ts";
+import { namedHolders } from "../workers/named-holders.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+const filesMax = 200_000;
+/** Other files with the same bytes that are named to a worker. */
+const placesMax = 8;
+
+export type DataServiceDependencies = {
+  readonly id: MasterId;
+  readonly clock: Clock;
+  readonly leadership: Leadership;
+  readonly files: TreeFiles;
+  readonly revisions: Revisions;
+  readonly blockMap: BlockMap;
+  readonly registry: WorkerRegistry;
+  readonly jobs: Pick<Jobs, "brings">;
+  readonly orders: Pick<WorkerOrders, "free" | "pin" | "toldVersion" | "settled">;
+  readonly lastHolders: Pick<LastHolders, "of">;
+  readonly known: Pick<KnownWorkers, "missing">;
+};
+
+export class DataService {
+  readonly #deps: DataServiceDependencies;
+  readonly #startedMs: number;
+  #answers = 0;
+
+  constructor(dependencies: DataServiceDependencies) {
+    this.#deps = dependencies;
+    this.#startedMs = dependencies.clock.wallMs();
+  }
+
+  async open(request: Request<"open">): Promise<Reply<"open">> {
+    const { leadership } = this.#deps;
+    const path = parsePath(request.path);
+    await leadership.barrier(request);
+    const read = leadership.readInfo(request);
+    const relaxed = read !== undefined;
+    const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
+    if (status.kind === "directory") throw new HeadpondError("is-a-directory", `${path} is a directory`);
+    const file = relaxed ? this.#deps.files.describe(status) : await this.#deps.files.describeOpened(status);
+    if (file === undefined)
+      throw new HeadpondError("unavailable", `${path} is being written: it can be read when it is complete`);
+    if (!relaxed && leadership.leads && !this.#isThere(file)) await this.#refuseLost(file);
+    return this.opened(file, request, read);
+  }
+
+  /** Whether somebody has it: its store, or workers. */
+  #isThere(file: FileDescriptor): boolean {
+    const { files, blockMap } = this.#deps;
+    const { inodeId, contentVersion, sizeBytes, blockSizeBytes } = file;
+    if (sizeBytes === 0 || !files.isKept(file)) return true;
+    return blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytes) === sizeBytes;
+  }
+
+  /** A new leader gives workers time to come back first. */
+  async #refuseLost(file: FileDescriptor): Promise<void> {
+    const { orders, lastHolders, known } = this.#deps;
+    await orders.settled;
+    if (this.#isThere(file)) return;
+    const had = lastHolders.of(file.id);
+    const away = had.length > 0 ? had : known.missing();
+    const who =
+      had.length > 0 ? `${had.join(", ")} had it last` : `these are away: ${away.join(", ") || "nobody knows whom"}`;
+    throw new HeadpondError(
+      "unavailable",
+      `no live worker has ${file.path}, and it is nowhere else; ${who}: it can be read when one of them is started again with its disks`,
+      { details: { workers: away.join(",") } },
+    );
+  }
+
+  /** What a reader of a content gets to know. */
+  opened(
+    file: FileDescriptor,
+    request: Request<"open">,
+    read = this.#deps.leadership.readInfo(request),
+  ): Reply<"open"> {
+    const { workersTag, ...workers } = this.workers(request);
+    const reply = { file, holders: this.#holders(file), workers, workersTag };
+    return read === undefined ? reply : { ...reply, read };
+  }
+
+  async describe(request: Request<"describe">): Promise<Reply<"describe">> {
+    await this.#deps.leadership.barrier(request);
+    const read = this.#deps.leadership.readInfo(request);
+    const { namespace } = this.#deps.leadership;
+    const file = namespace.describe(request.id);
+    const places = namespace.places(request.id, placesMax + 1).filter(({ mountId, key, etag }) => {
+      return mountId !== file.mountId || key !== file.key || etag !== file.etag;
+    });
+    const reply = { file, holders: this.#holders(file), ...(places.length === 0 ? {} : { places }) };
+    return read === undefined ? reply : { ...reply, read };
+  }
+
+  async holders(request: Request<"holders">): Promise<Reply<"holders">> {
+    await this.#deps.leadership.barrier(request);
+    const read = this.#deps.leadership.readInfo(request);
+    const held = request.ids.flatMap((id) => {
+      const workers = this.#holders(parseFileVersionId(id));
+      return workers.length === 0 ? [] : [{ id, workers }];
+    });
+    return read === undefined ? { held } : { held, read };
+  }
+
+  async location(request: Request<"location">): Promise<Reply<"location">> {
+    const { file, read } = await this.open(request);
+    return this.located(file, request, read);
+  }
+
+  located(
+    file: FileDescriptor,
+    request: Request<"location">,
+    read = this.#deps.leadership.readInfo(request),
+  ): Reply<"location"> {
+    const holders: Reply<"location">["holders"] = [];
+    this.#deps.blockMap.forEachHolder(file.inodeId, file.contentVersion, (id, coverage) => {
+      const worker = this.#deps.registry.get(id);
+      if (worker === undefined) return;
+      holders.push({
+        worker: worker.address,
+        blocks: coverage.blocks,
+        bytes: coverageBytes(coverage, file.sizeBytes, file.blockSizeBytes),
+        complete: coverage.complete,
+      });
+    });
+    return { file, holders, ...(read === undefined ? {} : { read }) };
+  }
+
+  /** Thousands of workers are a long list, and most who ask have it. */
+  workers(request: Request<"workers">): Reply<"workers"> & { readonly workersTag: string } {
+    const { id, registry, orders } = this.#deps;
+    const workersTag = `${id} ${this.#startedMs} ${registry.listVersion}`;
+    // Readers name it to workers, which wait until they have been told as much: the list itself may be newer.
+    const version = orders.toldVersion;
+    return { version, workers: request.workersTag === workersTag ? [] : [...registry.list.workers], workersTag };
+  }
+
+  async revision(request: Request<"revision">, context: RequestContext): Promise<Reply<"revision">> {
+    const { leadership, revisions } = this.#deps;
+    await leadership.barrier({});
+    const found = await revisions.find(parsePath(request.path), request.revision, context.signal);
+    return found.commit === request.known ? { ...found, files: [], unchanged: true } : found;
+  }
+
+  /** Drops what the workers hold of all files at or below a path, save what is pinned or being loaded there. */
+  async free(request: Request<"free">, signal: AbortSignal): Promise<Reply<"free">> {
+    const { files, blockMap, jobs } = this.#deps;
+    const all = await files.known(parsePath(request.path), filesMax, signal);
+    const orders = new Map<WorkerId, FileVersionId[]>();
+    const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0 };
+    for (const file of all) {
+      let bytes = 0;
+      let isHeld = false;
+      let isLoading = false;
+      let isInUse = false;
+      let isKept = false;
+      const isPinned = file.pinned || this.#isPinned(file);
+      blockMap.forEachHolder(file.inodeId, file.contentVersion, (id, coverage) => {
+        isHeld = true;
+        if (isPinned) return;
+        if (files.isKept(file) && blockMap.isPinned(id, file.inodeId, file.contentVersion)) {
+          isKept = true;
+          return;
+        }
+        if (jobs.brings(id, file.id)) {
+          isLoading = true;
+          return;
+        }
+        if (this.#isInUse(id, file.path)) {
+          isInUse = true;
+          addTo(orders, id, file.id);
+          return;
+        }
+        bytes += coverageBytes(coverage, file.sizeBytes, file.blockSizeBytes);
+        addTo(orders, id, file.id);
+      });
+      if (!isHeld) continue;
+      if (isPinned || (isKept && bytes === 0 && !isLoading && !isInUse)) {
+        reply.skippedPinned++;
+        continue;
+      }
+      if (isLoading) reply.skippedLoading++;
+      if (isInUse) reply.skippedInUse++;
+      if (bytes === 0 && (isLoading || isInUse)) continue;
+      reply.files++;
+      reply.bytes += bytes;
+    }
+    this.#deps.orders.free(orders);
+    return reply;
+  }
+
+  /** Whether a program on the worker's machine has the model open that a file is part of. */
+  #isInUse(worker: WorkerId, path: Path): boolean {
+    const shown = this.#deps.registry.get(worker)?.shown ?? [];
+    return shown.some((model) => model.inUse !== undefined && isWithin(path, model.path));
+  }
+
+  /** Frees the cached bytes of one path, after its TTL. */
+  async freePath(path: Path, signal: AbortSignal): Promise<void> {
+    this.#deps.leadership.requireLeader();
+    await this.free({ path }, signal);
+  }
+
+  /** Tells the holders of what is at or below a path that it is pinned, or is not any more. */
+  async pinned(path: Path, pinned: boolean, signal: AbortSignal): Promise<void> {
+    const orders = new Map<WorkerId, FileVersionId[]>();
+    for (const file of await this.#deps.files.known(path, filesMax, signal)) {
+      // What is below another pinned directory stays pinned.
+      if (file.pinned !== pinned || (!pinned && this.#isPinned(file))) continue;
+      for (const id of this.#deps.blockMap.holders(file.inodeId, file.contentVersion)) addTo(orders, id, file.id);
+    }
+    this.#deps.orders.pin(orders, pinned);
+  }
+
+  /** Whether any file with these bytes is pinned. */
+  #isPinned({ inodeId, contentVersion }: FileDescriptor): boolean {
+    return this.#deps.files.current(inodeId, contentVersion)?.pinned === true;
+  }
+
+  #holders({ inodeId, contentVersion }: Pick<FileDescriptor, "inodeId" | "contentVersion">): WorkerId[] {
+    const { blockMap, registry } = this.#deps;
+    const domainOf = (worker: WorkerId): string | undefined => {
+      const place = registry.get(worker)?.address.place;
+      return place === undefined ? undefined : egressDomain(place);
+    };
+    return [...namedHolders(blockMap.holders(inodeId, contentVersion), domainOf, this.#answers++)];
+  }
+}
+
+function addTo(orders: Map<WorkerId, FileVersionId[]>, id: WorkerId, version: FileVersionId): void {
+  const versions = orders.get(id);
+  if (versions === undefined) orders.set(id, [version]);
+  else versions.push(version);
+}

@@ -1,0 +1,239 @@
+/**
+ * The masters themselves, as RPC shows and changes them: who they are and how far they have come, joining, promotion, removal,
+ * handing over. Changes are for the leader. Each may be asked for again when its outcome is not known: what is so already is
+ * answered with `changed: false`.
+ */
+
+import { formatAddress, parseAddressSetting } from "../../base/address.ts";
+import type { MasterStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { JournalCluster, JournalMember } from "../../journal/journal.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { MachineClocks } from "../state/machine-clocks.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+export type MemberServiceDependencies = {
+  readonly leadership: Leadership;
+  readonly clusterId: ClusterId;
+  readonly id: MasterId;
+  /** `host:port`, as others should use it; known once the master listens. */
+  readonly addresses: () => { readonly rpc: string; readonly http: string };
+  readonly clock: Clock;
+  readonly clocks: Pick<MachineClocks, "problemOf" | "ownProblem">;
+  /** Why this master cannot do its part; undefined: it can. */
+  readonly trouble: () => string | undefined;
+  /** What is wrong with files that are nowhere but on workers, as far as this master looks after them. */
+  readonly keptProblem: () => string | undefined;
+};
+
+/** A digest costs as much as has changed since the last one: pages that refresh themselves do not get a new one each time. */
+const digestKeptMs = 250;
+
+export class MemberService {
+  readonly #deps: MemberServiceDependencies;
+  #digest = { atMs: Number.NEGATIVE_INFINITY, index: -1, text: "" };
+
+  constructor(dependencies: MemberServiceDependencies) {
+    this.#deps = dependencies;
+  }
+
+  members(): Reply<"members"> {
+    const { leadership, clusterId } = this.#deps;
+    const removed = [...(leadership.journal.cluster?.removed?.() ?? [])];
+    return { clusterId, members: this.statuses(), removed, commitIndex: leadership.journal.status().commitIndex };
+  }
+
+  /** Every master; of the local journal this one. */
+  statuses(): MasterStatus[] {
+    const { leadership, id, addresses, clocks, trouble, keptProblem } = this.#deps;
+    const { role, commitIndex } = leadership.journal.status();
+    const { rpc, http } = addresses();
+    const appliedIndex = leadership.namespace.applied.index;
+    const lagEntries = Math.max(0, commitIndex - appliedIndex);
+    const own = {
+      ...{ id, address: rpc, http, role, appliedIndex, lagEntries, ...this.#digestNow(), reachable: true },
+      ...troubleOf(trouble(), [clocks.ownProblem, keptProblem()]),
+    };
+    const { cluster } = leadership.journal;
+    if (cluster === undefined) return [{ ...own, voter: true }];
+    return cluster.members().map((member) => {
+      const status = statusOf(member, commitIndex);
+      if (member.id === id) return { ...status, ...own };
+      const refused = member.reachable ? undefined : member.refused;
+      const awaited = member.awaited === true && refused === undefined ? neverCame(member) : undefined;
+      return { ...status, ...troubleOf(refused, [clocks.problemOf(member.clockEpochMs), awaited]) };
+    });
+  }
+
+  async addMember(request: Request<"addMember">, signal: AbortSignal): Promise<Reply<"addMember">> {
+    const cluster = this.#cluster();
+    const id = parseMasterId(request.id);
+    const address = reachable(request.address);
+    const members = cluster.members();
+    const present = members.find((member) => member.id === id);
+    if (present !== undefined) {
+      if (present.address === address) return { changed: false };
+      throw new HeadpondError(
+        "already-exists",
+        present.awaited === true
+          ? `${id} was added at ${present.address} and has never come: if that address is wrong, \`headpond cluster remove ${id}\`, then add it at ${address}`
+          : `${id} is a member at ${present.address}, and ids are not used again: another master needs another master.id. If it is that one that ` +
+              `has moved, start it at ${address}, and it is found`,
+      );
+    }
+    if (cluster.removed?.().includes(id) === true) {
+      throw new HeadpondError(
+        "already-exists",
+        `${id} was removed, and ids are not used again: give the master at ${address} an empty directory and a new master.id`,
+      );
+    }
+    // The others would dial it, be refused by whoever is there, and never find the new one.
+    const taken = members.find((member) => member.address === address);
+    if (taken !== undefined) {
+      throw new HeadpondError(
+        "invalid",
+        taken.awaited === true
+          ? `${address} was added as that of ${taken.id}, which has never come: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then add ${id}`
+          : `${address} is the address of ${taken.id}: give the one of the journal of ${id}`,
+      );
+    }
+    await cluster.changeMembers({ kind: "add", id, address }, signal);
+    return { changed: true };
+  }
+
+  async promoteMember(request: Request<"promoteMember">, signal: AbortSignal): Promise<Reply<"promoteMember">> {
+    const cluster = this.#cluster();
+    const member = memberOf(cluster, request.id);
+    if (member.voter) return { changed: false };
+    await cluster.changeMembers({ kind: "promote", id: member.id }, signal);
+    return { changed: true };
+  }
+
+  async removeMember(request: Request<"removeMember">, signal: AbortSignal): Promise<Reply<"removeMember">> {
+    const cluster = this.#cluster();
+    const members = cluster.members();
+    const member = members.find(({ id }) => id === request.id);
+    if (member === undefined) return { changed: false };
+    if (member.voter) refuseWithoutMajority(members, member);
+    await cluster.changeMembers({ kind: "remove", id: member.id }, signal);
+    return { changed: true };
+  }
+
+  async transferLeadership(
+    request: Request<"transferLeadership">,
+    signal: AbortSignal,
+  ): Promise<Reply<"transferLeadership">> {
+    const cluster = this.#cluster();
+    if (request.id !== undefined) {
+      const member = memberOf(cluster, request.id);
+      if (!member.voter) throw new HeadpondError("invalid", `${member.id} is a learner: promote it first`);
+      if (member.leader) return { leader: member.id };
+    } else if (cluster.members().filter(({ voter }) => voter).length === 1) {
+      throw new HeadpondError("invalid", "there is no other voter to hand over to: add a master first");
+    }
+    await cluster.transferLeadership(request.id, signal);
+    const leader = cluster.members().find((member) => member.leader);
+    return leader === undefined ? {} : { leader: leader.id };
+  }
+
+  #digestNow(): { readonly digestIndex: number; readonly digest: string } {
+    const { leadership, clock } = this.#deps;
+    const { index } = leadership.namespace.applied;
+    const nowMs = clock.monotonicMs();
+    if (this.#digest.index !== index && nowMs - this.#digest.atMs >= digestKeptMs) {
+      this.#digest = { atMs: nowMs, index, text: leadership.namespace.digest() };
+    }
+    return { digestIndex: this.#digest.index, digest: this.#digest.text };
+  }
+
+  #cluster(): JournalCluster {
+    const { cluster } = this.#deps.leadership.journal;
+    if (cluster === undefined) {
+      throw new HeadpondError(
+        "unsupported",
+        `the journal of this cluster is for one master: \`headpond journal migrate --to raft --member ${this.#deps.id}=HOST:PORT\` makes one that can have several`,
+      );
+    }
+    return cluster;
+  }
+}
+
+/** A removal that the voters who are left cannot decide would end all changes until the dead ones are back. */
+function refuseWithoutMajority(members: readonly JournalMember[], removed: JournalMember): void {
+  const left = members.filter(({ id, voter }) => voter && id !== removed.id);
+  if (left.length === 0) {
+    throw new HeadpondError("invalid", `${removed.id} is the only voter: add another master before it is removed`);
+  }
+  const dead = left.filter(({ reachable, leader }) => !reachable && !leader);
+  if (left.length - dead.length > left.length / 2) return;
+  throw new HeadpondError(
+    "invalid",
+    `without ${removed.id} no majority would live: ${dead.map(({ id }) => id).join(", ")} cannot be reached. ` +
+      "Bring it back, or remove it first",
+  );
+}
+
+/** What a master listens on is often none. */
+function reachable(text: string): string {
+  const address = parseAddressSetting(text);
+  if (address.host === "0.0.0.0" || address.host === "::" || address.port === 0) {
+    throw new HeadpondError("invalid", `${text}: write the address by which other masters reach it`);
+  }
+  return formatAddress(address);
+}
+
+function memberOf(cluster: JournalCluster, id: string): JournalMember {
+  const members = cluster.members();
+  const member = members.find((candidate) => candidate.id === id);
+  if (member !== undefined) return member;
+  const known = members.map((candidate) => candidate.id).join(", ");
+  throw new HeadpondError("not-found", `${id} is no member of the cluster: there are ${known}`);
+}
+
+function neverCame({ id, address }: JournalMember): string {
+  return `it was added and has never come: start it, or \`headpond cluster remove ${id}\` if ${address} is not the address of its journal`;
+}
+
+function troubleOf(
+  notReady: string | undefined,
+  found: readonly (string | undefined)[],
+): Pick<MasterStatus, "notReady" | "problems"> {
+  const problems = found.filter((problem) => problem !== undefined);
+  return { ...(notReady === undefined ? {} : { notReady }), ...(problems.length === 0 ? {} : { problems }) };
+}
+
+function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
+  const {
+    id,
+    address,
+    rpc,
+    http,
+    voter,
+    leader,
+    appliedIndex = 0,
+    digest = "",
+    digestIndex,
+    reachable,
+    awaited,
+  } = member;
+  return {
+    id: id as MasterId,
+    address: rpc ?? address,
+    role: leader ? "leader" : "standby",
+    appliedIndex,
+    digest,
+    ...(digestIndex === undefined ? {} : { digestIndex }),
+    lagEntries: Math.max(0, commitIndex - appliedIndex),
+    voter,
+    ...(address === "" ? {} : { journalAddress: address }),
+    ...(http === undefined ? {} : { http }),
+    ...(awaited === true ? { awaited } : {}),
+    reachable,
+  };
+}

@@ -1,0 +1,193 @@
+/** Mounting and unmounting: a mount is checked against its under store before it becomes one. */
+
+import { present } from "../../base/assert.ts";
+import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { isKeptMount, workersUri } from "../../base/worker-storage.ts";
+import type { Mount } from "../../namespace/command.ts";
+import { keyOf } from "../../namespace/registry.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import { isClusterUri } from "../../under-store/cluster/uri.ts";
+import { spotOfStore } from "../../under-store/location.ts";
+import { type Leadership, stampOf } from "../leader/leadership.ts";
+import type { FeatureLevels } from "../state/feature-levels.ts";
+import { originBudget, storeOptions, syncPolicy } from "../state/mount-options.ts";
+import type { MountSecrets } from "../state/mount-secrets.ts";
+import type { UnderStores } from "../state/under-stores.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+type Options = Readonly<Record<string, string>>;
+
+/** How URIs and options of under stores are written and shown; `under-store/open.ts` in production. */
+export type StoreNames = {
+  readonly normalise: (uri: string) => string;
+  /** Options with plain secrets replaced by `***`. */
+  readonly redact: (uri: string, options: Options) => Options;
+};
+
+export type MountServiceDependencies = {
+  readonly leadership: Leadership;
+  readonly stores: UnderStores;
+  readonly names: StoreNames;
+  readonly secrets: Pick<MountSecrets, "seal">;
+  readonly onChanged: () => void;
+  readonly features: Pick<FeatureLevels, "allow">;
+  /** This cluster. */
+  readonly self: ClusterLink;
+};
+
+/** A question goes from cluster to cluster: each leaves the one before it time to answer. */
+const chainTimeoutMs = 3000;
+const chainTimePart = 0.8;
+/** Inodes that are counted to say what a forced unmount would lose. */
+const countedMax = 100_000;
+const countedAtOnce = 500;
+
+export class MountService {
+  readonly #leadership: Leadership;
+  readonly #stores: UnderStores;
+  readonly #names: StoreNames;
+  readonly #secrets: Pick<MountSecrets, "seal">;
+  readonly #onChanged: () => void;
+  readonly #features: Pick<FeatureLevels, "allow">;
+  readonly #self: ClusterLink;
+
+  constructor(dependencies: MountServiceDependencies) {
+    this.#leadership = dependencies.leadership;
+    this.#stores = dependencies.stores;
+    this.#names = dependencies.names;
+    this.#secrets = dependencies.secrets;
+    this.#onChanged = dependencies.onChanged;
+    this.#features = dependencies.features;
+    this.#self = dependencies.self;
+  }
+
+  async mount(request: Request<"mount">, context: RequestContext): Promise<Reply<"mount">> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const options = request.options ?? {};
+    syncPolicy(options);
+    originBudget(options);
+    const uri = this.#names.normalise(request.uri);
+    if (isKeptMount({ uri })) refuseStoreOptions(options);
+    spotOfStore({ uri, options });
+    const redacted = this.#names.redact(uri, storeOptions(options));
+    const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
+    // Refuses a sealed text before the store is asked.
+    this.#secrets.seal({ path, options, secretOptions });
+    const facts = await this.#stores.check(path, { uri, options }, this.#self, context.signal);
+    const command: Mount = {
+      kind: "mount",
+      path,
+      uri,
+      // By the key of now: the store may have taken long, and the one before may be forgotten.
+      options: this.#secrets.seal({ path, options, secretOptions }),
+      secretOptions,
+      readOnly: request.readOnly ?? false,
+      ...facts,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    };
+    await this.#features.allow(command, context.signal);
+    const done = await leadership.proposer.propose(command);
+    this.#onChanged();
+    return present(
+      leadership.namespace.mounts().find(({ id }) => id === done.mountId),
+      `mount ${done.mountId} is in the table`,
+    );
+  }
+
+  async authorize(request: Request<"authorize">, context: RequestContext): Promise<Reply<"authorize">> {
+    const path = parsePath(request.path);
+    const mount = this.#leadership.mountOf(path);
+    if (mount === undefined) return { notes: {} };
+    const store = await this.#stores.of(mount);
+    const { token, to } = request;
+    const access = { to, ...(token === undefined ? {} : { token }) };
+    const notes = await store.authorize?.(keyOf(mount, path), access, { signal: context.signal });
+    return { notes: { ...notes } };
+  }
+
+  /** A store that cannot be asked tells the truth. */
+  async confirm({ path: text, etag }: Request<"confirm">, { signal }: RequestContext): Promise<Reply<"confirm">> {
+    const path = parsePath(text);
+    const mount = this.#leadership.mountOf(path);
+    const store = mount === undefined ? undefined : await this.#stores.of(mount);
+    if (mount === undefined || store?.confirm === undefined) return { isThere: true };
+    return { isThere: await store.confirm(keyOf(mount, path), etag, signal) };
+  }
+
+  async signpost({ mountId, key, etag }: Request<"signpost">, { signal }: RequestContext): Promise<Reply<"signpost">> {
+    const mount = this.#leadership.namespace.mounts().find(({ id }) => id === mountId);
+    const store = mount === undefined ? undefined : await this.#stores.of(mount);
+    const text = await store?.signpost?.(key, etag, signal);
+    return text === undefined ? {} : { text };
+  }
+
+  /** The mounts of other clusters that `path` shows are asked in turn, each for the way behind it. */
+  async checkChain(request: Request<"checkChain">, context: RequestContext): Promise<Reply<"checkChain">> {
+    const leadership = this.#leadership;
+    const chain = chainWith(request.passed, this.#self);
+    for (const { path, mount } of leadership.mountsWithin(parsePath(request.path))) {
+      if (!isClusterUri(mount.uri)) continue;
+      // Whoever asked must still hear of it.
+      const timeoutMs = Math.min(chainTimeoutMs, context.remainingMs() * chainTimePart);
+      try {
+        const store = await this.#stores.of(mount);
+        await store.checkChain?.(keyOf(mount, path), chain, { signal: context.signal, timeoutMs });
+      } catch (error) {
+        // A cluster that does not answer passes nothing on, either; one that cannot be asked is too old to have such mounts.
+        if (isChainError(error)) throw error;
+      }
+    }
+    return this.#self;
+  }
+
+  async unmount(request: Request<"unmount">): Promise<Reply<"unmount">> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const { force = false } = request;
+    if (!force) this.#refuseLoss(path);
+    await leadership.proposer.propose({
+      kind: "unmount",
+      path,
+      force,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    // What a store around it has at this name was hidden until now.
+    const around = leadership.mountOf(path);
+    if (around !== undefined) leadership.sync.refreshLater(path, around);
+    this.#onChanged();
+    return {};
+  }
+
+  /** The namespace refuses it, too: here it is said what would be lost. */
+  #refuseLoss(path: Path): void {
+    const mount = this.#leadership.mountOf(path);
+    if (mount?.path !== path || !isKeptMount(mount)) return;
+    let [files, bytes, rows] = [0, 0, 0];
+    for (const page of this.#leadership.namespace.walk(path, countedAtOnce)) {
+      for (const { kind, sizeBytes } of page) if (kind === "file") [files, bytes] = [files + 1, bytes + sizeBytes];
+      rows += page.length;
+      if (rows >= countedMax) break;
+    }
+    if (files === 0) return;
+    const least = rows >= countedMax ? "at least " : "";
+    throw new HeadpondError(
+      "not-empty",
+      `${path} keeps ${least}${formatCount(files, "file")} (${formatBytes(bytes)}) and nothing else does: unmounting loses what is there. ` +
+        "Copy what you need, and remove the rest or force it",
+    );
+  }
+}
+
+/** There is no store that they could be about. */
+function refuseStoreOptions(options: Options): void {
+  const [name] = Object.keys(options).filter((option) => !Object.hasOwn(storeOptions(options), option));
+  if (name === undefined) return;
+  throw new HeadpondError("invalid", `${workersUri} has no option ${name}: no store is behind it. It has copies`);
+}

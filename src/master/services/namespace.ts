@@ -1,0 +1,493 @@
+/**
+ * Changes and reads of the namespace over RPC. A change: its form is checked, what the under store has at its path is looked
+ * up, the leader's time is stamped, it is proposed, and (under a mount) its intent is driven before the answer. `create` and
+ * `stat` outside mounts are the hot paths: no await before the proposal, no object that is not needed.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { contentKeyOf, type FileStatus } from "../../base/file.ts";
+import type { InodeId } from "../../base/ids.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import { isKeptMount } from "../../base/worker-storage.ts";
+import type { CommandResults, Create, InodeDone, Origin } from "../../namespace/command.ts";
+import type { InodeRef, MasterMethods, ReadOptions } from "../../rpc/master-service.ts";
+import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import { type Leadership, stampOf } from "../leader/leadership.ts";
+import { spotOfMount } from "../state/mount-options.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+/** Its last fields are set when it has them. */
+type CreateUnderWay = Omit<Create, "origin" | "requestId"> & { origin?: Origin; requestId?: string };
+
+const listPageRows = 500;
+/** Of new inodes, when a request does not say. */
+const fileMode = 0o644;
+const directoryMode = 0o755;
+const noAttributes = Object.freeze({});
+const defaultOwner = "root";
+
+export type NamespaceServiceDependencies = {
+  readonly leadership: Leadership;
+  readonly blockMap: BlockMap;
+  readonly blockSizeBytes: number;
+  /** After inodes have gone or were pinned: workers are told. */
+  readonly onPinned: (path: Path, pinned: boolean) => void;
+  readonly onRemoved: () => void;
+};
+
+export class NamespaceService {
+  readonly #leadership: Leadership;
+  readonly #blockMap: BlockMap;
+  readonly #blockSizeBytes: number;
+  readonly #onPinned: (path: Path, pinned: boolean) => void;
+  readonly #onRemoved: () => void;
+
+  constructor(dependencies: NamespaceServiceDependencies) {
+    this.#leadership = dependencies.leadership;
+    this.#blockMap = dependencies.blockMap;
+    this.#blockSizeBytes = dependencies.blockSizeBytes;
+    this.#onPinned = dependencies.onPinned;
+    this.#onRemoved = dependencies.onRemoved;
+  }
+
+  create(request: Request<"create">, context: RequestContext): Promise<Reply<"create">> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const wait =
+      leadership.mountCount === 0
+        ? leadership.backPressure()
+        : (leadership.beforeChange(path) ?? leadership.backPressure());
+    if (wait !== undefined || leadership.mountCount > 0) return this.#createSlowly(request, path, wait, context);
+    return leadership.proposer.proposeWith(this.#createCommand(request, path), createdReply);
+  }
+
+  async complete(request: Request<"complete">): Promise<Reply<"complete">> {
+    const { inodeId, contentVersion, sizeBytes, etag, modifiedMs, digest } = request;
+    const { proposer, namespace } = this.#leadership;
+    const before = namespace.get(inodeId);
+    const isAlone = contentVersion === (before?.complete === true ? before.contentVersion + 1 : 1);
+    try {
+      const done = await proposer.propose({
+        kind: "complete",
+        inodeId,
+        contentVersion,
+        sizeBytes,
+        etag,
+        modifiedMs,
+        ...(digest === undefined ? {} : { digest }),
+        ...stampOf(request, proposer.nowMs()),
+      });
+      // Another write began meanwhile, and its bytes may have reached the store after these.
+      if (!isAlone) await this.#lookAtStore(inodeId).catch(() => {});
+      return { inodeId, version: done.version, contentVersion };
+    } catch (error) {
+      if (!isHeadpondError(error, "version-mismatch")) throw error;
+      // A later write has taken its place. But what the store was given last is what it has.
+      const present = await this.#lookAtStore(inodeId).catch(() => undefined);
+      if (present?.etag !== etag) throw error;
+      return refOf(present);
+    }
+  }
+
+  /** Of two writes at once the masters cannot tell whose bytes came last: the store can. */
+  async #lookAtStore(inodeId: InodeId): Promise<FileStatus | undefined> {
+    const { namespace, sync } = this.#leadership;
+    const path = namespace.get(inodeId)?.path as Path | undefined;
+    const mount = path === undefined ? undefined : this.#leadership.mountOf(path);
+    if (path !== undefined && mount !== undefined) await sync.lookAgain(path, mount);
+    return namespace.get(inodeId);
+  }
+
+  /** A writer whose bytes did not get anywhere gives its intent up, so that nobody has to wait until it is old. */
+  async abandon(request: Request<"abandon">): Promise<Reply<"abandon">> {
+    const { namespace, proposer } = this.#leadership;
+    const { inodeId, contentVersion } = request;
+    const intent = namespace
+      .openIntents()
+      .find((open) => open.kind === "create" && open.inodeId === inodeId && open.contentVersion === contentVersion);
+    if (intent === undefined) return {};
+    const error = new HeadpondError("cancelled", `the writer of ${intent.path} gave up`).toJSON();
+    const timeMs = proposer.nowMs();
+    try {
+      await proposer.propose({ kind: "finish-intent", intentId: intent.id, outcome: "undone", error, timeMs });
+    } catch (ended) {
+      if (!isHeadpondError(ended, "not-found")) throw ended;
+    }
+    return {};
+  }
+
+  async mkdir(request: Request<"mkdir">, context: RequestContext): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await (leadership.beforeChange(path) ?? leadership.backPressure());
+    const recursive = request.recursive ?? false;
+    const done = await leadership.proposer.propose({
+      kind: "mkdir",
+      path,
+      recursive,
+      exclusive: !recursive,
+      mode: request.mode ?? directoryMode,
+      owner: defaultOwner,
+      group: defaultOwner,
+      attributes: request.attributes ?? noAttributes,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    if (done.intentId === undefined) return { inodeId: done.inodeId, version: done.version, contentVersion: 0 };
+    await leadership.intents.settle(done.intentId, context.remainingMs());
+    leadership.sync.nameMade(path);
+    return refOf(leadership.namespace.stat(path));
+  }
+
+  async remove(request: Request<"remove">, context: RequestContext): Promise<Reply<"remove">> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const status = leadership.namespace.find(path);
+    const mount = leadership.mountOf(path);
+    if (mount !== undefined) {
+      await leadership.sync.beforeRead(path, mount, status);
+      // Whether a directory is empty is only known once it was listed.
+      if (request.recursive !== true && leadership.namespace.find(path)?.kind === "directory") {
+        await leadership.sync.beforeList(path, mount);
+      }
+    }
+    const done = await leadership.proposer.propose({
+      kind: "remove",
+      path,
+      recursive: request.recursive ?? false,
+      ...(request.expect === undefined ? {} : { expect: request.expect }),
+      ...(request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion }),
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    if (done.intentId !== undefined) await leadership.intents.settle(done.intentId, context.remainingMs());
+    this.#onRemoved();
+    return {};
+  }
+
+  async rename(request: Request<"rename">, context: RequestContext): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const from = parsePath(request.from);
+    const to = parsePath(request.to);
+    await leadership.beforeChange(from);
+    await leadership.beforeChange(to);
+    const done = await leadership.proposer.propose({
+      kind: "rename",
+      from,
+      to,
+      replace: request.replace ?? true,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    if (done.intentId !== undefined) await leadership.intents.settle(done.intentId, context.remainingMs());
+    leadership.sync.nameMade(to);
+    return this.#refOf(done);
+  }
+
+  async setAttributes(request: Request<"setAttributes">): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await leadership.beforeChange(path);
+    const { mode, owner, group, modifiedMs, ifVersion } = request;
+    const done = await leadership.proposer.propose({
+      kind: "set-attributes",
+      path,
+      set: request.set ?? noAttributes,
+      remove: request.remove ?? [],
+      ...(mode === undefined ? {} : { mode }),
+      ...(owner === undefined ? {} : { owner }),
+      ...(group === undefined ? {} : { group }),
+      ...(modifiedMs === undefined ? {} : { modifiedMs }),
+      ...(ifVersion === undefined ? {} : { ifVersion }),
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    return this.#refOf(done);
+  }
+
+  async pin(request: Request<"pin">): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await leadership.beforeChange(path);
+    const { pinned } = request;
+    const done = await leadership.proposer.propose({
+      kind: "pin",
+      path,
+      pinned,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    this.#onPinned(path, pinned);
+    return this.#refOf(done);
+  }
+
+  async ttl(request: Request<"ttl">): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await leadership.beforeChange(path);
+    const done = await leadership.proposer.propose({
+      kind: "ttl",
+      path,
+      ttlMs: request.ttlMs ?? null,
+      action: request.action ?? "free",
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    return this.#refOf(done);
+  }
+
+  async replicas(request: Request<"replicas">): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await leadership.beforeChange(path);
+    const { min, max } = request;
+    if (min > max) throw new HeadpondError("invalid", `${path}: at least ${min} replicas are more than at most ${max}`);
+    const done = await leadership.proposer.propose({
+      kind: "replicas",
+      path,
+      min,
+      max,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    return this.#refOf(done);
+  }
+
+  stat(request: Request<"stat">): Reply<"stat"> | Promise<Reply<"stat">> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const barrier = leadership.barrier(request);
+    if (barrier !== undefined) return barrier.then(() => this.#statNow(path, request));
+    return this.#statNow(path, request);
+  }
+
+  async *list(request: Request<"list">, context: RequestContext): AsyncGenerator<ListPage> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await leadership.barrier(request);
+    let left = request.limit ?? Number.POSITIVE_INFINITY;
+    const relaxed = isRelaxed(request);
+    const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
+    const read = leadership.readInfo(request);
+    if (read !== undefined) yield { entries: [], read };
+    if (status.kind === "file") {
+      yield { entries: [this.#withCached(status)] };
+      return;
+    }
+    // Nothing may come between the last look at a mount and the first page: a root that it has just moved to is empty.
+    for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path); ) {
+      roots = leadership.rootsWithin(path);
+      if (request.recursive === true) await this.#syncTree(path, context.signal);
+      else await this.#syncDirectory(path, context.signal);
+    }
+    if (request.recursive === true) {
+      yield* this.#listTree(path, left, context.signal);
+      return;
+    }
+    const { afterName } = request;
+    const from = { limit: Math.min(left, listPageRows), ...(afterName === undefined ? {} : { afterName }) };
+    for (const page of left > 0 ? leadership.namespace.children(path, from) : []) {
+      const rows = page.slice(0, left);
+      if (rows.length > 0) yield { entries: rows.map((row) => this.#withCached(row)) };
+      left -= rows.length;
+      if (left <= 0) return;
+    }
+  }
+
+  async mounts(request: Request<"mounts">): Promise<Reply<"mounts">> {
+    await this.#leadership.barrier(request);
+    const read = this.#leadership.readInfo(request);
+    const mounts = this.#leadership.namespace.mounts().map((mount) => ({ ...mount, spot: spotOfMount(mount) }));
+    return { mounts, ...(read === undefined ? {} : { read }) };
+  }
+
+  async *sync(
+    request: Request<"sync">,
+    context: RequestContext,
+  ): AsyncIterable<{
+    directories: number;
+    files: number;
+    added: number;
+    changed: number;
+    removed: number;
+    skipped: number;
+    done: boolean;
+  }> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    const recursive = request.recursive ?? false;
+    const mount = leadership.mountOf(path);
+    if (mount !== undefined && !recursive) {
+      yield* leadership.sync.sync(path, mount, false, context.signal);
+      return;
+    }
+    if (mount === undefined) leadership.namespace.stat(path);
+    const mounts = leadership.mountsWithin(path);
+    if (mounts.length === 0) {
+      throw new HeadpondError(
+        "no-mount",
+        `${path} is under no mount, and no mount is below it: there is nothing to sync`,
+      );
+    }
+    const sum = { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0 };
+    for (const each of mounts) {
+      let last = { ...sum, done: false };
+      for await (const progress of leadership.sync.sync(each.path, each.mount, recursive, context.signal)) {
+        last = { ...addUp(sum, progress), done: false };
+        yield last;
+      }
+      Object.assign(sum, last);
+    }
+    yield { ...pick(sum), done: true };
+  }
+
+  /** One object of one shape: the spread of a stamp into it made three quarters of a kilobyte of garbage a create. */
+  #createCommand(request: Request<"create">, path: Path): Create {
+    const { origin, requestId } = request;
+    const command: CreateUnderWay = {
+      kind: "create",
+      timeMs: this.#leadership.proposer.nowMs(),
+      path,
+      exclusive: request.exclusive ?? false,
+      recursive: request.recursive ?? false,
+      forWriting: request.forWriting ?? false,
+      mode: request.mode ?? fileMode,
+      owner: defaultOwner,
+      group: defaultOwner,
+      attributes: request.attributes ?? noAttributes,
+    };
+    if (origin !== undefined) command.origin = origin;
+    if (requestId !== undefined) command.requestId = requestId;
+    return command;
+  }
+
+  async #createSlowly(
+    request: Request<"create">,
+    path: Path,
+    wait: Promise<void> | undefined,
+    context: RequestContext,
+  ): Promise<Reply<"create">> {
+    await wait;
+    const leadership = this.#leadership;
+    const done = await leadership.proposer.propose(this.#createCommand(request, path));
+    leadership.sync.nameMade(path);
+    const { mountId, key, intentId } = done;
+    if (intentId === undefined || mountId === undefined || key === undefined || request.forWriting === true) {
+      const reply = createdReply(done);
+      const hasNoStore = mountId !== undefined && isKeptMount(leadership.mountById(mountId));
+      return hasNoStore && reply.target !== undefined ? { ...reply, target: { ...reply.target, hasNoStore } } : reply;
+    }
+    // An empty file under a mount: nobody else will write it.
+    const info = await this.#leadership.intents.writeEmpty(intentId, context.remainingMs());
+    const completed = await leadership.proposer.propose({
+      kind: "complete",
+      inodeId: done.inodeId,
+      contentVersion: done.contentVersion,
+      sizeBytes: 0,
+      etag: info.etag,
+      modifiedMs: Math.floor(info.modifiedMs),
+      timeMs: leadership.proposer.nowMs(),
+    });
+    return { ...createdReply(done), version: completed.version };
+  }
+
+  #statNow(path: Path, request: Request<"stat">): Reply<"stat"> | Promise<Reply<"stat">> {
+    const leadership = this.#leadership;
+    const status = leadership.namespace.find(path);
+    const relaxed = isRelaxed(request);
+    if (status !== undefined && (status.mount === undefined || relaxed)) return this.#statReply(status, request);
+    if (relaxed) return this.#statReply(leadership.namespace.stat(path), request);
+    const mount = status === undefined ? leadership.mountOf(path) : leadership.mountOfStatus(status);
+    const wait = mount === undefined ? undefined : leadership.beforeRead(path, mount, status);
+    if (mount === undefined || wait === undefined) {
+      return this.#statReply(status ?? leadership.namespace.stat(path), request);
+    }
+    return wait.then(async () => this.#statReply(await leadership.statBelow(path, mount), request));
+  }
+
+  #statReply(status: FileStatus, request: Request<"stat">): Reply<"stat"> {
+    const read = this.#leadership.readInfo(request);
+    const withCached = this.#withCached(status);
+    return read === undefined ? { status: withCached } : { status: withCached, read };
+  }
+
+  #withCached(status: FileStatus): FileStatus {
+    if (status.kind === "file" && status.sizeBytes > 0) {
+      const { sizeBytes } = status;
+      const { inodeId, contentVersion } = contentKeyOf(status);
+      status.cachedBytes = this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#blockSizeBytes);
+    }
+    return status;
+  }
+
+  async *#listTree(path: Path, limit: number, signal: AbortSignal): AsyncGenerator<ListPage> {
+    const leadership = this.#leadership;
+    let left = limit;
+    for (const page of leadership.namespace.walk(path, listPageRows)) {
+      const rows = page.slice(0, left);
+      yield { entries: rows.map((row) => this.#withCached(row)) };
+      left -= rows.length;
+      if (left <= 0) return;
+      signal.throwIfAborted();
+    }
+  }
+
+  async #syncDirectory(path: Path, signal: AbortSignal): Promise<void> {
+    const mount = this.#leadership.mountOf(path);
+    if (mount !== undefined) await this.#leadership.beforeList(path, mount, signal);
+  }
+
+  /** Directories that were never listed are, before their children are shown. Of trees with mounts only the leader knows. */
+  async #syncTree(path: Path, signal: AbortSignal): Promise<void> {
+    const leadership = this.#leadership;
+    const mounts = leadership.mountsWithin(path);
+    if (mounts.length === 0) return;
+    leadership.requireLeader();
+    await this.#syncDirectory(path, signal);
+    for (const { path: root, mount } of mounts) {
+      await leadership.sync.ensureTree(root, mount, signal);
+      await leadership.sync.followTree(root, mount, signal);
+    }
+  }
+
+  /**
+   * With the version that the change itself made: others may have changed the inode since, and who was told their version could
+   * undo their change with `ifVersion`. Only a change that waited for its under store made its last version later.
+   */
+  #refOf({ inodeId, version, intentId }: InodeDone): InodeRef {
+    const status = this.#leadership.namespace.get(inodeId);
+    const own = intentId === undefined ? version : (status?.version ?? version);
+    return { inodeId, version: own, contentVersion: status?.contentVersion ?? 0 };
+  }
+}
+
+type ListPage = ItemOf<MasterMethods["list"]>;
+
+function isRelaxed({ consistency }: ReadOptions): boolean {
+  return consistency !== undefined && consistency !== "linearizable";
+}
+
+function createdReply(done: CommandResults["create"]): Reply<"create"> {
+  const { inodeId, version, contentVersion, created, mountId, key } = done;
+  const reply: Reply<"create"> = { inodeId, version, contentVersion, created };
+  if (mountId !== undefined && key !== undefined && done.intentId !== undefined) reply.target = { mountId, key };
+  return reply;
+}
+
+function refOf({ inodeId, version, contentVersion }: FileStatus): InodeRef {
+  return { inodeId, version, contentVersion };
+}
+
+type Sum = { directories: number; files: number; added: number; changed: number; removed: number; skipped: number };
+
+function addUp(a: Sum, b: Sum): Sum {
+  return {
+    directories: a.directories + b.directories,
+    files: a.files + b.files,
+    added: a.added + b.added,
+    changed: a.changed + b.changed,
+    removed: a.removed + b.removed,
+    skipped: a.skipped + b.skipped,
+  };
+}
+
+function pick({ directories, files, added, changed, removed, skipped }: Sum): Sum {
+  return { directories, files, added, changed, removed, skipped };
+}

@@ -1,0 +1,110 @@
+/**
+ * Looks at the table of prices and changes it. The leader makes one change after the other, each on what the one before left: two people
+ * who set different links at once keep both.
+ */
+
+import { checkDollarsPerGb, parseSpotPattern } from "../../base/egress/price-input.ts";
+import { type LinkPrice, type PriceTable, spotOfPlace } from "../../base/egress/prices.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import { type PriceChange, priceLinksMax } from "../../rpc/price-schemas.ts";
+import { type PriceBook, pricesSetting } from "../egress/price-store.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { spotOfMount } from "../state/mount-options.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+export type PriceServiceDependencies = {
+  readonly leadership: Pick<Leadership, "barrier" | "mounts" | "proposer">;
+  readonly registry: Pick<WorkerRegistry, "all">;
+  readonly book: PriceBook;
+};
+
+export class PriceService {
+  readonly #deps: PriceServiceDependencies;
+
+  constructor(dependencies: PriceServiceDependencies) {
+    this.#deps = dependencies;
+  }
+
+  async prices(): Promise<Reply<"prices">> {
+    await this.#deps.leadership.barrier({});
+    return this.#state();
+  }
+
+  /** Repeating it changes nothing more. Throws `invalid`, and `version-mismatch` when `ifVersion` is not the table's. */
+  async change(request: Request<"changePrices">): Promise<Reply<"changePrices">> {
+    const { leadership, book } = this.#deps;
+    const change = checked(request);
+    await leadership.proposer.alone(async (propose) => {
+      const table = book.table();
+      const links = changedLinks(table.links, change);
+      if (JSON.stringify(links) === JSON.stringify(table.links)) return;
+      if (change.ifVersion !== undefined && change.ifVersion !== table.version) {
+        throw new HeadpondError(
+          "version-mismatch",
+          `somebody has changed the prices meanwhile: they have version ${table.version}, not ${change.ifVersion}`,
+          { details: { version: table.version } },
+        );
+      }
+      if (links.length > priceLinksMax) {
+        throw new HeadpondError(
+          "invalid",
+          `${links.length} links have a price, more than ${priceLinksMax}: use patterns`,
+        );
+      }
+      const next: PriceTable = { version: table.version + 1, links };
+      const timeMs = leadership.proposer.nowMs();
+      await propose({ kind: "set-setting", key: pricesSetting, value: JSON.stringify(next), timeMs });
+    });
+    return this.#state();
+  }
+
+  #state(): Reply<"prices"> {
+    const { leadership, registry, book } = this.#deps;
+    const places = new Set<string>([
+      ...[...registry.all()].map(({ address }) => spotOfPlace(address.place)),
+      ...leadership.mounts().map(spotOfMount),
+    ]);
+    const { version, links } = book.table();
+    return { version, links: [...links], places: [...places].sort() };
+  }
+}
+
+/** Patterns as `Prices` reads them, whoever has written them. Throws `invalid`. */
+function checked({
+  set = [],
+  remove = [],
+  reset,
+  ifVersion,
+}: PriceChange): PriceChange & Required<Pick<PriceChange, "set" | "remove">> {
+  return {
+    set: set.map(({ from, to, dollarsPerGb, bytesPerSecond }) => {
+      if (bytesPerSecond !== undefined && !(Number.isFinite(bytesPerSecond) && bytesPerSecond > 0)) {
+        throw new HeadpondError("invalid", `${from} > ${to}: ${bytesPerSecond} bytes per second carry nothing`);
+      }
+      return {
+        from: parseSpotPattern(from),
+        to: parseSpotPattern(to),
+        dollarsPerGb: checkDollarsPerGb(dollarsPerGb),
+        ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
+      };
+    }),
+    remove: remove.map(({ from, to }) => ({ from: parseSpotPattern(from), to: parseSpotPattern(to) })),
+    ...(reset === undefined ? {} : { reset }),
+    ...(ifVersion === undefined ? {} : { ifVersion }),
+  };
+}
+
+function changedLinks(
+  links: readonly LinkPrice[],
+  { set, remove, reset }: Pick<ReturnType<typeof checked>, "set" | "remove" | "reset">,
+): LinkPrice[] {
+  const byEnds = new Map((reset === true ? [] : links).map((link) => [`${link.from}>${link.to}`, link]));
+  for (const { from, to } of remove) byEnds.delete(`${from}>${to}`);
+  for (const link of set) byEnds.set(`${link.from}>${link.to}`, link);
+  return [...byEnds.values()];
+}

@@ -1,0 +1,101 @@
+/** What workers tell a master and ask of it. Every master listens, leader or not; what to do they hear from `master/leader/worker-orders.ts`. */
+
+import { parseAddress } from "../../base/address.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Access } from "../auth/access.ts";
+import type { WorkerOwners } from "../auth/worker-owners.ts";
+import type { PriceBook } from "../egress/price-store.ts";
+import type { EgressRecorder } from "../egress/recorder.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { OriginBudgets } from "../origin/rate-limits.ts";
+import type { AliasBook } from "../policies/alias-store.ts";
+import type { Copiers } from "../replication/copiers.ts";
+import type { Keepers } from "../replication/keepers.ts";
+import type { MachineClocks } from "../state/machine-clocks.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+export type WorkerServiceDependencies = {
+  readonly leadership: Leadership;
+  readonly registry: WorkerRegistry;
+  readonly jobs: Jobs;
+  readonly copiers: Copiers;
+  readonly keepers: Keepers;
+  readonly budgets: OriginBudgets;
+  readonly clocks: Pick<MachineClocks, "heard">;
+  readonly access: Pick<Access, "news" | "policy">;
+  readonly owners: Pick<WorkerOwners, "heard">;
+  readonly egress: Pick<EgressRecorder, "take">;
+  readonly prices: Pick<PriceBook, "newsFor">;
+  readonly aliases: Pick<AliasBook, "tag">;
+};
+
+export class WorkerService {
+  readonly #deps: WorkerServiceDependencies;
+
+  constructor(dependencies: WorkerServiceDependencies) {
+    this.#deps = dependencies;
+  }
+
+  reportHoldings(request: Request<"reportHoldings">): Reply<"reportHoldings"> {
+    this.#deps.registry.report(request);
+    return {};
+  }
+
+  heartbeat(request: Request<"heartbeat">, context: RequestContext): Reply<"heartbeat"> {
+    const { leadership, registry, jobs, clocks, access, owners } = this.#deps;
+    registry.heartbeat(request);
+    if (!access.policy.isOn) owners.heard(request.workerId, context);
+    const { workerId, incarnation, wallMs, arriving = [] } = request;
+    if (leadership.leads) jobs.arriving(workerId, arriving);
+    if (wallMs !== undefined) {
+      const { address } = registry.check(workerId, incarnation);
+      clocks.heard(workerId, parseAddress(address.data).host, wallMs);
+    }
+    if (!leadership.leads) return { workersVersion: 0, nextMs: registry.beatMs("standby"), access: access.news() };
+    const prices = this.#deps.prices.newsFor(request.pricesVersion);
+    return {
+      workersVersion: registry.listVersion,
+      nextMs: registry.beatMs("leader"),
+      access: access.news(),
+      ...(prices === undefined ? {} : { prices: { ...prices, links: [...prices.links] } }),
+      aliases: this.#deps.aliases.tag,
+    };
+  }
+
+  reportLoad(request: Request<"reportLoad">): Reply<"reportLoad"> {
+    const { leadership, registry, jobs } = this.#deps;
+    registry.check(request.workerId, request.incarnation);
+    if (leadership.leads) jobs.reported(request.workerId, request.jobId, request.files);
+    return {};
+  }
+
+  async leaseOrigins(request: Request<"leaseOrigins">): Promise<Reply<"leaseOrigins">> {
+    const { registry, budgets } = this.#deps;
+    registry.check(request.workerId, request.incarnation);
+    return { leases: await budgets.lease(request.workerId, request.demands) };
+  }
+
+  copiers({ workerId, incarnation, id, sizeBytes }: Request<"copiers">): Reply<"copiers"> {
+    const { registry, copiers } = this.#deps;
+    registry.check(workerId, incarnation);
+    return { workers: copiers.choose(workerId, id, sizeBytes) };
+  }
+
+  keepers({ workerId, incarnation, id, sizeBytes }: Request<"keepers">): Reply<"keepers"> {
+    const { registry, keepers } = this.#deps;
+    registry.check(workerId, incarnation);
+    return keepers.choose(workerId, id, sizeBytes);
+  }
+
+  async reportEgress(request: Request<"reportEgress">): Promise<Reply<"reportEgress">> {
+    const { registry, egress } = this.#deps;
+    registry.check(request.workerId, request.incarnation);
+    return egress.take(request);
+  }
+}

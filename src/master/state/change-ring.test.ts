@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Path } from "../../base/path.ts";
+import { ChangeRing } from "./change-ring.ts";
+
+const a = "/a" as Path;
+const b = "/b" as Path;
+
+test("changes come back as they were, without the fields that they do not have", () => {
+  const ring = new ChangeRing(4);
+  ring.push(7, 1000, "created", a, undefined, 3);
+  ring.push(8, 1001, "renamed", a, b, 3);
+  ring.push(9, 1002, "removed", b, undefined, 0);
+  assert.deepEqual(ring.since(8), [
+    { index: 8, timeMs: 1001, kind: "renamed", path: a, to: b, inodeId: 3 },
+    { index: 9, timeMs: 1002, kind: "removed", path: b },
+  ]);
+});
+
+test("a full ring says which change had to go, and keeps the order", () => {
+  const ring = new ChangeRing(3);
+  for (let index = 1; index <= 3; index++) assert.equal(ring.push(index, 0, "created", a, undefined, index), 0);
+  assert.equal(ring.push(4, 0, "created", a, undefined, 4), 1);
+  assert.equal(ring.push(5, 0, "created", a, undefined, 5), 2);
+  assert.deepEqual(
+    ring.since(1).map(({ index }) => index),
+    [3, 4, 5],
+  );
+});
+
+test("paths that came as bytes are those that were pushed, as long as they are kept", () => {
+  const keptMax = 300;
+  const ring = new ChangeRing(keptMax);
+  const pathOf = (index: number): Path => `/${"x".repeat((index * 37) % 900)}/${index}` as Path;
+  for (let index = 1; index <= 4 * keptMax + 7; index++) {
+    const bytes = Buffer.from(`##${pathOf(index)}##`);
+    if (index % 5 === 0) ring.push(index, 0, "renamed", pathOf(index), b, index);
+    else ring.pushAscii(index, 0, "created", index, bytes, 2, bytes.length - 2);
+    assert.equal(ring.newest().path, pathOf(index));
+    if (index % 100 !== 0) continue;
+    const kept = ring.since(1);
+    assert.equal(kept.length, Math.min(index, keptMax));
+    for (const event of kept) assert.equal(event.path, pathOf(event.index));
+  }
+  const seen: Path[] = [];
+  ring.some(4 * keptMax, (path) => seen.push(path) < 0);
+  assert.deepEqual(
+    seen,
+    [7, 6, 5, 4, 3, 2, 1, 0].map((n) => pathOf(4 * keptMax + n)),
+  );
+});

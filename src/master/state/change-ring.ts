@@ -1,0 +1,140 @@
+/**
+ * The last changes of the namespace, for watchers that come late. Many are made and few are ever asked for: so their numbers
+ * stand in typed arrays, the paths of new files as bytes, and an event is only made when somebody wants it. As objects they were a fifth of all that the
+ * garbage collector had to carry along while files were created.
+ */
+
+import type { InodeId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import type { ChangeEvent } from "../../rpc/master-service.ts";
+
+const firstTextBytes = 64 * 1024;
+
+export class ChangeRing {
+  readonly #keptMax: number;
+  readonly #indexes: Float64Array;
+  readonly #times: Float64Array;
+  /** 0: of no inode. */
+  readonly #inodeIds: Float64Array;
+  readonly #kinds: string[] = [];
+  /** Undefined: it stands in `#text`, and was not asked for. */
+  readonly #paths: (Path | undefined)[] = [];
+  readonly #toPaths: (Path | undefined)[] = [];
+  /** ASCII, one path behind the other, a ring of its own. Positions only grow. */
+  #text = Buffer.allocUnsafeSlow(firstTextBytes);
+  #textEnd = 0;
+  /** Where each path begins; the next one's beginning is its end. */
+  readonly #textStarts: Float64Array;
+  #next = 0;
+
+  constructor(keptMax: number) {
+    this.#keptMax = keptMax;
+    this.#indexes = new Float64Array(keptMax);
+    this.#times = new Float64Array(keptMax);
+    this.#inodeIds = new Float64Array(keptMax);
+    this.#textStarts = new Float64Array(keptMax);
+  }
+
+  /** Returns the index of the change that had to go, or 0. */
+  push(
+    index: number,
+    timeMs: number,
+    kind: string,
+    path: Path | undefined,
+    to: Path | undefined,
+    inodeId: number,
+  ): number {
+    const at = this.#next;
+    this.#next = at + 1 === this.#keptMax ? 0 : at + 1;
+    const gone = this.#indexes[at] as number;
+    this.#indexes[at] = index;
+    this.#times[at] = timeMs;
+    this.#inodeIds[at] = inodeId;
+    this.#kinds[at] = kind;
+    this.#paths[at] = path;
+    this.#toPaths[at] = to;
+    this.#textStarts[at] = this.#textEnd;
+    return gone;
+  }
+
+  /** As `push`, of a path that stands in ASCII in `bytes[from, end)`. */
+  pushAscii(
+    index: number,
+    timeMs: number,
+    kind: string,
+    inodeId: number,
+    bytes: Uint8Array,
+    from: number,
+    end: number,
+  ): number {
+    const gone = this.push(index, timeMs, kind, undefined, undefined, inodeId);
+    const oldest = this.#indexes[this.#next] === 0 ? 0 : (this.#textStarts[this.#next] as number);
+    while (this.#textEnd + end - from - oldest > this.#text.length) this.#growText(oldest);
+    const text = this.#text;
+    let at = this.#textEnd % text.length;
+    for (let i = from; i < end; i++) {
+      text[at++] = bytes[i] as number;
+      if (at === text.length) at = 0;
+    }
+    this.#textEnd += end - from;
+    return gone;
+  }
+
+  /** Whether one from `fromIndex` on is such. The newest are looked at first. */
+  some(fromIndex: number, isSuch: (path: Path, toPath: Path | undefined) => boolean): boolean {
+    for (let back = 1; back <= this.#paths.length; back++) {
+      const at = (this.#next - back + this.#keptMax) % this.#keptMax;
+      if ((this.#indexes[at] as number) < fromIndex) return false;
+      if (isSuch(this.#pathAt(at), this.#toPaths[at])) return true;
+    }
+    return false;
+  }
+
+  /** Those from `fromIndex` on, in order. */
+  since(fromIndex: number): ChangeEvent[] {
+    const events: ChangeEvent[] = [];
+    for (let at = 0; at < this.#paths.length; at++) {
+      if ((this.#indexes[at] as number) >= fromIndex) events.push(this.#eventAt(at));
+    }
+    return events.sort((a, b) => a.index - b.index);
+  }
+
+  /** The one that was pushed last. */
+  newest(): ChangeEvent {
+    return this.#eventAt((this.#next - 1 + this.#keptMax) % this.#keptMax);
+  }
+
+  #eventAt(at: number): ChangeEvent {
+    const [index, timeMs] = [this.#indexes[at] as number, this.#times[at] as number];
+    const event: ChangeEvent = { index, timeMs, kind: this.#kinds[at] as string, path: this.#pathAt(at) };
+    const to = this.#toPaths[at];
+    const inodeId = this.#inodeIds[at] as number;
+    if (to !== undefined) event.to = to;
+    if (inodeId !== 0) event.inodeId = inodeId as InodeId;
+    return event;
+  }
+
+  #pathAt(at: number): Path {
+    const known = this.#paths[at];
+    if (known !== undefined) return known;
+    const next = at + 1 === this.#keptMax ? 0 : at + 1;
+    const end = next === this.#next ? this.#textEnd : (this.#textStarts[next] as number);
+    const path = this.#textBetween(this.#textStarts[at] as number, end) as Path;
+    this.#paths[at] = path;
+    return path;
+  }
+
+  #textBetween(start: number, end: number): string {
+    const { length } = this.#text;
+    const [from, to] = [start % length, end % length];
+    if (from <= to) return this.#text.toString("latin1", from, to);
+    return this.#text.toString("latin1", from, length) + this.#text.toString("latin1", 0, to);
+  }
+
+  #growText(oldest: number): void {
+    const old = this.#text;
+    const text = Buffer.allocUnsafeSlow(2 * old.length);
+    for (let at = oldest; at < this.#textEnd; at++) text[at % text.length] = old[at % old.length] as number;
+    this.#text = text;
+  }
+}

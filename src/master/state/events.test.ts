@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Path } from "../../base/path.ts";
+import type { Command } from "../../namespace/command.ts";
+import { encodeCommand } from "../../namespace/command-codec.ts";
+import { Namespace } from "../../namespace/namespace.ts";
+import { MemoryStore } from "../../namespace/store/memory-store.ts";
+import { EventLog } from "./events.ts";
+
+test("what was found out of a directory holds until something changes there, or nobody knows where", () => {
+  const namespace = new Namespace({ store: new MemoryStore(), backgroundFlush: false });
+  const events = new EventLog({ namespace });
+  const apply = (command: Command): void => {
+    const index = namespace.applied.index + 1;
+    namespace.apply([{ index, term: 1, payload: encodeCommand(command) }]);
+  };
+  const mkdir = (path: string): void =>
+    apply({
+      ...{ kind: "mkdir", path: path as Path, recursive: true, exclusive: false, attributes: {}, timeMs: 1 },
+      ...{ mode: 0o755, owner: "", group: "" },
+    });
+  const models = "/models" as Path;
+  mkdir("/models/a");
+  const { index } = namespace.applied;
+  apply({ kind: "reclaim", limit: 100, timeMs: 2 });
+  mkdir("/elsewhere/deep");
+  assert.ok(events.isUnchanged(models, index));
+  apply({ kind: "remove", path: "/elsewhere" as Path, recursive: true, timeMs: 3 });
+  assert.ok(events.isUnchanged(models, index));
+  apply({ kind: "reclaim", limit: 100, timeMs: 4 });
+  assert.ok(!events.isUnchanged(models, index), "files with the same bytes may be called otherwise now");
+  const later = namespace.applied.index;
+  assert.ok(events.isUnchanged(models, later));
+  mkdir("/models/b");
+  assert.ok(!events.isUnchanged(models, later));
+});

@@ -1,0 +1,83 @@
+/** Metadata sync where some mounts have no store (base/worker-storage.ts): what the namespace says of those is true, and nobody is asked. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { Path } from "../../base/path.ts";
+import { isKeptMount } from "../../base/worker-storage.ts";
+import type { SyncProgress } from "../../rpc/master-service.ts";
+import { noCounts } from "./directory-sync.ts";
+import { RootedSync, type RootedSyncDependencies } from "./rooted-sync.ts";
+import type { TreeAge } from "./sync.ts";
+import type { Tree } from "./tree-sync.ts";
+import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
+
+type Inode = Pick<SyncedInode, "kind" | "complete">;
+
+export class KeptMountsSync extends RootedSync {
+  readonly #view: SyncView;
+
+  constructor(dependencies: RootedSyncDependencies) {
+    super(dependencies);
+    this.#view = dependencies.view;
+  }
+
+  override beforeRead(path: Path, mount: SyncedMount, inode?: Inode): Promise<void> | undefined {
+    return isKeptMount(mount) ? undefined : super.beforeRead(path, mount, inode);
+  }
+
+  override isFresh(path: Path, mount: SyncedMount, inode: Inode | undefined): boolean {
+    return isKeptMount(mount) || super.isFresh(path, mount, inode);
+  }
+
+  override isListingFresh(path: Path, mount: SyncedMount): boolean {
+    return isKeptMount(mount) || super.isListingFresh(path, mount);
+  }
+
+  override async beforeList(path: Path, mount: SyncedMount, signal?: AbortSignal): Promise<void> {
+    if (!isKeptMount(mount)) await super.beforeList(path, mount, signal);
+  }
+
+  override async *sync(
+    path: Path,
+    mount: SyncedMount,
+    recursive: boolean,
+    signal: AbortSignal,
+    choice: Pick<Tree, "isWanted"> = {},
+  ): AsyncGenerator<SyncProgress> {
+    if (!isKeptMount(mount)) {
+      yield* super.sync(path, mount, recursive, signal, choice);
+      return;
+    }
+    if (this.#view.inode(path) === undefined) throw new HeadpondError("not-found", `there is no ${path}`);
+    yield { ...noCounts(), directories: 0, done: true };
+  }
+
+  override async ensureTree(
+    path: Path,
+    mount: SyncedMount,
+    signal: AbortSignal,
+    age: { readonly sinceMs?: number } & Pick<Tree, "isWanted"> = {},
+  ): Promise<number> {
+    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.ensureTree(path, mount, signal, age);
+  }
+
+  override async followTree(
+    path: Path,
+    mount: SyncedMount,
+    signal: AbortSignal,
+    age: TreeAge = {},
+  ): Promise<number | undefined> {
+    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.followTree(path, mount, signal, age);
+  }
+
+  override maxAgeMs(mount: SyncedMount): number {
+    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.maxAgeMs(mount);
+  }
+
+  override async lookAgain(path: Path, mount: SyncedMount): Promise<void> {
+    if (!isKeptMount(mount)) await super.lookAgain(path, mount);
+  }
+
+  override refreshLater(path: Path, mount: SyncedMount): void {
+    if (!isKeptMount(mount)) super.refreshLater(path, mount);
+  }
+}

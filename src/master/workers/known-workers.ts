@@ -1,0 +1,138 @@
+/**
+ * Which workers the cluster has, as the journal keeps them: one document of the kind `workers`, among the jobs. Whoever leads after all
+ * masters were gone knows from it whom to wait for before it plans a load or names owners; without it, whoever comes first would be
+ * taken for everybody. It is allowed to be a little old: those that come or go for a moment only are not written down.
+ */
+
+import type { Static } from "typebox";
+import { Compile } from "typebox/schema";
+import { isHeadpondError } from "../../base/errors.ts";
+import type { JobId, WorkerId } from "../../base/ids.ts";
+import { Type, WorkerIdSchema } from "../../base/schema.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import { parseStored, type StoredJob } from "../state/job-document.ts";
+import type { Proposer } from "../state/proposer.ts";
+import { isServing, type WorkerRegistry } from "./worker-registry.ts";
+
+const WorkersDocument = Type.Object({
+  format: Type.Literal(1),
+  kind: Type.Literal("workers"),
+  workers: Type.Array(WorkerIdSchema),
+});
+type WorkersDocument = Static<typeof WorkersDocument>;
+const check = Compile(WorkersDocument);
+
+export type KnownWorkersLimits = {
+  /** A worker counts when it has been here for so long; one that is gone no longer counts after so long. */
+  readonly steadyMs: number;
+  readonly forgetMs: number;
+  /** The document is written no more often. */
+  readonly writeIntervalMs: number;
+};
+
+export const knownWorkersLimits: KnownWorkersLimits = { steadyMs: 5000, forgetMs: 60_000, writeIntervalMs: 15_000 };
+
+/** Undefined: it is another job. */
+export function readWorkers(text: string): readonly WorkerId[] | undefined {
+  const value = parseStored(text);
+  return check.Check(value) ? value.workers : undefined;
+}
+
+export class KnownWorkers {
+  readonly #stored: () => Iterable<StoredJob>;
+  readonly #proposer: Pick<Proposer, "propose" | "nowMs">;
+  readonly #registry: Pick<WorkerRegistry, "get" | "all">;
+  readonly #clock: Clock;
+  readonly #logger: Logger;
+  readonly #limits: KnownWorkersLimits;
+  #jobId: JobId | undefined;
+  #written: ReadonlySet<WorkerId> = new Set();
+  /** Since when each worker has been here, or been away; monotonic. */
+  readonly #hereMs = new Map<WorkerId, number>();
+  readonly #awayMs = new Map<WorkerId, number>();
+  #writtenAtMs = Number.NEGATIVE_INFINITY;
+  #isWriting = false;
+
+  constructor(dependencies: {
+    readonly stored: () => Iterable<StoredJob>;
+    readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+    readonly registry: Pick<WorkerRegistry, "get" | "all">;
+    readonly clock: Clock;
+    readonly logger: Logger;
+    readonly limits?: Partial<KnownWorkersLimits>;
+  }) {
+    this.#stored = dependencies.stored;
+    this.#proposer = dependencies.proposer;
+    this.#registry = dependencies.registry;
+    this.#clock = dependencies.clock;
+    this.#logger = dependencies.logger;
+    this.#limits = { ...knownWorkersLimits, ...dependencies.limits };
+  }
+
+  /** As the state has them: this master begins to lead. */
+  load(): void {
+    this.#jobId = undefined;
+    this.#written = new Set();
+    this.#hereMs.clear();
+    this.#awayMs.clear();
+    for (const { id, document } of this.#stored()) {
+      const workers = readWorkers(document);
+      if (workers === undefined) continue;
+      this.#jobId = id;
+      this.#written = new Set(workers);
+    }
+  }
+
+  /** Those that are written down and not here (yet). */
+  missing(): WorkerId[] {
+    return [...this.#written].filter((id) => !isServing(this.#registry.get(id)?.state));
+  }
+
+  /** Called now and then while this master leads. */
+  async refresh(): Promise<void> {
+    const nowMs = this.#clock.monotonicMs();
+    const wanted = this.#wanted(nowMs);
+    const isSame = wanted.length === this.#written.size && wanted.every((id) => this.#written.has(id));
+    if (isSame || this.#isWriting || nowMs - this.#writtenAtMs < this.#limits.writeIntervalMs) return;
+    this.#isWriting = true;
+    try {
+      const document: WorkersDocument = { format: 1, kind: "workers", workers: wanted };
+      const { jobId } = await this.#proposer.propose({
+        kind: "put-job",
+        document: JSON.stringify(document),
+        timeMs: this.#proposer.nowMs(),
+        ...(this.#jobId === undefined ? {} : { jobId: this.#jobId }),
+      });
+      this.#jobId = jobId;
+      this.#written = new Set(wanted);
+      this.#writtenAtMs = nowMs;
+    } catch (error) {
+      if (!isHeadpondError(error)) throw error;
+      this.#logger.debug("the list of workers was not written down", { error: error.message });
+    } finally {
+      this.#isWriting = false;
+    }
+  }
+
+  /** Those that have been here for a while, and those written down that have not been away for long. */
+  #wanted(nowMs: number): WorkerId[] {
+    const here = new Set<WorkerId>();
+    for (const { id, state } of this.#registry.all()) if (isServing(state)) here.add(id);
+    for (const id of this.#hereMs.keys()) if (!here.has(id)) this.#hereMs.delete(id);
+    for (const id of here) {
+      this.#awayMs.delete(id);
+      if (!this.#hereMs.has(id)) this.#hereMs.set(id, nowMs);
+    }
+    for (const id of this.#written) if (!here.has(id) && !this.#awayMs.has(id)) this.#awayMs.set(id, nowMs);
+    const wanted: WorkerId[] = [];
+    for (const [id, sinceMs] of this.#hereMs) {
+      if (this.#written.has(id) || nowMs - sinceMs >= this.#limits.steadyMs) wanted.push(id);
+    }
+    for (const [id, sinceMs] of this.#awayMs) {
+      if (!this.#written.has(id)) this.#awayMs.delete(id);
+      else if (nowMs - sinceMs < this.#limits.forgetMs) wanted.push(id);
+    }
+    return wanted.sort();
+  }
+}

@@ -1,0 +1,109 @@
+/**
+ * The main job on real bytes, by one command: a master and three workers as processes of their own on loopback, a model loaded onto every
+ * worker, read back through the Hugging Face mirror with a stock client and through plain HTTP, and compared by digest with the source.
+ *
+ * The model is real weights in a directory that is mounted; `--model DIR` takes your own; `--hub org/name` one of the Hub, which the fleet
+ * fetches by itself. `--keep` leaves everything running.
+ */
+
+import { mkdir } from "node:fs/promises";
+import { join, relative, resolve } from "node:path";
+import { fileURLToPath, pathToFileURL } from "node:url";
+import { parseArgs } from "node:util";
+import { loadConfig } from "../../base/config.ts";
+import { formatBytes } from "../../base/units.ts";
+import { compare, digestOverHttp, digestsOfHub, digestTree, type FileDigest } from "./digests.ts";
+import { type Fleet, say, showResult, step, withFleet, workerCount } from "./fleet.ts";
+import { downloadWithStockClient, fetchModel, ownModel, type QuickstartModel } from "./model.ts";
+
+const root = fileURLToPath(new URL("../../..", import.meta.url));
+
+type Options = { readonly cache: string; readonly keep: boolean };
+
+async function main(): Promise<void> {
+  const { values } = parseArgs({
+    options: { keep: { type: "boolean" }, model: { type: "string" }, hub: { type: "string" } },
+  });
+  const options = { cache: join(root, ".cache", "quickstart"), keep: values.keep === true };
+  await mkdir(options.cache, { recursive: true });
+  if (values.hub !== undefined) return runFromHub(values.hub.replace(/^hf:\/\//, ""), options);
+  // npm runs scripts in the package's directory, and says where it was called.
+  const here = process.env["INIT_CWD"] ?? process.cwd();
+  const model = values.model === undefined ? fetchModel(options.cache, say) : ownModel(resolve(here, values.model));
+  return runFromDirectory(await model, options);
+}
+
+async function runFromDirectory({ name, directory }: QuickstartModel, options: Options): Promise<void> {
+  const files = await digestTree(directory);
+  if (files.length === 0) throw new Error(`${directory} has no files: name the directory of a model`);
+  say(`Model ${name}: ${sizeOf(files)}, in ${relative(process.cwd(), directory) || "."}`);
+  const beganMs = performance.now();
+  await withFleet({ hub: undefined }, async (fleet) => {
+    step("Mount the directory as an under store");
+    // The Hub's own cache shows a model as links to files that lie elsewhere.
+    const uri = pathToFileURL(directory).href;
+    await fleet.headpond("mount", `/models/${name}`, uri, "--read-only", "--option", "links=all");
+    step("Load the model onto every worker");
+    await fleet.headpond("load", `/models/${name}`, "--to", "all");
+    await fleet.headpond("models", "ls");
+    await readBack(fleet, { name, path: `/models/${name}`, files, cache: options.cache });
+    await showResult(fleet, { ...options, beganMs, verified: verified(files), next: nextCommands(fleet, name) });
+  });
+}
+
+/** The Hub of the settings; `HEADPOND_HUB_ENDPOINT` names another. */
+async function runFromHub(name: string, options: Options): Promise<void> {
+  const { config } = loadConfig({ environment: process.env });
+  const hub = config["hub.endpoint"];
+  if (hub === undefined) throw new Error("HEADPOND_HUB_ENDPOINT is off: there is no Hub to take a model from");
+  const beganMs = performance.now();
+  await withFleet({ hub }, async (fleet) => {
+    step(`Load ${name} of ${hub} onto every worker: each byte is fetched once`);
+    await fleet.headpond("load", `hf://${name}`, "--to", "all");
+    await fleet.headpond("models", "ls");
+    const files = await digestsOfHub(fleet.workers[0]?.hf ?? "", name);
+    const { path } = await fleet.lastJob();
+    await readBack(fleet, { name, path, files, cache: options.cache });
+    await showResult(fleet, { ...options, beganMs, verified: verified(files), next: nextCommands(fleet, name) });
+  });
+}
+
+type Loaded = {
+  readonly name: string;
+  readonly path: string;
+  readonly files: readonly FileDigest[];
+  readonly cache: string;
+};
+
+async function readBack(fleet: Fleet, { name, path, files, cache }: Loaded): Promise<void> {
+  step("Read it back with a stock Hugging Face client and over plain HTTP, and compare digests with the source");
+  const endpoint = fleet.workers[0]?.hf ?? "";
+  const target = join(fleet.directory, "downloaded");
+  const { directory, client } = await downloadWithStockClient({ cache, endpoint, name, target, say });
+  const equal = `${files.length} files, equal to the source`;
+  compare(files, await digestTree(directory, files), client);
+  say(`  ${client}: ${equal}`);
+  for (const worker of fleet.workers) {
+    compare(files, await digestOverHttp(`${worker.files}${path}`, files), `HTTP from ${worker.name}`);
+    say(`  HTTP from ${worker.name}: ${equal}`);
+  }
+}
+
+function nextCommands({ workers }: Fleet, name: string): readonly string[] {
+  return ["node bin/headpond fs ls -R /models", `HF_ENDPOINT=${workers[0]?.hf} hf download ${name}`];
+}
+
+function verified(files: readonly FileDigest[]): string {
+  return `${files.length} files x ${workerCount + 1} copies, SHA-256 equal`;
+}
+
+function sizeOf(files: readonly FileDigest[]): string {
+  return `${files.length} files, ${formatBytes(files.reduce((sum, file) => sum + file.sizeBytes, 0))}`;
+}
+
+try {
+  await main();
+} catch (error) {
+  process.stderr.write(`quickstart: ${(error as Error).message}\n`);
+  process.exitCode = 1;
+}

@@ -1,0 +1,223 @@
+/** A container of Azure Blob Storage by its REST interface; also one of an account with a hierarchical namespace (Data Lake Storage). */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { ListedKey } from "../object/key-listing.ts";
+import type {
+  ObjectListOptions,
+  ObjectPage,
+  ObjectProtocol,
+  RangeAnswer,
+  StoredObject,
+} from "../object/object-store.ts";
+import type { ObjectAnswer, ObjectRequest, ObjectRequests, ObjectRequestsDependencies } from "../object/requests.ts";
+import { httpDateMs } from "../requests/http-headers.ts";
+import type { HttpHeaders } from "../requests/range-reader.ts";
+import type { WriteOptions } from "../under-store.ts";
+import { type AzureAccess, type AzureCredentials, letIntoAzure } from "./credentials.ts";
+import { azureError } from "./errors.ts";
+import { azureEtag, listInOrder, parseBlobPage } from "./listing.ts";
+import { AzureUpload } from "./upload.ts";
+import { checkAzureName } from "./uri.ts";
+
+export type AzureSettings = {
+  readonly container: string;
+  /** Of the account's blobs, without a slash at its end. */
+  readonly endpoint: string;
+  readonly access: AzureAccess;
+};
+
+export type AzureBlobsDependencies = {
+  readonly settings: AzureSettings;
+  readonly requests: ObjectRequests;
+  readonly partSizeBytes: number;
+  readonly clock: Clock;
+};
+
+const copyLookMinMs = 100;
+const copyLookMaxMs = 5000;
+
+export class AzureBlobs implements ObjectProtocol {
+  /** Azure gives up to 5000, but may take long to gather them. */
+  readonly listPageMax = 1000;
+  readonly digestsByHead = false;
+  readonly #settings: AzureSettings;
+  readonly #requests: ObjectRequests;
+  readonly #clock: Clock;
+  readonly #upload: AzureUpload;
+
+  constructor({ settings, requests, partSizeBytes, clock }: AzureBlobsDependencies) {
+    this.#settings = settings;
+    this.#requests = requests;
+    this.#clock = clock;
+    this.#upload = new AzureUpload({
+      requests,
+      partSizeBytes,
+      urlOf: (objectKey) => this.#urlOf(objectKey),
+      find: (objectKey, signal) => this.#find(objectKey, signal, true),
+    });
+  }
+
+  list(prefix: string, { limit, isDeep, from, signal }: ObjectListOptions): Promise<ObjectPage> {
+    return listInOrder(from, limit, async (marker, count) => {
+      const query = {
+        restype: "container",
+        comp: "list",
+        include: "metadata",
+        maxresults: String(count),
+        ...(prefix === "" ? {} : { prefix }),
+        ...(isDeep ? {} : { delimiter: "/" }),
+        ...(marker === "" ? {} : { marker }),
+      };
+      // A plus sign would not mean a space to everybody.
+      const words = Object.entries(query).map(([name, value]) => `${name}=${encodeURIComponent(value)}`);
+      const url = `${this.#containerUrl}?${words.join("&")}`;
+      const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
+      return parseBlobPage(body);
+    });
+  }
+
+  async head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | "directory" | undefined> {
+    const answer = await this.#find(objectKey, signal);
+    if (answer === undefined) return undefined;
+    const { headers } = answer;
+    if (/^true$/i.test(headers["x-ms-meta-hdi_isfolder"] ?? "") || headers["x-ms-resource-type"] === "directory")
+      return "directory";
+    return {
+      objectKey,
+      sizeBytes: Number(headers["content-length"]),
+      etag: azureEtag(headers["etag"], objectKey),
+      modifiedMs: httpDateMs(headers["last-modified"]),
+    };
+  }
+
+  isEtag(etag: string): boolean {
+    return /^"[!-~]+"$/.test(etag);
+  }
+
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+    const request = { method: "GET", url: this.#urlOf(objectKey), headers: { range, "if-match": etag } };
+    return this.#requests.get(objectKey, request, signal);
+  }
+
+  etagOf(headers: HttpHeaders): string | undefined {
+    return headers["etag"];
+  }
+
+  /** Azure keeps `Content-Encoding` as a note of the writer's, and never encodes. */
+  isStoredSo(headers: HttpHeaders): boolean {
+    return headers["etag"]?.startsWith("W/") !== true;
+  }
+
+  write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
+    return this.#upload.write(objectKey, options);
+  }
+
+  /** Within the account, by the store itself, which may take its time ("Copy Blob"). */
+  async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+    checkAzureName(targetKey);
+    const credentials = await this.#settings.access();
+    const from = `${this.#urlOf(source.objectKey)}${credentials.kind === "sas" ? `?${credentials.query}` : ""}`;
+    const headers = { "x-ms-copy-source": from, "x-ms-source-if-match": source.etag ?? "" };
+    const request = { method: "PUT", url: this.#urlOf(targetKey), headers };
+    let answer: ObjectAnswer | undefined = await this.#requests.call(
+      "copy",
+      source.objectKey,
+      () => request,
+      signal,
+      [201, 202],
+    );
+    for (let waitMs = copyLookMinMs; answer?.headers["x-ms-copy-status"] === "pending"; waitMs *= 2) {
+      await this.#clock.sleep(Math.min(waitMs, copyLookMaxMs), signal);
+      answer = await this.#find(targetKey, signal);
+    }
+    const status = answer?.headers["x-ms-copy-status"];
+    if (status === "success") return;
+    throw new HeadpondError(
+      "under-store",
+      `copying ${source.objectKey} to ${targetKey} ended as ${status ?? "nothing"}`,
+    );
+  }
+
+  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const request = { method: "DELETE", url: this.#urlOf(objectKey), headers: { "x-ms-delete-snapshots": "include" } };
+    try {
+      await this.#requests.call("delete", objectKey, () => request, signal, [202]);
+    } catch (error) {
+      if (!isAbsence(error)) throw error;
+    }
+  }
+
+  /** As Hadoop and Azure's own tools note one; where directories are more than that, it makes one. */
+  async makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void> {
+    const objectKey = directory.slice(0, -1);
+    checkAzureName(objectKey);
+    const headers = { "x-ms-blob-type": "BlockBlob", "x-ms-meta-hdi_isfolder": "true", "if-none-match": "*" };
+    const request = { method: "PUT", url: this.#urlOf(objectKey), headers, body: new Uint8Array() };
+    // There already, by an attempt of ours or by somebody else.
+    await this.#requests.call("put", objectKey, () => request, signal, [201, 409, 412]);
+  }
+
+  async removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean> {
+    const objectKey = directory.slice(0, -1);
+    try {
+      if ((await this.head(objectKey, signal)) === "directory") await this.remove(objectKey, signal);
+      // As rclone notes one.
+      await this.remove(directory, signal);
+      return true;
+    } catch (error) {
+      if (isHeadpondError(error, "not-empty")) return false;
+      throw error;
+    }
+  }
+
+  close(): Promise<void> {
+    return this.#requests.close();
+  }
+
+  /** `hasTurn`: asked within a turn of the gate, where waiting for another one might never end. */
+  async #find(objectKey: string, signal: AbortSignal | undefined, hasTurn = false): Promise<ObjectAnswer | undefined> {
+    const request = { method: "HEAD", url: this.#urlOf(objectKey) };
+    try {
+      if (hasTurn) return await this.#requests.once(objectKey, request, signal, [200]);
+      return await this.#requests.call("head", objectKey, () => request, signal);
+    } catch (error) {
+      if (isAbsence(error)) return undefined;
+      throw error;
+    }
+  }
+
+  get #containerUrl(): string {
+    return `${this.#settings.endpoint}/${encodeURIComponent(this.#settings.container)}`;
+  }
+
+  #urlOf(objectKey: string): string {
+    return `${this.#containerUrl}/${objectKey.split("/").map(encodeURIComponent).join("/")}`;
+  }
+}
+
+/** How requests to a container are let in, and what its refusals mean. */
+export function azureManners(
+  { container, access }: AzureSettings,
+  clock: Clock,
+): Pick<ObjectRequestsDependencies, "letIn" | "error"> {
+  let credentials: AzureCredentials | undefined;
+  return {
+    letIn: async (request) => {
+      credentials = await access();
+      return letIntoAzure(request, credentials, clock);
+    },
+    error: (answer: ObjectAnswer, key: string, sent: ObjectRequest): HeadpondError => {
+      const what = `container ${container}${key === "" ? "" : `, blob ${JSON.stringify(key)}`}`;
+      const ours = azureError(answer, what, clock);
+      const token = sent.headers?.["authorization"]?.slice("Bearer ".length) ?? "";
+      if (answer.status !== 401 || credentials?.kind !== "tokens" || !credentials.tokens.renew(token)) return ours;
+      return new HeadpondError("under-store", ours.message, { cause: ours });
+    },
+  };
+}
+
+/** There is no such blob, in a container that there is. */
+function isAbsence(error: unknown): boolean {
+  return isHeadpondError(error, "not-found") && error.details?.["azureCode"] !== "ContainerNotFound";
+}

@@ -1,0 +1,106 @@
+/** From a mount's URI, options and the usual variables of Azure's command line to the account and what lets in there. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { AccessTokens } from "../object/access-tokens.ts";
+import type { Environment, OptionReader } from "../options.ts";
+import type { AzureSettings } from "./blobs.ts";
+import {
+  type AzureConnection,
+  type AzureCredentials,
+  azureAccess,
+  azureTokens,
+  parseConnectionString,
+} from "./credentials.ts";
+import type { AzurePlace } from "./uri.ts";
+
+/** `endpoint`: that of the options. Throws `invalid` for what does not go together. */
+export async function readAzureSettings(
+  place: AzurePlace,
+  options: OptionReader,
+  endpoint: string | undefined,
+  environment: Environment,
+  clock: Clock,
+): Promise<AzureSettings> {
+  const given = await givenConnection(options);
+  // What the environment says is for whoever says nothing in options.
+  const usual = given === undefined ? usualConnection(environment) : {};
+  const accountName = options.text("accountName") ?? nameIn(place.host) ?? given?.accountName ?? usual.accountName;
+  const found =
+    endpoint ?? (place.host && `https://${place.host}`) ?? given?.endpoint ?? usual.endpoint ?? endpointOf(accountName);
+  if (found === undefined) {
+    throw new HeadpondError(
+      "invalid",
+      `az://${place.container} does not say which account: set option accountName, or write az://${place.container}@account.blob.core.windows.net`,
+    );
+  }
+  const name = accountName ?? nameIn(new URL(found).hostname);
+  for (const other of [nameIn(place.host), given?.accountName]) {
+    if (other === undefined || other === name) continue;
+    throw new HeadpondError("invalid", `the mount names two accounts, ${name} and ${other}: leave one out`);
+  }
+  // Keys of one account in the environment say nothing of another.
+  const others = usual.accountName === undefined || usual.accountName === name ? usual : {};
+  const tokens = azureTokens(clock, options.text("clientId"));
+  const isAnonymous = options.boolean("anonymous", false);
+  const access = await azureAccess(clock, async () => {
+    if (isAnonymous) return { kind: "anonymous" };
+    return credentialsOf((await givenConnection(options)) ?? others, name, tokens);
+  });
+  return { container: place.container, endpoint: found, access };
+}
+
+/** Undefined: no option lets in by itself. */
+async function givenConnection(options: OptionReader): Promise<AzureConnection | undefined> {
+  const secrets = ["connectionString", "accountKey", "sasToken"];
+  const found = secrets.filter((name) => options.text(name) !== undefined);
+  if (options.boolean("anonymous", false)) found.push("anonymous");
+  if (found.length > 1) {
+    throw new HeadpondError("invalid", `options ${found.join(" and ")} exclude each other: give one of them`);
+  }
+  const [connectionString, accountKey, sasToken] = await Promise.all(secrets.map((name) => options.secret(name)));
+  if (connectionString !== undefined) return parseConnectionString(connectionString);
+  if (accountKey !== undefined) return { accountKey };
+  if (sasToken !== undefined) return { sasToken };
+  return found.length > 0 ? {} : undefined;
+}
+
+function usualConnection(environment: Environment): AzureConnection {
+  const text = environment["AZURE_STORAGE_CONNECTION_STRING"];
+  if (text) return parseConnectionString(text);
+  const accountName = environment["AZURE_STORAGE_ACCOUNT"];
+  const accountKey = environment["AZURE_STORAGE_KEY"];
+  const sasToken = environment["AZURE_STORAGE_SAS_TOKEN"];
+  return { ...(accountName && { accountName }), ...(accountKey && { accountKey }), ...(sasToken && { sasToken }) };
+}
+
+function credentialsOf(
+  { accountKey, sasToken }: AzureConnection,
+  accountName: string | undefined,
+  tokens: AccessTokens,
+): AzureCredentials {
+  if (accountKey !== undefined) {
+    const key = Buffer.from(accountKey, "base64");
+    // Decoding leaves out what it does not know, and the store would only say that the signature is wrong.
+    if (accountName !== undefined && key.length > 0 && key.toString("base64") === accountKey) {
+      return { kind: "key", accountName, key };
+    }
+    const what = accountName === undefined ? "needs option accountName" : "is no key of an account: copy it whole";
+    throw new HeadpondError("invalid", `the account key ${what}`);
+  }
+  if (sasToken !== undefined) return { kind: "sas", query: sasToken.replace(/^\?/, "") };
+  return { kind: "tokens", tokens };
+}
+
+function nameIn(host: string | undefined): string | undefined {
+  return /^([a-z0-9]{3,24})\.blob\./.exec(host ?? "")?.[1];
+}
+
+function endpointOf(accountName: string | undefined): string | undefined {
+  if (accountName === undefined) return undefined;
+  if (/^[a-z0-9]{3,24}$/.test(accountName)) return `https://${accountName}.blob.core.windows.net`;
+  throw new HeadpondError(
+    "invalid",
+    `${JSON.stringify(accountName)} is no name of a storage account: those have 3 to 24 small letters and digits`,
+  );
+}

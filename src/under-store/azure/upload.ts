@@ -1,0 +1,141 @@
+/**
+ * Writing to Azure Blob Storage: a small body in one request, a larger one in blocks, a few at once, which a list makes a blob. It appears whole or not at all; blocks
+ * that no list names go after a week. Memory: `blocksActiveMax + 1` blocks.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { Digest } from "../../io/hash/hash.ts";
+import { inParts, sendPieces, smallOrParts } from "../object/body-parts.ts";
+import { alreadyExists, commitObject } from "../object/commit.ts";
+import type { StoredObject } from "../object/object-store.ts";
+import type { Attempts, ObjectAnswer, ObjectRequest, ObjectRequests } from "../object/requests.ts";
+import { httpDateMs } from "../requests/http-headers.ts";
+import { bodyChunks, type WriteOptions } from "../under-store.ts";
+import { azureEtag } from "./listing.ts";
+import { checkAzureName } from "./uri.ts";
+
+export type AzureUploadDependencies = {
+  readonly requests: ObjectRequests;
+  readonly partSizeBytes: number;
+  /** Of a blob. */
+  readonly urlOf: (objectKey: string) => string;
+  /** The answer to HEAD; undefined: absent. */
+  readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<ObjectAnswer | undefined>;
+};
+
+type Commit = {
+  readonly objectKey: string;
+  readonly sizeBytes: number;
+  readonly options: WriteOptions;
+  readonly operation: string;
+  /** Without conditions and marks. */
+  readonly request: ObjectRequest;
+};
+
+/** Azure's own limit. */
+const blocksMax = 50_000;
+const blocksActiveMax = 4;
+/** Metadata that keeps the mark of the write. Azure takes no hyphen there. */
+const markHeader = "x-ms-meta-headpondwrite";
+
+export class AzureUpload {
+  readonly #requests: ObjectRequests;
+  readonly #partSizeBytes: number;
+  readonly #urlOf: AzureUploadDependencies["urlOf"];
+  readonly #find: AzureUploadDependencies["find"];
+
+  constructor({ requests, partSizeBytes, urlOf, find }: AzureUploadDependencies) {
+    this.#requests = requests;
+    this.#partSizeBytes = partSizeBytes;
+    this.#urlOf = urlOf;
+    this.#find = find;
+  }
+
+  async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
+    checkAzureName(objectKey);
+    let sizeBytes = 0;
+    const count = (bytes: number): void => {
+      sizeBytes += bytes;
+    };
+    const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / blocksMax));
+    const parts = inParts(bodyChunks(objectKey, options), partSizeBytes, count);
+    const url = this.#urlOf(objectKey);
+    try {
+      const body = await smallOrParts(parts);
+      if ("whole" in body) {
+        const headers = { "x-ms-blob-type": "BlockBlob", "content-md5": md5Of(body.whole) };
+        const request = { method: "PUT", url, headers, body: body.whole };
+        return await this.#commit({ objectKey, sizeBytes, options, operation: "put", request });
+      }
+      const ids = await this.#putBlocks(objectKey, url, body.parts, options.signal);
+      const list = `<BlockList>${ids.map((id) => `<Uncommitted>${id}</Uncommitted>`).join("")}</BlockList>`;
+      const request = { method: "PUT", url: `${url}?comp=blocklist`, body: Buffer.from(list) };
+      return await this.#commit({ objectKey, sizeBytes, options, operation: "complete-upload", request });
+    } finally {
+      await parts.return(undefined);
+    }
+  }
+
+  #putBlocks(
+    objectKey: string,
+    url: string,
+    parts: AsyncGenerator<Uint8Array>,
+    signal: AbortSignal | undefined,
+  ): Promise<readonly string[]> {
+    const upload = crypto.randomUUID();
+    return sendPieces(parts, blocksActiveMax, signal, async (body, number, blockSignal) => {
+      if (number > blocksMax) {
+        throw new HeadpondError(
+          "invalid",
+          `${objectKey} is longer than ${blocksMax} blocks: announce its size or raise partSize`,
+        );
+      }
+      // All blocks of a blob have names of one length, also those that others left there: this is that of Azure's own libraries.
+      const id = Buffer.from(`${upload}${String(number).padStart(12, "0")}`).toString("base64");
+      const request = {
+        method: "PUT",
+        url: `${url}?comp=block&blockid=${encodeURIComponent(id)}`,
+        headers: { "content-md5": md5Of(body) },
+        body,
+      };
+      await this.#requests.call("put-part", objectKey, () => request, blockSignal, [201]);
+      return id;
+    });
+  }
+
+  #commit({ objectKey, sizeBytes, options, operation, request }: Commit): Promise<StoredObject> {
+    const { ifAbsent = false, signal } = options;
+    const mark = crypto.randomUUID();
+    const headers = { ...request.headers, [markHeader]: mark, ...(ifAbsent ? { "if-none-match": "*" } : {}) };
+    const written = (answer: Pick<ObjectAnswer, "headers">): StoredObject => ({
+      objectKey,
+      sizeBytes,
+      etag: azureEtag(answer.headers["etag"], objectKey),
+      modifiedMs: httpDateMs(answer.headers["last-modified"]),
+    });
+    const send = async (attempts: Attempts): Promise<StoredObject> => {
+      try {
+        return written(await this.#requests.once(objectKey, { ...request, headers }, signal, [201], attempts));
+      } catch (error) {
+        if (ifAbsent && isHeadpondError(error, "version-mismatch")) throw alreadyExists(objectKey);
+        if (!isHeadpondError(error) || error.details?.["azureCode"] !== "InvalidBlockList") throw error;
+        // Another write of the blob was completed meanwhile: Azure throws away all blocks that its list does not name.
+        if (ifAbsent && (await this.#find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
+        const message = `another write of ${objectKey} was under way, and won: write it again`;
+        throw new HeadpondError("under-store", message, { cause: error });
+      }
+    };
+    const find = async (): Promise<{ readonly isOurs: boolean; readonly object: StoredObject } | undefined> => {
+      const answer = await this.#find(objectKey, signal);
+      return answer === undefined
+        ? undefined
+        : { isOurs: answer.headers[markHeader] === mark, object: written(answer) };
+    };
+    return commitObject({ gate: this.#requests.gate, operation, key: objectKey, ifAbsent, signal, send, find });
+  }
+}
+
+/** Azure compares it with what arrived. */
+function md5Of(bytes: Uint8Array): string {
+  return Buffer.from(new Digest("md5").update(bytes).bytes()).toString("base64");
+}

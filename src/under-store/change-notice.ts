@@ -1,0 +1,45 @@
+/** What a store says that has changed, in its own words, and which key of a mount that is. */
+
+import { parseAzureUri } from "./azure/uri.ts";
+import { type HubRepository, parseHubUri } from "./hub/uri.ts";
+import { parseBucketUri } from "./open.ts";
+
+export type ToldPlace =
+  | { readonly store: "s3" | "gs"; readonly bucket: string; readonly key: string }
+  | { readonly store: "az"; readonly account: string | undefined; readonly container: string; readonly key: string }
+  | { readonly store: "hf"; readonly repository: HubRepository };
+
+type Mounted = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
+
+/** Relative to the mount; undefined: the mount does not show it. `""`: the mount itself. */
+export function keyInMount({ uri, options }: Mounted, told: ToldPlace): string | undefined {
+  if (!uri.startsWith(`${told.store}://`)) return undefined;
+  switch (told.store) {
+    case "s3":
+    case "gs": {
+      const { bucket, prefix } = parseBucketUri(uri, told.store, "");
+      return bucket === told.bucket ? keyBelow(prefix, told.key) : undefined;
+    }
+    case "az": {
+      const { container, host, prefix } = parseAzureUri(uri);
+      const account = host?.split(".")[0] ?? options["accountName"];
+      const isOther = told.account !== undefined && account !== undefined && told.account !== account;
+      return container === told.container && !isOther ? keyBelow(prefix, told.key) : undefined;
+    }
+    case "hf": {
+      const { repository } = parseHubUri(uri);
+      const { kind, name } = told.repository;
+      if (repository === undefined) return `${kind}s--${name.replaceAll("/", "--")}`;
+      return repository.kind === kind && repository.name === name ? "" : undefined;
+    }
+    default:
+      return told satisfies never;
+  }
+}
+
+/** Stores keep directories as keys with a slash at the end. */
+function keyBelow(prefix: string, key: string): string | undefined {
+  const plain = key.replace(/\/+$/, "");
+  if (prefix === "" || plain === prefix) return plain.slice(prefix.length);
+  return plain.startsWith(`${prefix}/`) ? plain.slice(prefix.length + 1) : undefined;
+}

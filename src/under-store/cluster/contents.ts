@@ -1,0 +1,216 @@
+/**
+ * Bytes of files of another cluster. An etag and a path lead to one file version there, which is remembered together with who holds it:
+ * its blocks are then read without a question to any master. When nobody there has that version any more, its path is looked at once
+ * again, because the same content may be there under a newer version.
+ */
+
+import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import type { HeadpondClient } from "../../client/client.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpClient } from "../../io/http/client.ts";
+import type { FileLocation } from "../../rpc/master-service.ts";
+import { handOver, type ReadOptions } from "../under-store.ts";
+import type { HeadpondBlocks, Holder } from "./blocks.ts";
+
+/** File versions that are remembered, and how long it counts who holds them. */
+const openedMax = 4096;
+const holdersMs = 30_000;
+/** Workers with parts of a file that are asked which. */
+const partHoldersMax = 8;
+const holdingsTimeoutMs = 1000;
+
+export type HeadpondContentsParts = {
+  readonly client: Pick<HeadpondClient, "location" | "openVersion" | "sync">;
+  readonly blocks: Pick<HeadpondBlocks, "read">;
+  /** Closed by whoever made it. */
+  readonly http: HttpClient;
+  readonly clock: Clock;
+  /** How long the masters may take to look at their own store. */
+  readonly requestTimeoutMs: number;
+};
+
+/** `isUnchecked`: what has come is vouched for only by the checksum of its whole block. */
+type Progress = { doneBytes: number; isUnchecked: boolean };
+type Opened = { readonly file: FileDescriptor; readonly holders: readonly Holder[]; readonly lookedMs: number };
+
+export class HeadpondContents {
+  readonly #parts: HeadpondContentsParts;
+  /** By path and etag, the one used longest ago first. */
+  readonly #opened = new Map<string, Promise<Opened>>();
+
+  constructor(parts: HeadpondContentsParts) {
+    this.#parts = parts;
+  }
+
+  /** As `read` of an under store; errors of `onChunk` come as `CallerError`. */
+  async read(path: Path, options: ReadOptions): Promise<void> {
+    const { etag } = options;
+    const progress: Progress = { doneBytes: 0, isUnchecked: false };
+    let goneId: string | undefined;
+    for (;;) {
+      const opened = await this.#open(path, etag);
+      throwIfCancelled(options.signal);
+      checkRange(opened.file, options);
+      try {
+        if (opened.file.id === goneId) break;
+        await this.#readVersion(opened, options, progress);
+        return;
+      } catch (error) {
+        if (!isGone(error)) throw error;
+        this.#opened.delete(keyOf(path, etag));
+        if (goneId !== undefined) break;
+        goneId = opened.file.id;
+        // The masters there may not have seen yet that their store has something else.
+        await this.#lookAgain(path, options.signal);
+      }
+    }
+    throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is not to be had any more`);
+  }
+
+  async #readVersion(opened: Opened, options: ReadOptions, progress: Progress): Promise<void> {
+    const { file, holders } = opened;
+    const { position, length, signal, onChunk, onUnused, into, budget, onChecksum } = options;
+    if (length === 0) return;
+    const counted = (chunk: Uint8Array): void | Promise<void> => {
+      progress.doneBytes += chunk.length;
+      return handOver(onChunk, chunk);
+    };
+    const block = Math.floor(position / file.blockSizeBytes) as BlockIndex;
+    const whole = blockRange(block, file.sizeBytes, file.blockSizeBytes);
+    const isBlock = onChecksum !== undefined && position + length === whole.position + whole.length;
+    if (isBlock && (progress.doneBytes === 0 || progress.isUnchecked)) {
+      const { doneBytes } = progress;
+      progress.isUnchecked = true;
+      const asked = this.#parts.blocks.read({
+        file,
+        holders,
+        block,
+        from: position - whole.position + doneBytes,
+        length: length - doneBytes,
+        signal,
+        onChunk: counted,
+        ...(onUnused === undefined ? {} : { onUnused }),
+        ...(into === undefined ? {} : { into: into.subarray(doneBytes, length) }),
+        ...(budget === undefined ? {} : { budget }),
+      });
+      // Where access is on there, blocks are for its own parts: then the bytes come as readers get them.
+      const xxh64 = await asked.catch((error: unknown) => {
+        if (isHeadpondError(error, "unauthenticated")) return undefined;
+        throw error;
+      });
+      if (xxh64 !== undefined) {
+        onChecksum({ ...whole, xxh64 });
+        return;
+      }
+      progress.isUnchecked = false;
+    }
+    await budget?.beforeRequest(signal);
+    const rest = { position: position + progress.doneBytes, length: length - progress.doneBytes };
+    const range = signal === undefined ? rest : { ...rest, signal };
+    for await (const chunk of this.#parts.client.openVersion(file).borrowedStream(range)) {
+      await counted(chunk);
+      throwIfCancelled(signal);
+    }
+  }
+
+  /** The version of that content. Throws `version-mismatch` where the path has another one. */
+  async #open(path: Path, etag: string): Promise<Opened> {
+    const key = keyOf(path, etag);
+    const known = this.#opened.get(key);
+    const opened = await (known ?? this.#remember(key, this.#look(path, etag)));
+    const ageMs = this.#parts.clock.monotonicMs() - opened.lookedMs;
+    if (ageMs > holdersMs && this.#opened.get(key) === known) {
+      // Nobody waits for it: what is known is good enough meanwhile.
+      const looking = this.#look(path, etag);
+      void this.#remember(
+        key,
+        looking.catch(() => ({ ...opened, lookedMs: this.#parts.clock.monotonicMs() })),
+      );
+    }
+    return opened;
+  }
+
+  /** Many blocks of a file begin at once: one of them asks, and no signal of the others ends that. */
+  #remember(key: string, opening: Promise<Opened>): Promise<Opened> {
+    this.#opened.delete(key);
+    this.#opened.set(key, opening);
+    opening.catch(() => {
+      if (this.#opened.get(key) === opening) this.#opened.delete(key);
+    });
+    for (const oldest of this.#opened.keys()) {
+      if (this.#opened.size <= openedMax) break;
+      this.#opened.delete(oldest);
+    }
+    return opening;
+  }
+
+  async #look(path: Path, etag: string): Promise<Opened> {
+    const { client, clock, requestTimeoutMs: timeoutMs } = this.#parts;
+    const { file, holders } = await client.location(path, { timeoutMs, isLong: true });
+    const found = etagOf(file);
+    if (found !== etag) throw new HeadpondError("version-mismatch", `${path} is ${found}, not ${etag}`);
+    return { file, holders: await this.#holders(file, holders), lookedMs: clock.monotonicMs() };
+  }
+
+  async #holders(file: FileDescriptor, given: FileLocation["holders"]): Promise<readonly Holder[]> {
+    const whole = given.filter(({ complete }) => complete).map(({ worker }) => ({ worker, blocks: "all" as const }));
+    if (whole.length > 0) return whole;
+    const parts = given.toSorted((a, b) => b.bytes - a.bytes).slice(0, partHoldersMax);
+    const found = await Promise.all(
+      parts.map(async ({ worker }) => {
+        try {
+          const response = await this.#parts.http.request({
+            method: "GET",
+            url: `http://${worker.data}/v1/holdings/${file.id}`,
+            connectTimeoutMs: holdingsTimeoutMs,
+            idleTimeoutMs: holdingsTimeoutMs,
+          });
+          const count = blockCount(file.sizeBytes, file.blockSizeBytes);
+          const body = await response.bytes(Math.ceil(count / 8) + 4096);
+          return response.status === 200 ? [{ worker, blocks: BlockBitmap.fromBytes(body, count) }] : [];
+        } catch {
+          // The owners of its blocks find out.
+          return [];
+        }
+      }),
+    );
+    return found.flat();
+  }
+
+  async #lookAgain(path: Path, signal: AbortSignal | undefined): Promise<void> {
+    const { client, requestTimeoutMs: timeoutMs } = this.#parts;
+    const options = { timeoutMs, ...(signal === undefined ? {} : { signal }) };
+    try {
+      for await (const _ of client.sync(path, options));
+    } catch (error) {
+      throwIfCancelled(signal);
+      if (!isHeadpondError(error)) throw error;
+    }
+  }
+}
+
+/** That of the other cluster's own store; a file outside of its mounts has none, and no bytes. */
+export function etagOf({ id, etag }: Pick<FileDescriptor, "id" | "etag">): string {
+  return etag === "" ? `"${id}"` : etag;
+}
+
+function isGone(error: unknown): boolean {
+  return (
+    isHeadpondError(error, "compacted", "not-found") ||
+    (isHeadpondError(error, "version-mismatch") && error.details?.["gone"] === true)
+  );
+}
+
+function keyOf(path: Path, etag: string): string {
+  return `${path}\n${etag}`;
+}
+
+function checkRange({ path, sizeBytes }: FileDescriptor, { position, length }: ReadOptions): void {
+  const isRange = Number.isSafeInteger(position) && Number.isSafeInteger(length) && position >= 0 && length >= 0;
+  if (isRange && position + length <= sizeBytes) return;
+  throw new HeadpondError("invalid", `${path} has ${sizeBytes} bytes, not ${position} + ${length}`);
+}

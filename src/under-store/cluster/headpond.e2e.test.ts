@@ -1,0 +1,49 @@
+/** Two clusters of real processes, one mounted over the other. */
+
+import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { test } from "node:test";
+import type { JobStatus } from "../../base/cluster.ts";
+import { Random } from "../../base/random.ts";
+import { MiB } from "../../base/units.ts";
+import { withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";
+
+const seed = Date.now() % 2 ** 31;
+const random = new Random(seed);
+console.log(`seed ${seed}`);
+
+test("a model comes from another cluster, also while a new leader is elected there", { timeout: 120_000 }, async () => {
+  await withMasters(
+    3,
+    async (far) => {
+      await withCluster(1, async (near) => {
+        const store = join(far.directory, "store");
+        const weights = random.bytes(9 * MiB + 7);
+        await writeModel(join(store, "acme/falls"), { "model.safetensors": weights, "config.json": "{}" });
+        await far.ok("mount", "/models", `file://${store}`);
+        const uri = `headpond://${far.masters.addresses.join(",")}/models`;
+        const mounted = await near.run("mount", "/models", uri, "--option", "sync=always");
+        assert.equal(mounted.code, 0, mounted.stderr);
+
+        const killing = far.masters.leader().then((leader) => leader.kill());
+        const job = await near.json<JobStatus>("load", "/models/acme/falls", "--to", "all");
+        await killing;
+        assert.equal(job.state, "succeeded", JSON.stringify(job));
+        assert.equal(job.originAmplification, 1);
+        const read = await near.run("fs", "cat", "/models/acme/falls/model.safetensors");
+        assert.equal(Buffer.compare(read.bytes, weights), 0);
+
+        await writeModel(near.directory, { "new.json": '{"a":1}' });
+        const copied = await near.run("fs", "cp", "./new.json", "/models/acme/falls/new.json");
+        assert.equal(copied.code, 0, copied.stderr);
+        assert.equal(await readFile(join(store, "acme/falls/new.json"), "utf8"), '{"a":1}');
+
+        const circle = await far.run("mount", "/back", `headpond://${near.masterAddress}/models`);
+        assert.equal(circle.code, 2);
+        assert.match(circle.stderr, /show each other in a circle/);
+      });
+    },
+    { workers: 1 },
+  );
+});

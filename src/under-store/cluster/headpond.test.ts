@@ -1,0 +1,42 @@
+/** Another cluster as an under store: the contract, over a real master and a real worker in memory. */
+
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { holdsUnderStoreContract } from "../../testing/contracts/under-store.ts";
+import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { openUnderStore } from "../open.ts";
+import type { UnderStore } from "../under-store.ts";
+
+function openOver(cluster: MemoryCluster, path: string): Promise<UnderStore> {
+  return openUnderStore(
+    `headpond://${cluster.masters.join(",")}${path}`,
+    {},
+    {
+      environment: {},
+      disk: new NodeDisk(),
+      clock: new NodeClock(),
+      logger: silentLogger,
+      metrics: new Metrics(),
+    },
+  );
+}
+
+holdsUnderStoreContract({
+  name: "headpond",
+  writable: true,
+  writeSizes: [5_000_000],
+  open: async () => {
+    const cluster = await MemoryCluster.start();
+    const store = await openOver(cluster, "/models");
+    return {
+      store,
+      seed: async (key, bytes) => void cluster.put(`/models/${key}`, bytes),
+      close: async () => {
+        await store.close();
+        await cluster.close();
+      },
+    };
+  },
+});

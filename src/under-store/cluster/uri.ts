@@ -1,0 +1,42 @@
+/** `headpond://host:port,host:port/path`: masters of another cluster, any of them, and a directory there. */
+
+import { formatAddress, parseMasterAddresses } from "../../base/address.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+
+export type ClusterPlace = {
+  /** `host:port`. */
+  readonly masters: readonly string[];
+  readonly directory: Path;
+};
+
+const scheme = "headpond://";
+
+export function isClusterUri(uri: string): boolean {
+  return uri.slice(0, scheme.length).toLowerCase() === scheme;
+}
+
+/** Throws `invalid`. */
+export function parseClusterUri(uri: string): ClusterPlace {
+  const [, hosts = "", rest = ""] = /^[a-z]+:\/\/([^/]*)(.*)$/is.exec(uri) ?? [];
+  const advice = "write headpond://host:port/path, with several masters headpond://h1:7070,h2:7070/path";
+  if (hosts.includes("@")) {
+    throw new HeadpondError("invalid", `a headpond:// URI is shown to everybody and takes no credentials: ${advice}`);
+  }
+  const masters = parseMasterAddresses(hosts).map(formatAddress);
+  if (masters.length === 0) throw new HeadpondError("invalid", `the URI names no master: ${advice}`);
+  let path: string;
+  try {
+    path = decodeURIComponent(rest);
+  } catch (error) {
+    throw new HeadpondError("invalid", "the URI has a % that two hexadecimal digits of UTF-8 do not follow", {
+      cause: error,
+    });
+  }
+  return { masters, directory: parsePath(`/${path.replace(/^\/+|\/+$/g, "")}`) };
+}
+
+/** What is written here is read again: a percent sign that is part of a name must stay one. */
+export function formatClusterUri({ masters, directory }: ClusterPlace): string {
+  return `${scheme}${masters.join(",")}${directory.replaceAll("%", "%25")}`;
+}

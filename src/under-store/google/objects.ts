@@ -1,0 +1,213 @@
+/**
+ * A bucket of Google Cloud Storage by its JSON interface, which has conditions for everything; the one that resembles S3 has not. The number that Google gives
+ * to each content of a name, its generation, is the etag.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { ContentDigest } from "../../base/file.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { AccessTokens } from "../object/access-tokens.ts";
+import type { ListedKey } from "../object/key-listing.ts";
+import {
+  type ObjectListOptions,
+  type ObjectPage,
+  type ObjectProtocol,
+  pageOfKeys,
+  type RangeAnswer,
+  type StoredObject,
+} from "../object/object-store.ts";
+import type { ObjectAnswer, ObjectRequest, ObjectRequests, ObjectRequestsDependencies } from "../object/requests.ts";
+import { contentCoding } from "../requests/http-headers.ts";
+import type { HttpHeaders } from "../requests/range-reader.ts";
+import type { WriteOptions } from "../under-store.ts";
+import { googleError, googleFailure } from "./errors.ts";
+import { type GoogleResource, GoogleUpload, listedFields, objectFields } from "./upload.ts";
+
+export type GoogleSettings = {
+  readonly bucket: string;
+  /** Of the mount inside the bucket, without slashes around it; `""`: the whole bucket. */
+  readonly prefix: string;
+  /** `https://host[:port]`. */
+  readonly endpoint: string;
+  /** Absent: requests carry none. */
+  readonly tokens?: AccessTokens;
+  /** The project that pays, for buckets whose readers do. */
+  readonly userProject?: string;
+};
+
+type Page = {
+  readonly items?: readonly GoogleResource[];
+  readonly prefixes?: readonly string[];
+  readonly nextPageToken?: string;
+};
+
+export class GoogleObjects implements ObjectProtocol {
+  /** Google's own limit. */
+  readonly listPageMax = 1000;
+  readonly digestsByHead = false;
+  readonly #settings: GoogleSettings;
+  readonly #requests: ObjectRequests;
+  readonly #upload: GoogleUpload;
+
+  constructor(settings: GoogleSettings, requests: ObjectRequests, partSizeBytes: number) {
+    this.#settings = settings;
+    this.#requests = requests;
+    const { endpoint, bucket } = settings;
+    const find = (objectKey: string, signal: AbortSignal | undefined) => this.#find(objectKey, signal, true);
+    this.#upload = new GoogleUpload({ endpoint, bucket, requests, partSizeBytes, find });
+  }
+
+  async list(prefix: string, { limit, isDeep, from, signal }: ObjectListOptions): Promise<ObjectPage> {
+    const query = new URLSearchParams({
+      prefix,
+      ...(isDeep ? {} : { delimiter: "/" }),
+      maxResults: String(limit),
+      fields: `items(${listedFields}),prefixes,nextPageToken`,
+      ...(from === undefined ? {} : { pageToken: from }),
+    });
+    const url = `${this.#objectsUrl}?${query}`;
+    const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
+    const { items = [], prefixes = [], nextPageToken: next } = JSON.parse(body) as Page;
+    return pageOfKeys(items.map(storedObject), prefixes, next);
+  }
+
+  async head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | undefined> {
+    const found = await this.#find(objectKey, signal);
+    return found === undefined ? undefined : storedObject(found);
+  }
+
+  isEtag(etag: string): boolean {
+    return /^\d{1,20}$/.test(etag);
+  }
+
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+    const url = `${this.#urlOf(objectKey)}?alt=media&ifGenerationMatch=${etag}`;
+    // Google unpacks what was stored as gzip, and then ignores ranges, unless gzip is accepted ("Transcoding of gzip-compressed files").
+    const headers = { range, "accept-encoding": "gzip" };
+    return this.#requests.get(objectKey, { method: "GET", url, headers }, signal);
+  }
+
+  etagOf(headers: HttpHeaders): string | undefined {
+    return headers["x-goog-generation"];
+  }
+
+  isStoredSo(headers: HttpHeaders): boolean {
+    const stored = headers["x-goog-stored-content-encoding"] ?? "identity";
+    return contentCoding(headers) === contentCoding({ "content-encoding": stored });
+  }
+
+  async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
+    return storedObject(await this.#upload.write(objectKey, options));
+  }
+
+  /** Google copies in steps where it takes longer ("Objects: rewrite"). */
+  async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const target = `rewriteTo/b/${this.#settings.bucket}/o/${encodeURIComponent(targetKey)}`;
+    for (let token = ""; ; ) {
+      const query = new URLSearchParams({
+        ifSourceGenerationMatch: source.etag ?? "",
+        fields: "done,rewriteToken",
+        ...(token === "" ? {} : { rewriteToken: token }),
+      });
+      const url = `${this.#urlOf(source.objectKey)}/${target}?${query}`;
+      const { body } = await this.#requests.call("copy", source.objectKey, () => ({ method: "POST", url }), signal);
+      const { done, rewriteToken } = JSON.parse(body) as { readonly done: boolean; readonly rewriteToken?: string };
+      if (done) return;
+      token = rewriteToken ?? "";
+    }
+  }
+
+  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const request = { method: "DELETE", url: this.#urlOf(objectKey) };
+    try {
+      await this.#requests.call("delete", objectKey, () => request, signal, [200, 204]);
+    } catch (error) {
+      if (!isAbsence(error)) throw error;
+    }
+  }
+
+  async makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void> {
+    async function* nothing(): AsyncGenerator<Uint8Array> {}
+    await this.#upload.write(directory, { body: nothing(), signal });
+  }
+
+  async removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean> {
+    await this.remove(directory, signal);
+    return true;
+  }
+
+  close(): Promise<void> {
+    return this.#requests.close();
+  }
+
+  /** `hasTurn`: asked within a turn of the gate, where waiting for another one might never end. */
+  async #find(
+    objectKey: string,
+    signal: AbortSignal | undefined,
+    hasTurn = false,
+  ): Promise<GoogleResource | undefined> {
+    const request = { method: "GET", url: `${this.#urlOf(objectKey)}?fields=${objectFields}` };
+    try {
+      const { body } = hasTurn
+        ? await this.#requests.once(objectKey, request, signal, [200])
+        : await this.#requests.call("head", objectKey, () => request, signal);
+      return JSON.parse(body) as GoogleResource;
+    } catch (error) {
+      if (isAbsence(error)) return undefined;
+      throw error;
+    }
+  }
+
+  get #objectsUrl(): string {
+    return `${this.#settings.endpoint}/storage/v1/b/${this.#settings.bucket}/o`;
+  }
+
+  #urlOf(objectKey: string): string {
+    return `${this.#objectsUrl}/${encodeURIComponent(objectKey)}`;
+  }
+}
+
+/** How requests to a bucket are let in, and what its refusals mean. */
+export function googleManners(
+  { bucket, tokens, userProject }: GoogleSettings,
+  clock: Clock,
+): Pick<ObjectRequestsDependencies, "letIn" | "error"> {
+  return {
+    letIn: async (request) => {
+      const token = await tokens?.get();
+      const headers = {
+        ...request.headers,
+        ...(token === undefined ? {} : { authorization: `Bearer ${token}` }),
+        ...(userProject === undefined ? {} : { "x-goog-user-project": userProject }),
+      };
+      return { ...request, headers };
+    },
+    error: ({ status, headers, body }: ObjectAnswer, key: string, sent: ObjectRequest): HeadpondError => {
+      const failure = googleFailure(status, body);
+      const what = `bucket ${bucket}${key === "" ? "" : `, object ${JSON.stringify(key)}`}`;
+      const ours = googleError(failure, headers, what, clock);
+      if (failure.isAbsentObject)
+        return new HeadpondError(ours.code, ours.message, { details: { isAbsentObject: true } });
+      const token = sent.headers?.["authorization"]?.slice("Bearer ".length);
+      if (status !== 401 || token === undefined || tokens?.renew(token) !== true) return ours;
+      return new HeadpondError("under-store", ours.message, { cause: ours });
+    },
+  };
+}
+
+/** The store itself says that there is no such object; not that there is no such bucket. */
+function isAbsence(error: unknown): boolean {
+  return isHeadpondError(error, "not-found") && error.details?.["isAbsentObject"] === true;
+}
+
+function storedObject({ name, size, generation, timeCreated, crc32c }: GoogleResource): StoredObject {
+  if (generation === undefined) {
+    const message = `the store gives no generation of ${name}: it cannot tell contents apart`;
+    throw new HeadpondError("under-store", message, { retryable: false });
+  }
+  const digest: ContentDigest | undefined = crc32c
+    ? { algorithm: "crc32c", value: Buffer.from(crc32c, "base64").toString("hex") }
+    : undefined;
+  const modifiedMs = Date.parse(timeCreated ?? "") || 0;
+  return { objectKey: name, sizeBytes: Number(size ?? 0), etag: generation, modifiedMs, ...(digest && { digest }) };
+}

@@ -1,0 +1,242 @@
+/**
+ * Writing to Google Cloud Storage: a small body in one request, a larger one piece by piece to a session ("Resumable uploads"). The object appears whole when the last
+ * piece has come, and its condition is judged then. Memory: three pieces. Google compares all bytes with the CRC32C that goes with the last of them.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { KiB } from "../../base/units.ts";
+import { Crc32c } from "../../io/hash/crc32c.ts";
+import { inParts, smallOrParts } from "../object/body-parts.ts";
+import { alreadyExists, commitObject } from "../object/commit.ts";
+import type { Attempts, ObjectAnswer, ObjectRequests } from "../object/requests.ts";
+import { bodyChunks, type WriteOptions } from "../under-store.ts";
+import { multipart } from "./multipart.ts";
+
+/** What is asked of an object's description in listings, and where the mark of its write matters. */
+export const listedFields = "name,size,generation,timeCreated,crc32c";
+export const objectFields = `${listedFields},metadata`;
+
+/** As the store describes an object. */
+export type GoogleResource = {
+  readonly name: string;
+  readonly size?: string;
+  readonly generation?: string;
+  readonly timeCreated?: string;
+  /** Base64 of four bytes. Google has it of every object; of what it composed, too. */
+  readonly crc32c?: string;
+  readonly metadata?: Readonly<Record<string, string>>;
+};
+
+export type GoogleUploadDependencies = {
+  readonly endpoint: string;
+  readonly bucket: string;
+  readonly requests: ObjectRequests;
+  /** Rounded up to what Google takes. */
+  readonly partSizeBytes: number;
+  readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<GoogleResource | undefined>;
+};
+
+/** Pieces of a session are multiples of this, except the last one. */
+const pieceStepBytes = 256 * KiB;
+/** Name of the metadata that keeps the mark of the write. */
+const markName = "headpond-write";
+
+type Session = {
+  /** Lets in whoever knows it. */
+  readonly url: string;
+  readonly objectKey: string;
+  readonly mark: string;
+  readonly options: WriteOptions;
+};
+type Piece = {
+  readonly bytes: Uint8Array;
+  readonly position: number;
+  readonly isLast: boolean;
+  readonly crc32c: string;
+};
+
+export class GoogleUpload {
+  readonly #url: string;
+  readonly #requests: ObjectRequests;
+  readonly #partSizeBytes: number;
+  readonly #find: GoogleUploadDependencies["find"];
+
+  constructor({ endpoint, bucket, requests, partSizeBytes, find }: GoogleUploadDependencies) {
+    this.#url = `${endpoint}/upload/storage/v1/b/${bucket}/o`;
+    this.#requests = requests;
+    this.#partSizeBytes = Math.ceil(partSizeBytes / pieceStepBytes) * pieceStepBytes;
+    this.#find = find;
+  }
+
+  async write(objectKey: string, options: WriteOptions): Promise<GoogleResource> {
+    const parts = inParts(bodyChunks(objectKey, options), this.#partSizeBytes, () => {});
+    try {
+      const body = await smallOrParts(parts);
+      if ("whole" in body) return await this.#put(objectKey, body.whole, options);
+      return await this.#putPieces(objectKey, body.parts, options);
+    } finally {
+      await parts.return(undefined);
+    }
+  }
+
+  #put(objectKey: string, bytes: Uint8Array, options: WriteOptions): Promise<GoogleResource> {
+    const mark = crypto.randomUUID();
+    const crc = new Crc32c();
+    crc.update(bytes);
+    const about = JSON.stringify({ name: objectKey, metadata: { [markName]: mark }, crc32c: base64Of(crc) });
+    async function* chunks(): AsyncGenerator<Uint8Array> {
+      yield bytes;
+    }
+    const url = this.#creationUrl("multipart", options);
+    return this.#commit("put", objectKey, mark, options, async (attempts) => {
+      const request = { method: "POST", url, ...multipart(about, { sizeBytes: bytes.length, chunks }) };
+      return this.#requests.once(objectKey, request, options.signal, [200], attempts);
+    });
+  }
+
+  async #putPieces(
+    objectKey: string,
+    parts: AsyncGenerator<Uint8Array>,
+    options: WriteOptions,
+  ): Promise<GoogleResource> {
+    const { signal } = options;
+    const mark = crypto.randomUUID();
+    const url = this.#creationUrl("resumable", options);
+    const body = Buffer.from(JSON.stringify({ name: objectKey, metadata: { [markName]: mark } }));
+    const headers = { "content-type": "application/json; charset=UTF-8" };
+    const opened = await this.#requests
+      .call("create-upload", objectKey, () => ({ method: "POST", url, headers, body }), signal)
+      .catch((error: unknown) => Promise.reject(refusedBy(error, objectKey, options)));
+    const session = { url: this.#sessionUrl(opened), objectKey, mark, options };
+    const crc = new Crc32c();
+    try {
+      let position = 0;
+      let bytes = (await parts.next()).value as Uint8Array;
+      for (;;) {
+        const next = await parts.next();
+        crc.update(bytes);
+        const piece = { bytes, position, isLast: next.done === true, crc32c: base64Of(crc) };
+        if (next.done === true) return await this.#commitLast(session, piece);
+        await this.#requests.gate.run("put-part", signal, (turn) => this.#send(session, piece, turn));
+        position += bytes.length;
+        bytes = next.value;
+      }
+    } catch (error) {
+      // Google would forget it after a week; what the object is does not change by it.
+      await this.#requests
+        .call(
+          "abort-upload",
+          objectKey,
+          () => ({ method: "DELETE", url: session.url }),
+          undefined,
+          [499, 204, 404, 410],
+        )
+        .catch(() => {});
+      throw error;
+    }
+  }
+
+  #commitLast(session: Session, piece: Piece): Promise<GoogleResource> {
+    const { objectKey, mark, options } = session;
+    return this.#commit("complete-upload", objectKey, mark, options, async (attempts, turn) => {
+      const answer = await this.#send(session, piece, turn, attempts);
+      if (answer !== undefined) return answer;
+      throw new HeadpondError("under-store", `the store does not complete the upload of ${objectKey}`);
+    });
+  }
+
+  #commit(
+    operation: string,
+    objectKey: string,
+    mark: string,
+    options: WriteOptions,
+    send: (attempts: Attempts, turn: number) => Promise<ObjectAnswer>,
+  ): Promise<GoogleResource> {
+    const { ifAbsent = false, signal } = options;
+    return commitObject({
+      gate: this.#requests.gate,
+      operation,
+      key: objectKey,
+      ifAbsent,
+      signal,
+      send: async (attempts, turn) => {
+        try {
+          return JSON.parse((await send(attempts, turn)).body) as GoogleResource;
+        } catch (error) {
+          throw refusedBy(error, objectKey, options);
+        }
+      },
+      find: async () => {
+        const object = await this.#find(objectKey, signal);
+        return object === undefined ? undefined : { isOurs: object.metadata?.[markName] === mark, object };
+      },
+    });
+  }
+
+  /** Resolves when the store has the piece; with its answer if that was the last one. */
+  async #send(
+    { url, objectKey, options: { signal } }: Session,
+    { bytes, position, isLast, crc32c }: Piece,
+    turn: number,
+    attempts?: Attempts,
+  ): Promise<ObjectAnswer | undefined> {
+    const end = position + bytes.length;
+    const total = isLast ? String(end) : "*";
+    const put = (range: string, body: Uint8Array, headers: Readonly<Record<string, string>> = {}) =>
+      this.#requests.once(
+        objectKey,
+        { method: "PUT", url, body, headers: { "content-range": `bytes ${range}/${total}`, ...headers } },
+        signal,
+        [200, 201, 308],
+        attempts,
+      );
+    // How much has come is asked after a fault, and told in every answer.
+    let answer = turn === 1 ? undefined : await put("*", new Uint8Array());
+    for (let storedBytes = answer === undefined ? position : storedBytesOf(answer); ; ) {
+      if (answer !== undefined && answer.status !== 308) return answer;
+      if (storedBytes < position || storedBytes > end) {
+        const message = `the store has lost a part of ${objectKey}: write it again`;
+        throw new HeadpondError("under-store", message, { retryable: false });
+      }
+      if (storedBytes === end) return undefined;
+      const beforeBytes = storedBytes;
+      const hash = isLast ? { "x-goog-hash": `crc32c=${crc32c}` } : {};
+      answer = await put(`${storedBytes}-${end - 1}`, bytes.subarray(storedBytes - position), hash);
+      storedBytes = storedBytesOf(answer);
+      if (answer.status === 308 && storedBytes === beforeBytes) {
+        throw new HeadpondError("under-store", `the store takes nothing of ${objectKey}`);
+      }
+    }
+  }
+
+  #creationUrl(uploadType: string, { ifAbsent = false }: WriteOptions): string {
+    const query = new URLSearchParams({
+      uploadType,
+      fields: objectFields,
+      ...(ifAbsent ? { ifGenerationMatch: "0" } : {}),
+    });
+    return `${this.#url}?${query}`;
+  }
+
+  /** At the endpoint that the mount names: the store may know itself by another name. */
+  #sessionUrl({ headers }: ObjectAnswer): string {
+    const location = URL.parse(headers["location"] ?? "", this.#url);
+    if (location?.searchParams.has("upload_id"))
+      return `${new URL(this.#url).origin}${location.pathname}${location.search}`;
+    throw new HeadpondError("under-store", "the store opens no session for an upload", { retryable: false });
+  }
+}
+
+/** A condition that does not hold is that of an exclusive write. */
+function refusedBy(error: unknown, key: string, { ifAbsent = false }: WriteOptions): unknown {
+  return ifAbsent && isHeadpondError(error, "version-mismatch") ? alreadyExists(key) : error;
+}
+
+function storedBytesOf({ headers }: ObjectAnswer): number {
+  const last = /^bytes=0-(\d{1,16})$/.exec(headers["range"] ?? "")?.[1];
+  return last === undefined ? 0 : Number(last) + 1;
+}
+
+function base64Of(crc: Crc32c): string {
+  return Buffer.from(crc.hex(), "hex").toString("base64");
+}

@@ -1,0 +1,279 @@
+/**
+ * Requests to the Hub. The token goes to the configured endpoint and to nobody else. Where the Hub sends us is followed by these rules:
+ *
+ * - the same host, unless from https to http; all of loopback is one;
+ * - https under hf.co and huggingface.co, where its files lie ("Downloading models" in its documentation);
+ * - nowhere else: whoever can make the endpoint answer must not be able to make us ask others.
+ *
+ * One budget of the Hub's that has run out leaves the others alone, so each has a gate of its own. Questions with a caller's token go through none:
+ * what he has used up must not keep others waiting.
+ */
+
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpClient } from "../../io/http/client.ts";
+import type { HttpClientResponse } from "../../io/http/client-response.ts";
+import type { RequestGate } from "../requests/gate.ts";
+import { type HttpHeaders, requested } from "../requests/range-reader.ts";
+import { hubError } from "./errors.ts";
+import type { HubRepository } from "./uri.ts";
+
+export type HubGates = {
+  /** To the API, by the mount. */
+  readonly questions: RequestGate;
+  /** To the API, without a token. */
+  readonly anonymous: RequestGate;
+  /** Where files are. */
+  readonly places: RequestGate;
+  /** Bytes that the Hub gives itself: small files. */
+  readonly files: RequestGate;
+  /** Bytes from where it sends us, which it does not count. */
+  readonly bytes: RequestGate;
+};
+
+export type HubClientDependencies = {
+  /** Without a slash at its end. */
+  readonly endpoint: string;
+  /** Of the mount. */
+  readonly token?: string;
+  /** Looks for the token again when the Hub does not know it any more: where it is kept, there may be a new one. */
+  readonly renewToken: () => Promise<string | undefined>;
+  /** Closed with the store. */
+  readonly gates: HubGates;
+  /** Closed with the store. */
+  readonly http: HttpClient;
+  readonly clock: Clock;
+  readonly requestTimeoutMs: number;
+};
+
+export type HubCall = {
+  readonly repository: HubRepository | undefined;
+  readonly signal: AbortSignal | undefined;
+  /** Instead of the mount's; null: none. */
+  readonly token?: string | null;
+};
+
+export type HubDocument = {
+  readonly value: unknown;
+  /** Path and query of the next page, as `question` takes it. */
+  readonly next?: string;
+};
+
+type HubAnswer = { readonly text: string; readonly link: string | undefined };
+
+const redirectsMax = 5;
+const documentBytesMax = 64 * MiB;
+const redirectStatuses: readonly number[] = [301, 302, 303, 307, 308];
+
+export class HubClient {
+  readonly endpoint: string;
+  readonly #gates: HubGates;
+  readonly #origin: URL;
+  #token: string | undefined;
+  readonly #renewToken: () => Promise<string | undefined>;
+  readonly #http: HttpClient;
+  readonly #clock: Clock;
+  readonly #requestTimeoutMs: number;
+
+  constructor(dependencies: HubClientDependencies) {
+    this.endpoint = dependencies.endpoint;
+    this.#gates = dependencies.gates;
+    this.#origin = new URL(dependencies.endpoint);
+    this.#token = dependencies.token;
+    this.#renewToken = dependencies.renewToken;
+    this.#http = dependencies.http;
+    this.#clock = dependencies.clock;
+    this.#requestTimeoutMs = dependencies.requestTimeoutMs;
+  }
+
+  get hasToken(): boolean {
+    return this.#token !== undefined;
+  }
+
+  /** A document of the API. `path` is encoded, and begins with a slash. Throws what `hubError` says. */
+  async question(path: string, call: HubCall): Promise<HubDocument> {
+    const { text, link } = await this.answer(path, call);
+    const next = nextPage(link);
+    return { value: parseJson(text, this.endpoint), ...(next === undefined ? {} : { next: this.#own(next) }) };
+  }
+
+  /** As `question`, of what need not be a document. */
+  async answer(path: string, call: HubCall): Promise<HubAnswer> {
+    const { questions, anonymous } = this.#gates;
+    if (call.token === undefined) return questions.run("question", call.signal, () => this.#answerOnce(path, call));
+    if (call.token === null) return anonymous.run("question", call.signal, () => this.#answerOnce(path, call));
+    try {
+      return await this.#answerOnce(path, call);
+    } catch (error) {
+      throwIfCancelled(call.signal);
+      if (!isHeadpondError(error, "under-store", "timeout") || !error.retryable) throw error;
+      return this.#answerOnce(path, call);
+    }
+  }
+
+  /** What the Hub says of a file without giving it; whatever its status. Of redirects only those of moved repositories are followed. */
+  look(path: string, call: HubCall): Promise<HttpClientResponse> {
+    return this.#gates.places.run("look", call.signal, async () => {
+      const response = await this.#follow("HEAD", new URL(this.endpoint + path), {}, call);
+      response.destroy();
+      const { status } = response;
+      if (status === 429 || status === 402 || (status >= 500 && status !== 501)) throw this.error(response, call);
+      return response;
+    });
+  }
+
+  /** For requests of bytes at a place that `look` has found. */
+  gateOf(place: URL): RequestGate {
+    return place.origin === this.#origin.origin ? this.#gates.files : this.#gates.bytes;
+  }
+
+  /** A request for bytes at a place that `look` has found. */
+  async bytes(place: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
+    let url = place;
+    for (let redirects = 0; ; redirects++) {
+      const response = await this.#send("GET", url, headers, call);
+      const location = redirectOf(response);
+      if (location === undefined) return response;
+      response.destroy();
+      if (redirects === redirectsMax) throw tooManyRedirects(place);
+      url = this.target(url, location);
+    }
+  }
+
+  /** Where `location` leads, if we may go there. */
+  target(from: URL, location: string): URL {
+    const to = URL.parse(location, from.href);
+    const isSameHost = to !== null && hostOf(to) === hostOf(this.#origin);
+    const isAsSafe = to?.protocol === "https:" || (to?.protocol === "http:" && this.#origin.protocol === "http:");
+    const isOfTheHub = to?.protocol === "https:" && /(^|\.)(hf\.co|huggingface\.co)$/.test(to.hostname);
+    if (to !== null && ((isSameHost && isAsSafe) || isOfTheHub)) return to;
+    throw new HeadpondError(
+      "under-store",
+      `${this.#origin.host} sends us to ${to?.host ?? "no URL"}, which is not the Hub's: only it, hf.co and huggingface.co are followed`,
+      { retryable: false },
+    );
+  }
+
+  error({ status, headers }: Pick<HttpClientResponse, "status" | "headers">, call: HubCall): HeadpondError {
+    const { endpoint } = this;
+    const hasToken = this.#tokenOf(call) !== undefined;
+    return hubError({
+      status,
+      headers,
+      repository: call.repository,
+      endpoint,
+      hasToken,
+      isOfMount: call.token === undefined,
+      wallMs: this.#clock.wallMs(),
+    });
+  }
+
+  async close(): Promise<void> {
+    for (const gate of Object.values(this.#gates)) gate.close();
+    await this.#http.close();
+  }
+
+  async #answerOnce(path: string, call: HubCall): Promise<HubAnswer> {
+    const response = await this.#follow("GET", new URL(this.endpoint + path), { accept: "application/json" }, call);
+    try {
+      if (response.status !== 200) throw this.error(response, call);
+      return { text: await requested(() => response.text(documentBytesMax)), link: response.headers["link"] };
+    } finally {
+      response.destroy();
+    }
+  }
+
+  /** Moved repositories lead to their new names; an answer that tells a commit is about a file, wherever that lies. */
+  async #follow(method: string, first: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
+    let url = first;
+    for (let redirects = 0; ; redirects++) {
+      const response = await this.#send(method, url, headers, call);
+      const location = redirectOf(response);
+      if (location === undefined || response.headers["x-repo-commit"] !== undefined) return response;
+      const next = this.target(url, location);
+      if (next.origin !== this.#origin.origin) return response;
+      response.destroy();
+      if (redirects === redirectsMax) throw tooManyRedirects(first);
+      url = next;
+    }
+  }
+
+  async #send(method: string, url: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
+    const token = url.origin === this.#origin.origin ? this.#tokenOf(call) : undefined;
+    const response = await this.#sendWith(token, method, url, headers, call);
+    const isRefused = response.status === 401 && token !== undefined && call.token === undefined;
+    if (!isRefused || !(await this.#hasOtherToken(token))) return response;
+    response.destroy();
+    return this.#sendWith(this.#token, method, url, headers, call);
+  }
+
+  #sendWith(
+    token: string | undefined,
+    method: string,
+    url: URL,
+    headers: HttpHeaders,
+    { signal }: HubCall,
+  ): Promise<HttpClientResponse> {
+    return requested(() =>
+      this.#http.request({
+        method,
+        url,
+        headers: {
+          "accept-encoding": "identity",
+          "user-agent": "headpond",
+          ...(token === undefined ? {} : { authorization: `Bearer ${token}` }),
+          ...headers,
+        },
+        idleTimeoutMs: this.#requestTimeoutMs,
+        signal,
+      }),
+    );
+  }
+
+  async #hasOtherToken(refused: string): Promise<boolean> {
+    // One that cannot be read now is none.
+    if (this.#token === refused) this.#token = (await this.#renewToken().catch(() => undefined)) ?? refused;
+    return this.#token !== refused;
+  }
+
+  #tokenOf({ token }: HubCall): string | undefined {
+    return token === undefined ? this.#token : (token ?? undefined);
+  }
+
+  /** The next page as the endpoint has it: the Hub names its own host, also behind a proxy. */
+  #own(next: URL): string {
+    const path = next.pathname + next.search;
+    const base = this.#origin.pathname.replace(/\/$/, "");
+    return next.origin === this.#origin.origin && path.startsWith(base) ? path.slice(base.length) : path;
+  }
+}
+
+function hostOf({ hostname }: URL): string {
+  return /^(127\.[0-9.]+|localhost|\[::1\])$/.test(hostname) ? "loopback" : hostname;
+}
+
+function redirectOf({ status, headers }: HttpClientResponse): string | undefined {
+  return redirectStatuses.includes(status) ? headers["location"] : undefined;
+}
+
+/** Of `Link: <https://...>; rel="next"`. */
+export function nextPage(link: string | undefined): URL | undefined {
+  const target = /<([^<>]*)>\s*;\s*rel="?next"?/.exec(link ?? "")?.[1];
+  return (target === undefined ? undefined : URL.parse(target, "http://relative.invalid")) ?? undefined;
+}
+
+function parseJson(text: string, endpoint: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw new HeadpondError("under-store", `${new URL(endpoint).host} answers with no JSON: is it a Hub?`, {
+      cause: error,
+      retryable: false,
+    });
+  }
+}
+
+function tooManyRedirects(url: URL): HeadpondError {
+  return new HeadpondError("under-store", `${url.host}${url.pathname}: too many redirects`, { retryable: false });
+}

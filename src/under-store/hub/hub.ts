@@ -1,0 +1,428 @@
+/**
+ * The Hugging Face Hub as an under store, read-only, in the layout of its clients' cache: `refs/main` is a file with the commit that `main` means now,
+ * `snapshots/COMMIT` has the files of that commit. Mounted whole, each repository has a directory: `models--org--name`, `datasets--org--name`.
+ *
+ * A commit never changes, so its list of files is asked for once. Which commit a revision means is asked each time; how often that is, the mount says.
+ * Neither all repositories nor all revisions can be listed: such listings tell what is known, and the rest is found by its name.
+ */
+
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { UnderStoreMetrics } from "../metrics.ts";
+import {
+  type AccessNotes,
+  type AccessRequest,
+  type CallOptions,
+  checkFileKey,
+  checkKey,
+  handOver,
+  type ListEntry,
+  type ListOptions,
+  type ListPage,
+  type ObjectInfo,
+  type ReadOptions,
+  type UnderStore,
+  type UnderStoreTraits,
+  unwrapCaller,
+} from "../under-store.ts";
+import { HubApi } from "./api.ts";
+import type { HubClient } from "./client.ts";
+import { HubContents } from "./contents.ts";
+import { HubRights } from "./permissions.ts";
+import { HubAnswers } from "./responses.ts";
+import { type HubTree, HubTreeBuilder, type TreeEntry, treeEntryAt, treePage } from "./tree.ts";
+import { commitPattern, formatHubUri, type HubRepository, type HubUri, repositoryOfDirectory } from "./uri.ts";
+
+export type HubUnderStoreDependencies = {
+  readonly place: HubUri;
+  /** Closed with the store. */
+  readonly client: HubClient;
+  readonly clock: Clock;
+  readonly metrics: UnderStoreMetrics;
+  readonly requestTimeoutMs: number;
+};
+
+/** What a key names, by its form; `path` is `""` for the directory itself. */
+type Place =
+  | { readonly kind: "hub" }
+  | { readonly kind: "nothing" }
+  | { readonly kind: "repository"; readonly repository: HubRepository }
+  | { readonly kind: "refs"; readonly repository: HubRepository; readonly path: string }
+  | { readonly kind: "snapshots"; readonly repository: HubRepository }
+  | { readonly kind: "commit"; readonly repository: HubRepository; readonly commit: string; readonly path: string };
+
+type CommitTree = { readonly tree: HubTree; readonly modifiedMs: number };
+
+const listPageMax = 1000;
+/** Memory of remembered lists of files, about. */
+const treesBytesMax = 64 * MiB;
+const treeItemBytes = 300;
+/** A list that was made without access to the repository. */
+const veiledMs = 60_000;
+/** So that the pages of a listing are of the same revisions. */
+const refsMs = 5000;
+/** A reader of a revision's file is answered by what was told so lately. */
+const commitTextMs = 60_000;
+const rememberedMax = 10_000;
+
+export class HubUnderStore implements UnderStore {
+  readonly uri: string;
+  readonly traits: UnderStoreTraits;
+  /** Of one repository: the files of the revision that the URI names, or of `main`. */
+  readonly currentRoot?: NonNullable<UnderStore["currentRoot"]>;
+  /** Undefined: the whole Hub is shown. */
+  readonly #own: HubRepository | undefined;
+  readonly #client: HubClient;
+  readonly #api: HubApi;
+  readonly #rights: HubRights;
+  readonly #contents: HubContents;
+  readonly #metrics: UnderStoreMetrics;
+  readonly #commits: HubAnswers<string | undefined>;
+  readonly #refs: HubAnswers<HubTree>;
+  readonly #trees: HubAnswers<CommitTree>;
+  #isReached = false;
+
+  constructor({ place, client, clock, metrics, requestTimeoutMs }: HubUnderStoreDependencies) {
+    this.uri = formatHubUri(place);
+    this.#own = place.repository;
+    const { repository, revision = "main" } = place;
+    if (repository !== undefined) this.currentRoot = (signal) => this.#rootAt(repository, revision, signal);
+    this.#client = client;
+    this.#api = new HubApi(client);
+    this.#rights = new HubRights(this.#api, clock);
+    this.#metrics = metrics;
+    this.#commits = new HubAnswers(clock, rememberedMax);
+    this.#refs = new HubAnswers(clock, treesBytesMax);
+    this.#trees = new HubAnswers(clock, treesBytesMax);
+    this.#contents = new HubContents({
+      client,
+      clock,
+      etagOf: async ({ repository, commit, path }, signal) => {
+        const { tree } = await this.#tree(repository, commit, signal);
+        const entry = treeEntryAt(tree, path);
+        if (entry?.kind === "file") return entry.etag;
+        throw new HeadpondError("not-found", `${repository.name} has no file ${path} at ${commit}`);
+      },
+      count: (bytes) => metrics.readBytes(bytes, { store: this.uri }),
+    });
+    this.traits = {
+      writable: false,
+      exclusiveWrites: false,
+      rename: "none",
+      digestsByHead: false,
+      repositoryDepth: place.repository === undefined ? 1 : 0,
+      listPageMax,
+      readBytesPreferred: 16 * MiB,
+      silenceMsMax: requestTimeoutMs,
+    };
+  }
+
+  async list(directoryKey: string, options: ListOptions = {}): Promise<ListPage> {
+    checkKey(directoryKey);
+    throwIfCancelled(options.signal);
+    try {
+      return await this.#list(directoryKey, this.#placeOf(directoryKey), options);
+    } catch (error) {
+      // A repository that has gone, or may not be seen any more, must not look like one whose directories are empty.
+      const isRoot = this.#own === undefined || directoryKey === "";
+      if (isRoot || !isHeadpondError(error, "not-found") || !isAboutRepository(error)) throw error;
+      throw new HeadpondError("denied", error.message, {
+        cause: error,
+        ...(error.details && { details: error.details }),
+      });
+    }
+  }
+
+  async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {
+    checkKey(key);
+    throwIfCancelled(signal);
+    try {
+      return await this.#head(key, this.#placeOf(key), signal);
+    } catch (error) {
+      const isAbsent = isHeadpondError(error, "not-found") && (this.#own === undefined || !isAboutRepository(error));
+      if (isAbsent) return undefined;
+      throw error;
+    }
+  }
+
+  async read(key: string, options: ReadOptions): Promise<void> {
+    checkFileKey(key);
+    throwIfCancelled(options.signal);
+    const place = this.#placeOf(key);
+    try {
+      if (place.kind === "commit" && place.path !== "") await this.#contents.read(place, options);
+      else if (place.kind === "refs" && place.path !== "") await this.#readRef(place.repository, place.path, options);
+      else if (place.kind === "nothing") throw this.#absent(key);
+      else throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);
+    } catch (error) {
+      throw unwrapCaller(error);
+    }
+  }
+
+  async authorize(key: string, access: AccessRequest, { signal }: CallOptions = {}): Promise<AccessNotes> {
+    checkKey(key);
+    const place = this.#placeOf(key);
+    // The Hub itself has no secrets but in its repositories.
+    if (place.kind === "hub") return {};
+    if (place.kind === "nothing") throw this.#absent(key);
+    return this.#rights.authorize(place.repository, access, signal);
+  }
+
+  async signpost(key: string, etag: string, signal?: AbortSignal): Promise<string> {
+    const place = this.#placeOf(key);
+    if (place.kind === "commit") return this.#contents.signpost(place, etag, signal);
+    throw this.#absent(key);
+  }
+
+  async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
+    const place = this.#placeOf(key);
+    try {
+      return place.kind === "commit" && (await this.#contents.confirm(place, etag, signal));
+    } catch (error) {
+      throw unwrapCaller(error);
+    }
+  }
+
+  async write(key: string): Promise<ObjectInfo> {
+    checkFileKey(key);
+    throw this.#readOnly();
+  }
+
+  async makeDirectory(key: string): Promise<void> {
+    checkKey(key);
+    throw this.#readOnly();
+  }
+
+  async remove(key: string): Promise<void> {
+    checkFileKey(key);
+    throw this.#readOnly();
+  }
+
+  async removeDirectory(key: string): Promise<void> {
+    checkFileKey(key);
+    throw this.#readOnly();
+  }
+
+  async rename(from: string, to: string): Promise<void> {
+    checkFileKey(from);
+    checkFileKey(to);
+    throw this.#readOnly();
+  }
+
+  async close(): Promise<void> {
+    await this.#client.close();
+  }
+
+  #placeOf(key: string): Place {
+    const names = key === "" ? [] : key.split("/");
+    let repository = this.#own;
+    if (repository === undefined) {
+      const directory = names.shift();
+      if (directory === undefined) return { kind: "hub" };
+      repository = repositoryOfDirectory(directory);
+    }
+    if (repository === undefined) return { kind: "nothing" };
+    const [first, second] = names;
+    if (first === undefined) return { kind: "repository", repository };
+    if (first === "refs") return { kind: "refs", repository, path: names.slice(1).join("/") };
+    if (first !== "snapshots") return { kind: "nothing" };
+    if (second === undefined) return { kind: "snapshots", repository };
+    if (!commitPattern.test(second)) return { kind: "nothing" };
+    return { kind: "commit", repository, commit: second, path: names.slice(2).join("/") };
+  }
+
+  async #list(key: string, place: Place, options: ListOptions): Promise<ListPage> {
+    const { signal } = options;
+    switch (place.kind) {
+      case "nothing":
+        throw this.#absent(key);
+      case "hub":
+        await this.#reach(signal);
+        return { entries: [], skipped: 0, partial: true };
+      case "repository": {
+        await this.#api.repository(place.repository, { signal });
+        const names = ["refs", "snapshots"] as const;
+        return this.#page(
+          key,
+          names.map((name) => ({ kind: "directory", name })),
+          0,
+          options,
+        );
+      }
+      case "snapshots": {
+        // Whoever takes all that is listed wants the model, not each of its proposals and conversions, too.
+        const commit = await this.#commitOf(place.repository, "main", signal);
+        const entries = commit === undefined ? [] : [{ kind: "directory", name: commit } as const];
+        return { ...this.#page(key, entries, 0, options), partial: true };
+      }
+      case "refs": {
+        const { directories } = await this.#refsOf(place.repository, signal);
+        const { entries, skipped } = directories.get(place.path) ?? { entries: [], skipped: 0 };
+        return { ...this.#page(key, entries, skipped, options), partial: true };
+      }
+      case "commit": {
+        const { tree, modifiedMs } = await this.#tree(place.repository, place.commit, signal);
+        const directory = tree.directories.get(place.path);
+        if (directory !== undefined) return this.#page(key, directory.entries, directory.skipped, options, modifiedMs);
+        if (treeEntryAt(tree, place.path) === undefined) throw this.#absent(key);
+        throw new HeadpondError("not-a-directory", `${key} is a file in ${this.uri}`);
+      }
+      default:
+        return place satisfies never;
+    }
+  }
+
+  #page(
+    key: string,
+    all: readonly TreeEntry[],
+    skipped: number,
+    { continuation, limit = listPageMax }: ListOptions,
+    modifiedMs = 0,
+  ): ListPage {
+    const { entries, next } = treePage(all, continuation, Math.max(1, Math.min(limit, listPageMax)));
+    const skippedNow = continuation === undefined ? skipped : 0;
+    if (skippedNow > 0) this.#metrics.skippedNames(skippedNow, { store: this.uri });
+    return {
+      entries: entries.map((entry) => listEntry(key === "" ? entry.name : `${key}/${entry.name}`, entry, modifiedMs)),
+      skipped: skippedNow,
+      ...(next === undefined ? {} : { next }),
+    };
+  }
+
+  async #head(key: string, place: Place, signal: AbortSignal | undefined): Promise<ListEntry | undefined> {
+    switch (place.kind) {
+      case "nothing":
+        return undefined;
+      case "hub":
+        await this.#reach(signal);
+        return { kind: "directory", key };
+      case "repository":
+      case "snapshots":
+        await this.#api.repository(place.repository, { signal });
+        return { kind: "directory", key };
+      case "refs":
+        return this.#headRef(key, place.repository, place.path, signal);
+      case "commit": {
+        const { tree, modifiedMs } = await this.#tree(place.repository, place.commit, signal);
+        if (place.path === "") return { kind: "directory", key };
+        const entry = treeEntryAt(tree, place.path);
+        return entry && listEntry(key, entry, modifiedMs);
+      }
+      default:
+        return place satisfies never;
+    }
+  }
+
+  async #headRef(
+    key: string,
+    repository: HubRepository,
+    revision: string,
+    signal: AbortSignal | undefined,
+  ): Promise<ListEntry | undefined> {
+    if (/^(refs(\/(pr|convert))?)?$/.test(revision)) {
+      await this.#api.repository(repository, { signal });
+      return { kind: "directory", key };
+    }
+    const commit = await this.#commitOf(repository, revision, signal);
+    if (commit !== undefined) return listEntry(key, refEntry(revision, commit), 0);
+    // What names of revisions have before a slash is a directory.
+    const known = this.#refs.last(nameOf(repository))?.value.directories.has(revision) === true;
+    return known ? { kind: "directory", key } : undefined;
+  }
+
+  async #readRef(repository: HubRepository, revision: string, options: ReadOptions): Promise<void> {
+    const { position, length, etag, signal, onChunk } = options;
+    const last = this.#commits.last(questionOf(repository, revision));
+    const isLate = last === undefined || last.value !== etag || last.ageMs > commitTextMs;
+    const commit = isLate ? await this.#commitOf(repository, revision, signal) : last.value;
+    if (commit === undefined) throw new HeadpondError("not-found", `${repository.name} has no revision ${revision}`);
+    if (commit !== etag) throw new HeadpondError("version-mismatch", `${revision} is ${commit}, not ${etag}`);
+    if (position + length > commit.length) {
+      throw new HeadpondError("invalid", `${revision} has ${commit.length} bytes, not ${position} + ${length}`);
+    }
+    if (length > 0) await handOver(onChunk, new TextEncoder().encode(commit.slice(position, position + length)));
+  }
+
+  async #rootAt(repository: HubRepository, revision: string, signal: AbortSignal | undefined): Promise<string> {
+    const commit = commitPattern.test(revision) ? revision : await this.#commitOf(repository, revision, signal);
+    if (commit !== undefined) return `snapshots/${commit}`;
+    throw new HeadpondError("not-found", `${nameOf(repository)} has no revision ${revision}`);
+  }
+
+  #commitOf(repository: HubRepository, revision: string, signal: AbortSignal | undefined): Promise<string | undefined> {
+    return this.#commits.get(questionOf(repository, revision), signal, async (until) => {
+      return { value: await this.#api.commitOf(repository, revision, until), keptMs: 0 };
+    });
+  }
+
+  /** As far as the endpoint tells them: as a tree, of which the files are revisions and their etags commits. */
+  #refsOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<HubTree> {
+    return this.#refs.get(nameOf(repository), signal, async (until) => {
+      const refs = (await this.#api.refs(repository, until)) ?? [];
+      const builder = new HubTreeBuilder();
+      builder.add(refs.map(({ name, commit }) => ({ type: "file", path: name, oid: commit, size: commit.length })));
+      return { value: builder.finish(), keptMs: refsMs, weight: treeItemBytes * (refs.length + 1) };
+    });
+  }
+
+  #tree(repository: HubRepository, commit: string, signal: AbortSignal | undefined): Promise<CommitTree> {
+    return this.#trees.get(questionOf(repository, commit), signal, async (until) => {
+      const [tree, modifiedMs] = await Promise.all([
+        this.#api.tree(repository, commit, until),
+        // Files can do without a time.
+        this.#api.dateOf(repository, commit, until).catch(() => 0),
+      ]);
+      const keptMs = tree.isVeiled ? veiledMs : Number.POSITIVE_INFINITY;
+      return { value: { tree, modifiedMs }, keptMs, weight: treeItemBytes * (tree.itemCount + 1) };
+    });
+  }
+
+  /** Makes sure, once, that there is a Hub, and that it knows the token. */
+  async #reach(signal: AbortSignal | undefined): Promise<void> {
+    if (this.#isReached) return;
+    try {
+      await this.#client.answer("/api/whoami-v2", { repository: undefined, signal });
+    } catch (error) {
+      const isTokenWrong = isHeadpondError(error, "unauthenticated") && this.#client.hasToken;
+      const hasAnswered = isHeadpondError(error) && error.details?.["hubStatus"] !== undefined;
+      if (isTokenWrong || !hasAnswered) throw error;
+    }
+    this.#isReached = true;
+  }
+
+  #absent(key: string): HeadpondError {
+    return new HeadpondError("not-found", `${key} is not in ${this.uri}`);
+  }
+
+  #readOnly(): HeadpondError {
+    return new HeadpondError(
+      "read-only",
+      `${this.uri} is read here: what is to be published is uploaded to the Hub itself`,
+    );
+  }
+}
+
+function listEntry(key: string, entry: TreeEntry, modifiedMs: number): ListEntry {
+  if (entry.kind === "directory") return { kind: "directory", key };
+  const { sizeBytes, etag, isLarge } = entry;
+  const digest = isLarge ? { digest: { algorithm: "sha256", value: etag } as const } : {};
+  return { kind: "file", info: { key, sizeBytes, etag, modifiedMs, ...digest } };
+}
+
+function refEntry(name: string, commit: string): TreeEntry {
+  return { kind: "file", name, sizeBytes: commit.length, etag: commit, isLarge: false };
+}
+
+function nameOf({ kind, name }: HubRepository): string {
+  return `${kind} ${name}`;
+}
+
+function questionOf(repository: HubRepository, about: string): string {
+  return `${nameOf(repository)} ${about}`;
+}
+
+/** Whether the Hub has said that there is no such repository, not no such revision or file. */
+function isAboutRepository({ details }: HeadpondError): boolean {
+  return details?.["hubStatus"] === 404 && !/^(Revision|Entry)NotFound$/.test(String(details["hubError"]));
+}

@@ -1,0 +1,117 @@
+/**
+ * Names of the Hugging Face Hub: repositories in URIs, and as caches of its clients name their directories.
+ *
+ * `hf://` is the whole Hub, `hf://[datasets/|spaces/]org/name[@revision]` one repository ("HF URIs" in the documentation of huggingface_hub).
+ * Paths in a repository and names without an organisation, which that has, too, name no mount.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+
+export type RepositoryKind = "model" | "dataset" | "space";
+/** `name`: `org/name`, or `gpt2`, as the oldest ones are still called by their users. */
+export type HubRepository = { readonly kind: RepositoryKind; readonly name: string };
+
+export type HubUri = {
+  /** Undefined: all that the Hub has. */
+  readonly repository: HubRepository | undefined;
+  /** `main`, `refs/pr/1`, a commit; the store itself shows all revisions, whatever is named here. */
+  readonly revision: string | undefined;
+};
+
+const kinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
+/** The Hub allows no `--` and no `..` in names, so that directories can be named after them. */
+const namePart = /^(?!.*(?:--|\.\.))[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,94}[A-Za-z0-9_])?$/;
+const specialRevision = /^refs\/(?:pr\/\d+|convert\/[A-Za-z0-9_-]+)(?=\/|$)/;
+const revisionLengthMax = 200;
+
+/** Full names of commits, with SHA-1 or SHA-256. */
+export const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
+
+/** Throws `invalid`, without repeating what may be a secret. */
+export function parseHubUri(uri: string): HubUri {
+  const text = uri.replace(/^hf:\/\//i, "");
+  if (text === "") return { repository: undefined, revision: undefined };
+  const at = text.indexOf("@");
+  const parts = (at === -1 ? text.replace(/\/$/, "") : text.slice(0, at)).split("/");
+  const prefixed = kinds.find((kind) => parts[0] === `${kind}s`);
+  if (prefixed !== undefined) parts.shift();
+  if (!parts.every((part) => namePart.test(part)) || parts.length === 0) throw notARepository();
+  if (parts.length === 1) {
+    throw new HeadpondError(
+      "invalid",
+      `${parts[0]} is the name of a repository without its organisation: write hf://organisation/${parts[0]}`,
+    );
+  }
+  if (parts.length > 2) {
+    throw new HeadpondError(
+      "invalid",
+      "a mount shows a whole repository of the Hub: write hf://organisation/name only",
+    );
+  }
+  const revision = at === -1 ? undefined : parseRevision(text.slice(at + 1).replace(/\/$/, ""));
+  return { repository: { kind: prefixed ?? "model", name: parts.join("/") }, revision };
+}
+
+export function formatHubUri({ repository, revision }: HubUri): string {
+  if (repository === undefined) return "hf://";
+  const { kind, name } = repository;
+  const place = `hf://${kind === "model" ? "" : `${kind}s/`}${name}`;
+  if (revision === undefined) return place;
+  return `${place}@${specialRevision.test(revision) ? revision : encodeURIComponent(revision)}`;
+}
+
+function parseRevision(text: string): string {
+  const special = specialRevision.exec(text)?.[0];
+  const revision = special ?? decodeRevision(text.split("/", 1)[0] ?? "");
+  if ((special ?? text.split("/", 1)[0])?.length !== text.length) {
+    throw new HeadpondError(
+      "invalid",
+      "a mount shows a whole repository of the Hub: leave out the path behind the revision (a slash in a branch's name is written %2F)",
+    );
+  }
+  return revision;
+}
+
+function decodeRevision(text: string): string {
+  const revision = URL.canParse(`http://h/${text}`) ? safeDecode(text) : "";
+  // Names of Git have no spaces, control characters or any of ~^:?*[\ (git-check-ref-format).
+  const isName =
+    revision !== "" &&
+    revision.length <= revisionLengthMax &&
+    !/[\s\p{Cc}~^:?*[\\@#]|\.\.|^\/|\/$|\/\//u.test(revision);
+  if (isName) return revision;
+  throw new HeadpondError("invalid", "what follows the @ is no revision of the Hub: write a branch, a tag or a commit");
+}
+
+function safeDecode(text: string): string {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return "";
+  }
+}
+
+function notARepository(): HeadpondError {
+  const cure = "write hf://organisation/name, hf://datasets/organisation/name, or hf:// for all of them";
+  return new HeadpondError("invalid", `not a repository of the Hub: ${cure} (a token belongs into option token)`);
+}
+
+/** Of `models--org--name`. Undefined: no repository can have this directory. */
+export function repositoryOfDirectory(directory: string): HubRepository | undefined {
+  const [plural, ...parts] = directory.split("--");
+  const kind = kinds.find((each) => plural === `${each}s`);
+  if (kind === undefined || parts.length < 1 || parts.length > 2 || !parts.every((part) => namePart.test(part))) {
+    return undefined;
+  }
+  return { kind, name: parts.join("/") };
+}
+
+/** `/api/datasets/org/name`. */
+export function apiPath({ kind, name }: HubRepository): string {
+  return `/api/${kind}s/${name}`;
+}
+
+/** `/datasets/org/name/resolve/COMMIT`; a revision is one part of it, whatever it is called. */
+export function resolvePath({ kind, name }: HubRepository, revision: string): string {
+  return `${kind === "model" ? "" : `/${kind}s`}/${name}/resolve/${encodeURIComponent(revision)}`;
+}

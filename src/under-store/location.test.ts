@@ -1,0 +1,32 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { spotOfStore } from "./location.ts";
+
+const cases: readonly (readonly [uri: string, options: Readonly<Record<string, string>>, spot: string])[] = [
+  ["s3://models", { place: "GCP/us-central1", region: "us-east-1" }, "gcp/us-central1"],
+  ["s3://models", { region: "eu-west-1" }, "aws/eu-west-1"],
+  ["s3://models", {}, "internet"],
+  ["s3://models", { endpoint: "https://s3.eu-central-1.amazonaws.com" }, "aws/eu-central-1"],
+  ["s3://models", { endpoint: "https://account.r2.cloudflarestorage.com", region: "auto" }, "cloudflare/r2"],
+  ["s3://models", { endpoint: "http://minio.example:9000", region: "us-east-1" }, "internet"],
+  ["https://bucket.s3.us-west-2.amazonaws.com/models/", {}, "aws/us-west-2"],
+  ["https://objectstorage.us-ashburn-1.oraclecloud.com/n/x/b/y/o/", {}, "oci/us-ashburn-1"],
+  ["https://weights.example/models/", {}, "internet"],
+  ["hf://org/name", {}, "huggingface/hub"],
+  ["hf://org/name", { endpoint: "http://mirror.example" }, "internet"],
+  ["gs://models", {}, "internet"],
+  ["gs://models", { place: "us-central1" }, "gcp/us-central1"],
+  ["az://models@account.blob.core.windows.net", {}, "internet"],
+  ["file:///srv/models", {}, "local/local"],
+  ["headpond://other:7070/models", {}, "local/local"],
+  ["file:///srv/models", { place: "aws/us-east-1" }, "aws/us-east-1"],
+];
+
+test("a store is where its mount says, else where its address says, else on the internet", () => {
+  for (const [uri, options, spot] of cases) assert.equal(spotOfStore({ uri, options }), spot, uri);
+});
+
+test("a place that is none is refused with what to write", () => {
+  const options = { place: "aws/*" };
+  assert.throws(() => spotOfStore({ uri: "s3://models", options }), { code: "invalid", message: /cloud\/region/ });
+});

@@ -1,0 +1,45 @@
+/**
+ * Where an under store is, as prices see it: what the mount says, else what its address says, else `internet`. Nothing is asked of the
+ * store. Directories, other clusters and workers are on networks of one's own.
+ */
+
+import { parseSpot } from "../base/egress/price-input.ts";
+import { internet, ownNetwork, type Spot } from "../base/egress/prices.ts";
+
+type StorePlace = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
+
+/** Hosts of clouds; where the first group is, it is the region. */
+const hosts: readonly (readonly [pattern: RegExp, cloud: string, region?: string])[] = [
+  [/(?:^|\.)s3[.-](?:dualstack\.)?([a-z]{2}(?:-gov)?-[a-z]+-\d)\.amazonaws\.com$/, "aws"],
+  [/\.r2\.(?:cloudflarestorage\.com|dev)$/, "cloudflare", "r2"],
+  [/(?:^|\.)(?:huggingface\.co|hf\.co)$/, "huggingface", "hub"],
+  [/\.objectstorage\.([a-z0-9-]+)\.(?:oci\.customer-oci|oraclecloud)\.com$/, "oci"],
+  [/^objectstorage\.([a-z0-9-]+)\.oraclecloud\.com$/, "oci"],
+];
+
+/** Throws `invalid` for a `place` that is none. */
+export function spotOfStore({ uri, options }: StorePlace): Spot {
+  const { place, endpoint, region } = options;
+  if (place !== undefined) return parseSpot(place);
+  const scheme = /^[a-z0-9+]+/i.exec(uri)?.[0].toLowerCase();
+  if (scheme === "file" || scheme === "headpond" || scheme === "workers") return ownNetwork;
+  if (scheme === "hf") return endpoint === undefined ? spotOfHost("huggingface.co") : spotOfUrl(endpoint);
+  if (scheme === "http" || scheme === "https") return spotOfUrl(uri);
+  if (scheme !== "s3") return internet;
+  const named = endpoint === undefined ? internet : spotOfUrl(endpoint);
+  // Of other makers of S3 stores the region says nothing.
+  const isAmazon = endpoint === undefined || /\.amazonaws\.com(?::\d+)?\/?$/i.test(endpoint);
+  return named === internet && isAmazon && region !== undefined ? (`aws/${region.toLowerCase()}` as Spot) : named;
+}
+
+function spotOfUrl(text: string): Spot {
+  return spotOfHost(URL.parse(text)?.hostname ?? "");
+}
+
+function spotOfHost(host: string): Spot {
+  for (const [pattern, cloud, region] of hosts) {
+    const match = pattern.exec(host);
+    if (match !== null) return `${cloud}/${region ?? match[1]}` as Spot;
+  }
+  return internet;
+}

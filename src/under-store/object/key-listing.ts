@@ -1,0 +1,113 @@
+/**
+ * Listings of stores that know only keys, as pages of one directory: what the namespace cannot express is left out and counted, and each name
+ * is shown once. Where both `x` and `x/y` exist, the object `x` is seen, and what is below `x/` is not.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { ContentDigest } from "../../base/file.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { UnderStoreMetrics } from "../metrics.ts";
+import { compareEntries, isValidName, type ListEntry, type ListPage } from "../under-store.ts";
+
+export type ListedKey = {
+  /** The whole key, also what is outside of the mount. */
+  readonly objectKey: string;
+  readonly sizeBytes: number;
+  /** Undefined: the store names none. */
+  readonly etag: string | undefined;
+  readonly modifiedMs: number;
+  readonly digest?: ContentDigest;
+};
+
+/**
+ * Names of files seen, each the beginning of the next and of whatever follows: only they can turn up again as a
+ * directory. At most as many as a name has bytes.
+ */
+type CoveredFiles = readonly string[];
+
+/** Where a listing goes on. `from`: in the store's own words, as JSON. */
+export type KeyPosition<From> = { readonly from?: From; readonly coveredFiles: CoveredFiles };
+
+export class KeyListing<From> {
+  readonly #uri: string;
+  readonly #logger: Logger;
+  readonly #metrics: UnderStoreMetrics;
+
+  constructor({
+    uri,
+    logger,
+    metrics,
+  }: { readonly uri: string; readonly logger: Logger; readonly metrics: UnderStoreMetrics }) {
+    this.#uri = uri;
+    this.#logger = logger;
+    this.#metrics = metrics;
+  }
+
+  /** Takes a continuation apart. Throws `invalid` for one that is not ours. */
+  resume(continuation: string | undefined): KeyPosition<From> {
+    if (continuation === undefined) return { coveredFiles: [] };
+    try {
+      const [from, ...coveredFiles] = JSON.parse(continuation) as [From, ...string[]];
+      if (from && coveredFiles.every((name) => typeof name === "string")) return { from, coveredFiles };
+    } catch {
+      // Falls through to the refusal.
+    }
+    throw new HeadpondError("invalid", `not a continuation of a listing of ${this.#uri}`);
+  }
+
+  /** `prefix`: what all keys begin with; `directories`: whole keys, with a slash at the end; `next`: undefined on the last page. */
+  page(
+    { directoryKey, prefix }: { readonly directoryKey: string; readonly prefix: string },
+    listed: {
+      readonly files: readonly ListedKey[];
+      readonly directories: readonly string[];
+      readonly next: From | undefined;
+    },
+    { coveredFiles: coveredBefore }: KeyPosition<From>,
+  ): ListPage {
+    const entries: ListEntry[] = [];
+    let skipped = 0;
+    const skip = (key: string, why: string): void => {
+      skipped++;
+      this.#logger.warn("under store: skipped a name", { uri: this.#uri, objectKey: key, why });
+    };
+    const childKey = (name: string): string => (directoryKey === "" ? name : `${directoryKey}/${name}`);
+    for (const { objectKey, sizeBytes, etag, modifiedMs, digest } of listed.files) {
+      const name = objectKey.slice(prefix.length);
+      // The object that stands for the directory itself.
+      if (name === "") continue;
+      if (!isValidName(name)) {
+        skip(objectKey, "not a possible name");
+        continue;
+      }
+      const key = childKey(name);
+      if (etag === undefined) skip(key, "the store gives neither ETag nor time: changes could not be seen");
+      else entries.push({ kind: "file", info: { key, sizeBytes, etag, modifiedMs, ...(digest && { digest }) } });
+    }
+    for (const directory of listed.directories) {
+      if (directory === prefix) continue;
+      const name = directory.slice(prefix.length, -1);
+      if (isValidName(name)) entries.push({ kind: "directory", key: childKey(name) });
+      else skip(directory, "not a possible name");
+    }
+    entries.sort(compareEntries);
+    let coveredFiles = coveredBefore;
+    const visible = entries.filter((entry) => {
+      const key = entry.kind === "file" ? entry.info.key : entry.key;
+      coveredFiles = coveredFiles.filter((file) => key.startsWith(file));
+      if (entry.kind === "directory" && coveredFiles.includes(key)) {
+        skip(`${key}/`, "an object of the same name exists");
+        return false;
+      }
+      if (entry.kind === "file") coveredFiles = [...coveredFiles, key];
+      return true;
+    });
+    if (skipped > 0) this.#metrics.skippedNames(skipped, { store: this.#uri });
+    const { next } = listed;
+    return {
+      entries: visible,
+      skipped,
+      ...(next === undefined ? {} : { next: JSON.stringify([next, ...coveredFiles]) }),
+    };
+  }
+}

@@ -1,0 +1,64 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import { Random } from "../../base/random.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { underStoreMetrics } from "../metrics.ts";
+import { RequestGate } from "./gate.ts";
+
+const clock = new ManualClock();
+
+function gateOf(store: string, place: string | undefined, requestsMax: number): RequestGate {
+  const metrics = underStoreMetrics(new Metrics());
+  const limits = { requestsMax };
+  return new RequestGate({ clock, random: new Random(1), metrics, store, limits, ...(place && { place }) });
+}
+
+/** Requests that run until `end`. */
+function ask(gate: RequestGate, count: number): { readonly begun: () => number; readonly end: () => Promise<void> } {
+  const { promise: answered, resolve: answer } = Promise.withResolvers<void>();
+  let begun = 0;
+  const requests = Array.from({ length: count }, () =>
+    gate.run("read", undefined, () => {
+      begun++;
+      return answered;
+    }),
+  );
+  const end = async (): Promise<void> => {
+    answer();
+    await Promise.all(requests);
+  };
+  return { begun: () => begun, end };
+}
+
+test("stores of one place have their requests under way together, and the lowest limit counts", async () => {
+  const [all, prod, other] = [gateOf("s3://b", "b", 8), gateOf("s3://b/prod", "b", 4), gateOf("s3://c", "c", 8)];
+  const requests = [ask(all, 3), ask(prod, 3), ask(other, 8)];
+  await clock.advance(1);
+  assert.deepEqual(
+    requests.map(({ begun }) => begun()),
+    [3, 1, 8],
+  );
+  prod.close();
+  await clock.advance(1);
+  assert.equal(all.allowance, 8, "who has gone limits nobody");
+  assert.equal(requests[1]?.begun(), 3);
+  for (const { end } of requests) await end();
+});
+
+test("a pause that one store was asked for holds for all of its place, and for nobody else", async () => {
+  const [all, prod, other] = [gateOf("s3://b", "b", 8), gateOf("s3://b/prod", "b", 8), gateOf("s3://c", "c", 8)];
+  let turns = 0;
+  const throttled = all.run("read", undefined, async () => {
+    if (turns++ === 0) throw new HeadpondError("overloaded", "slowly", { details: { retryAfterMs: 1000 } });
+  });
+  await clock.advance(1);
+  const requests = [ask(prod, 8), ask(other, 8)];
+  await clock.advance(900);
+  assert.deepEqual([requests[0]?.begun(), requests[1]?.begun()], [0, 8]);
+  await clock.advance(5000);
+  assert.equal(requests[0]?.begun(), 4, "half as many as before");
+  for (const { end } of requests) await end();
+  await throttled;
+});

@@ -1,0 +1,262 @@
+/**
+ * S3 and what speaks its protocol, as an `ObjectUnderStore`. Bulk bytes come through our own HTTP client, everything else through the SDK.
+ */
+
+import {
+  DeleteObjectCommand,
+  HeadObjectCommand,
+  type HeadObjectCommandOutput,
+  ListObjectsCommand,
+  ListObjectsV2Command,
+  PutObjectCommand,
+} from "@aws-sdk/client-s3";
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import type { ContentDigest } from "../../base/file.ts";
+import type { AddressGuard } from "../../io/address-guard.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpClient } from "../../io/http/client.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { UnderStoreMetrics } from "../metrics.ts";
+import type { ListedKey } from "../object/key-listing.ts";
+import {
+  type ObjectListOptions,
+  type ObjectPage,
+  type ObjectProtocol,
+  ObjectUnderStore,
+  type RangeAnswer,
+  type StoredObject,
+} from "../object/object-store.ts";
+import type { RequestGate } from "../requests/gate.ts";
+import { contentCoding, httpDateMs } from "../requests/http-headers.ts";
+import type { HttpHeaders } from "../requests/range-reader.ts";
+import type { WriteOptions } from "../under-store.ts";
+import { S3Connection } from "./connection.ts";
+import { failureOfBody } from "./errors.ts";
+import { contentIdentity, type ListPosition, s3Page } from "./listing.ts";
+import { partSizeBytesDefault, type S3Settings, s3Uri } from "./settings.ts";
+import { S3Upload } from "./upload.ts";
+
+export type S3UnderStoreDependencies = {
+  readonly settings: S3Settings;
+  readonly partSizeBytes?: number;
+  /** Larger objects are copied in parts when they are renamed. */
+  readonly copySizeBytesMax?: number;
+  readonly gate: RequestGate;
+  /** Closed with the store. */
+  readonly http: HttpClient;
+  /** Where requests of the SDK must not go; `http` has its own. */
+  readonly guard?: AddressGuard | undefined;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly metrics: UnderStoreMetrics;
+};
+
+export class S3UnderStore extends ObjectUnderStore {
+  constructor(dependencies: S3UnderStoreDependencies) {
+    const { settings, gate, logger, metrics } = dependencies;
+    const { prefix, requestTimeoutMs } = settings;
+    const protocol = new S3Objects(dependencies);
+    super({ uri: s3Uri(settings), prefix, protocol, gate, requestTimeoutMs, logger, metrics });
+  }
+}
+
+class S3Objects implements ObjectProtocol {
+  /** S3's own limit. */
+  readonly listPageMax = 1000;
+  readonly digestsByHead = true;
+  readonly #connection: S3Connection;
+  readonly #gate: RequestGate;
+  readonly #http: HttpClient;
+  readonly #clock: Clock;
+  readonly #upload: S3Upload;
+  readonly #bucket: string;
+  readonly #requestTimeoutMs: number;
+
+  constructor({
+    settings,
+    partSizeBytes,
+    copySizeBytesMax,
+    gate,
+    http,
+    guard,
+    clock,
+    logger,
+  }: S3UnderStoreDependencies) {
+    // Keys are whole here.
+    const connection = new S3Connection({ ...settings, prefix: "" }, clock, guard);
+    this.#connection = connection;
+    this.#gate = gate;
+    this.#http = http;
+    this.#clock = clock;
+    this.#upload = new S3Upload({
+      connection,
+      gate,
+      logger,
+      partSizeBytes: partSizeBytes ?? partSizeBytesDefault,
+      ...(copySizeBytesMax === undefined ? {} : { copySizeBytesMax }),
+    });
+    this.#bucket = settings.bucket;
+    this.#requestTimeoutMs = settings.requestTimeoutMs;
+  }
+
+  async list(prefix: string, { limit, isDeep, from, signal }: ObjectListOptions): Promise<ObjectPage> {
+    const position = from === undefined ? undefined : (JSON.parse(from) as ListPosition);
+    const request = {
+      Bucket: this.#bucket,
+      Prefix: prefix,
+      ...(isDeep ? {} : { Delimiter: "/" }),
+      EncodingType: "url" as const,
+      MaxKeys: limit,
+    };
+    const { client } = this.#connection;
+    const output = await this.#call("list", prefix, signal, (sending) => {
+      if (position !== undefined && "marker" in position) {
+        return client.send(new ListObjectsCommand({ ...request, Marker: position.marker }), sending);
+      }
+      const token = position === undefined ? {} : { ContinuationToken: position.token };
+      return client.send(new ListObjectsV2Command({ ...request, ...token }), sending);
+    });
+    return s3Page(output, position);
+  }
+
+  async head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | undefined> {
+    const command = new HeadObjectCommand({ Bucket: this.#bucket, Key: objectKey, ChecksumMode: "ENABLED" });
+    let output: HeadObjectCommandOutput;
+    try {
+      output = await this.#call("head", objectKey, signal, (sending) => this.#connection.client.send(command, sending));
+    } catch (error) {
+      // A HEAD cannot say whether key or bucket is missing; the listing that follows can.
+      if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
+      throw error;
+    }
+    const sizeBytes = output.ContentLength ?? (await this.#listedSize(objectKey, signal));
+    const modifiedMs = output.LastModified?.getTime() ?? 0;
+    const etag = contentIdentity(output.ETag, modifiedMs, sizeBytes);
+    if (etag === undefined) throw noIdentity(objectKey);
+    const digest = digestOf(output);
+    return { objectKey, sizeBytes, etag, modifiedMs, ...(digest === undefined ? {} : { digest }) };
+  }
+
+  isEtag(): boolean {
+    return true;
+  }
+
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+    const request = await this.#connection.signedGet(objectKey, {
+      range,
+      ...(isOfS3(etag) ? { "if-match": etag } : {}),
+    });
+    const idleTimeoutMs = this.#requestTimeoutMs;
+    return {
+      response: await this.#http.request({ ...request, method: "GET", idleTimeoutMs, signal }),
+      refused: ({ status, headers, body }) => this.#connection.failure(failureOfBody(status, headers, body), objectKey),
+    };
+  }
+
+  etagOf(headers: HttpHeaders, totalBytes: number | undefined): string | undefined {
+    return contentIdentity(headers["etag"], httpDateMs(headers["last-modified"]), totalBytes ?? 0);
+  }
+
+  /** S3 keeps the header as a note of the writer's, and never encodes. A proxy that does marks the ETag as weak. */
+  isStoredSo(headers: HttpHeaders): boolean {
+    return contentCoding(headers) === "" || !headers["etag"]?.startsWith("W/");
+  }
+
+  async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
+    throwIfCancelled(options.signal);
+    const written = await this.#upload.write(objectKey, options);
+    const found = await this.head(objectKey, options.signal);
+    const etag = written.etag ?? found?.etag;
+    if (found !== undefined && found.etag === etag) return found;
+    if (etag === undefined) throw noIdentity(objectKey);
+    // Somebody has replaced it since. Ours did exist: what is told is what was written.
+    return { objectKey, etag, sizeBytes: written.sizeBytes, modifiedMs: Math.floor(this.#clock.wallMs()) };
+  }
+
+  copy(
+    { objectKey, sizeBytes, etag = "" }: ListedKey,
+    targetKey: string,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const source = { objectKey, sizeBytes, etag: isOfS3(etag) ? etag : undefined };
+    return this.#upload.copy(objectKey, source, targetKey, signal);
+  }
+
+  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const command = new DeleteObjectCommand({ Bucket: this.#bucket, Key: objectKey });
+    try {
+      await this.#call("delete", objectKey, signal, (sending) => this.#connection.client.send(command, sending));
+    } catch (error) {
+      const isGone =
+        isHeadpondError(error, "not-found", "not-a-directory") && !error.message.includes("bucket does not");
+      if (!isGone) throw error;
+    }
+  }
+
+  async makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void> {
+    const command = new PutObjectCommand({ Bucket: this.#bucket, Key: directory, Body: new Uint8Array() });
+    await this.#call("put", directory, signal, (sending) => this.#connection.client.send(command, sending));
+  }
+
+  async removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean> {
+    await this.remove(directory, signal);
+    return true;
+  }
+
+  async close(): Promise<void> {
+    this.#connection.close();
+    await this.#http.close();
+  }
+
+  /** Of an object of which the store leaves out the size when it is asked for it alone: proxies do. */
+  async #listedSize(objectKey: string, signal: AbortSignal | undefined): Promise<number> {
+    const { files } = await this.list(objectKey, { limit: 1, isDeep: false, from: undefined, signal });
+    const found = files.find((each) => each.objectKey === objectKey);
+    if (found !== undefined) return found.sizeBytes;
+    throw new HeadpondError(
+      "under-store",
+      `s3 bucket ${this.#bucket}: the store does not tell the size of ${objectKey}`,
+    );
+  }
+
+  async #call<T>(
+    operation: string,
+    key: string,
+    signal: AbortSignal | undefined,
+    send: (options: { readonly abortSignal?: AbortSignal }) => Promise<T>,
+  ): Promise<T> {
+    return this.#gate.run(operation, signal, async () => {
+      try {
+        return await send(signal === undefined ? {} : { abortSignal: signal });
+      } catch (error) {
+        throw this.#connection.error(error, key);
+      }
+    });
+  }
+}
+
+/** Not made up by us, of a time and a size. */
+function isOfS3(etag: string): boolean {
+  return etag.startsWith('"');
+}
+
+function noIdentity(key: string): HeadpondError {
+  const message = `the store gives neither ETag nor time of ${key}: it cannot tell contents apart`;
+  return new HeadpondError("under-store", message, { retryable: false });
+}
+
+/** A checksum of the whole content. Those of a multipart upload may be checksums of checksums: they say nothing here. */
+function digestOf(output: HeadObjectCommandOutput): ContentDigest | undefined {
+  const isOfParts =
+    output.ChecksumType === "COMPOSITE" ||
+    /-\d+"?$/.test(output.ChecksumSHA256 ?? output.ChecksumCRC32C ?? output.ChecksumCRC32 ?? "");
+  if (isOfParts) return undefined;
+  if (output.ChecksumSHA256) return { algorithm: "sha256", value: hexOf(output.ChecksumSHA256) };
+  if (output.ChecksumCRC32C) return { algorithm: "crc32c", value: hexOf(output.ChecksumCRC32C) };
+  if (output.ChecksumCRC32) return { algorithm: "crc32", value: hexOf(output.ChecksumCRC32) };
+  return output.ChecksumCRC64NVME ? { algorithm: "crc64nvme", value: hexOf(output.ChecksumCRC64NVME) } : undefined;
+}
+
+function hexOf(base64: string): string {
+  return Buffer.from(base64, "base64").toString("hex");
+}

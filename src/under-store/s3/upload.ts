@@ -1,0 +1,315 @@
+/**
+ * Writing to S3: a small body in one request, a larger one in parts, a few at once. Either way the object appears whole or
+ * not at all; the parts of an upload that fails are deleted. Memory: `partsActiveMax + 1` parts.
+ */
+
+import {
+  AbortMultipartUploadCommand,
+  CompleteMultipartUploadCommand,
+  CopyObjectCommand,
+  CreateMultipartUploadCommand,
+  HeadObjectCommand,
+  PutObjectCommand,
+  UploadPartCommand,
+  UploadPartCopyCommand,
+} from "@aws-sdk/client-s3";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
+import type { Logger } from "../../io/logger.ts";
+import { inParts, sendPieces, smallOrParts } from "../object/body-parts.ts";
+import type { RequestGate } from "../requests/gate.ts";
+import { bodyChunks, type WriteOptions } from "../under-store.ts";
+import { encodeKey, type S3Connection } from "./connection.ts";
+import { errorOfWrite, failureOfSdk } from "./errors.ts";
+
+const copySizeBytesMaxDefault = 5 * 1024 * MiB;
+const partsMax = 10_000;
+const partsActiveMax = 4;
+
+export type S3UploadDependencies = {
+  readonly connection: S3Connection;
+  readonly gate: RequestGate;
+  readonly logger: Logger;
+  readonly partSizeBytes: number;
+  /** Larger objects are copied in parts. */
+  readonly copySizeBytesMax?: number;
+};
+
+/** Names one write for ever, in the metadata of what it made. */
+type WriteMark = string;
+/** Name of the metadata; the store puts `x-amz-meta-` before it. */
+const markName = "headpond-write";
+
+export type Written = { readonly etag: string | undefined; readonly sizeBytes: number };
+type Committed = { readonly ETag?: string | undefined };
+type Commit = {
+  readonly operation: "put" | "complete-upload";
+  readonly signal: AbortSignal | undefined;
+  readonly send: () => Promise<Committed>;
+};
+
+type ObjectTarget = { readonly Bucket: string; readonly Key: string };
+type UploadPart = { readonly UploadId: string | undefined; readonly PartNumber: number };
+
+export class S3Upload {
+  readonly #connection: S3Connection;
+  readonly #gate: RequestGate;
+  readonly #logger: Logger;
+  readonly #partSizeBytes: number;
+  readonly #copySizeBytesMax: number;
+
+  constructor({ connection, gate, logger, partSizeBytes, copySizeBytesMax }: S3UploadDependencies) {
+    this.#connection = connection;
+    this.#gate = gate;
+    this.#logger = logger;
+    this.#partSizeBytes = partSizeBytes;
+    this.#copySizeBytesMax = copySizeBytesMax ?? copySizeBytesMaxDefault;
+  }
+
+  /** What was written: its size, and its etag if the store told. */
+  async write(key: string, options: WriteOptions): Promise<Written> {
+    let sizeBytes = 0;
+    const count = (bytes: number): void => {
+      sizeBytes += bytes;
+    };
+    const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / partsMax));
+    const etag = await this.#writeParts(key, inParts(bodyChunks(key, options), partSizeBytes, count), options);
+    return { etag, sizeBytes };
+  }
+
+  async #writeParts(
+    key: string,
+    parts: AsyncGenerator<Uint8Array>,
+    options: WriteOptions,
+  ): Promise<string | undefined> {
+    try {
+      const body = await smallOrParts(parts);
+      if ("whole" in body) return await this.#put(key, body.whole, options);
+      const target = this.#target(key);
+      return await this.#multipart(key, target, body.parts, options, async (piece, part, signal) => {
+        const command = new UploadPartCommand({ ...target, ...part, Body: piece, ContentLength: piece.length });
+        const { client } = this.#connection;
+        return (await this.#call("put-part", key, signal, () => client.send(command, sending(signal)))).ETag;
+      });
+    } finally {
+      await parts.return(undefined);
+    }
+  }
+
+  async #put(key: string, body: Uint8Array, { ifAbsent = false, signal }: WriteOptions): Promise<string | undefined> {
+    const mark = newMark();
+    const command = new PutObjectCommand({
+      ...this.#target(key),
+      Body: body,
+      ContentLength: body.length,
+      Metadata: { [markName]: mark },
+      ...(ifAbsent ? { IfNoneMatch: "*" } : {}),
+    });
+    const send = (): Promise<Committed> => this.#connection.client.send(command, sending(signal));
+    return this.#commit(key, mark, ifAbsent, { operation: "put", signal, send });
+  }
+
+  /** Within the bucket, by the store itself; `source.etag` is what must be copied. */
+  async copy(
+    key: string,
+    source: { readonly objectKey: string; readonly sizeBytes: number; readonly etag: string | undefined },
+    targetKey: string,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const { client, place } = this.#connection;
+    const target = { Bucket: place.bucket, Key: targetKey };
+    const CopySource = encodeKey(`${place.bucket}/${source.objectKey}`);
+    const from = { CopySource, ...(source.etag === undefined ? {} : { CopySourceIfMatch: source.etag }) };
+    if (source.sizeBytes <= this.#copySizeBytesMax) {
+      const command = new CopyObjectCommand({ ...target, ...from });
+      await this.#call("copy", key, signal, () => client.send(command, sending(signal)));
+      return;
+    }
+    const pieceBytes = Math.max(this.#partSizeBytes, Math.ceil(source.sizeBytes / partsMax));
+    const pieces = async function* (): AsyncGenerator<string> {
+      for (let first = 0; first < source.sizeBytes; first += pieceBytes) {
+        yield `bytes=${first}-${Math.min(first + pieceBytes, source.sizeBytes) - 1}`;
+      }
+    };
+    await this.#multipart(key, target, pieces(), { signal }, async (piece, part, partSignal) => {
+      const command = new UploadPartCopyCommand({ ...target, ...from, ...part, CopySourceRange: piece });
+      const answer = await this.#call("copy-part", key, partSignal, () => client.send(command, sending(partSignal)));
+      return answer.CopyPartResult?.ETag;
+    });
+  }
+
+  /** An upload of which `send` puts the pieces, a few at once. Returns the etag of the whole. */
+  async #multipart<Piece>(
+    key: string,
+    target: ObjectTarget,
+    pieces: AsyncGenerator<Piece>,
+    { ifAbsent = false, signal }: Pick<WriteOptions, "ifAbsent" | "signal">,
+    send: (piece: Piece, part: UploadPart, partSignal: AbortSignal) => Promise<string | undefined>,
+  ): Promise<string | undefined> {
+    const { client } = this.#connection;
+    const mark = newMark();
+    const creation = new CreateMultipartUploadCommand({ ...target, Metadata: { [markName]: mark } });
+    const { UploadId } = await this.#call("create-upload", key, signal, () => client.send(creation, sending(signal)));
+    try {
+      const Parts = await sendPieces(pieces, partsActiveMax, signal, async (piece, PartNumber, partSignal) => {
+        if (PartNumber > partsMax) {
+          throw new HeadpondError(
+            "invalid",
+            `${key} is longer than ${partsMax} parts: announce its size or raise partSize`,
+          );
+        }
+        const ETag = await send(piece, { UploadId, PartNumber }, partSignal);
+        if (ETag) return { PartNumber, ETag };
+        throw new HeadpondError("unsupported", `the store gave no ETag for a part of ${key}: it cannot be completed`);
+      });
+      const command = new CompleteMultipartUploadCommand({
+        ...target,
+        UploadId,
+        MultipartUpload: { Parts: [...Parts] },
+        ...(ifAbsent ? { IfNoneMatch: "*" } : {}),
+      });
+      const complete = (): Promise<Committed> => client.send(command, sending(signal));
+      return await this.#commit(key, mark, ifAbsent, { operation: "complete-upload", signal, send: complete });
+    } catch (error) {
+      // After an unknown outcome this either cleans up or finds the upload completed; it cannot harm the object.
+      await this.#abort(key, target, UploadId);
+      throw error;
+    }
+  }
+
+  async #abort(key: string, target: ObjectTarget, UploadId: string | undefined): Promise<void> {
+    try {
+      await this.#call("abort-upload", key, undefined, () =>
+        this.#connection.client.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
+      );
+    } catch (error) {
+      this.#logger.warn("under store: parts of a failed upload could not be deleted", {
+        key,
+        uploadId: UploadId,
+        error,
+      });
+    }
+  }
+
+  /**
+   * The request that makes the object appear; returns its etag. If its answer is lost, the object itself tells by the mark
+   * of its write whether this one took effect: trying again is safe, and nobody is told that it lost against itself.
+   */
+  async #commit(key: string, mark: WriteMark, ifAbsent: boolean, options: Commit): Promise<string | undefined> {
+    const { operation, signal, send } = options;
+    let wasSent = false;
+    let mayHaveHappened = false;
+    let wasConflict = false;
+    try {
+      return await this.#gate.run(operation, signal, async () => {
+        try {
+          wasSent = true;
+          return s3Etag((await send()).ETag);
+        } catch (error) {
+          const ours = errorOfWrite(this.#connection.error(error, key), failureOfSdk(error));
+          if (signal?.aborted) throw ours;
+          const isRefused = ours.code === "version-mismatch" && ifAbsent;
+          const isGone = ours.code === "not-found" && operation === "complete-upload";
+          if (isConflict(error)) wasConflict = true;
+          else if (isAmbiguous(ours, error)) mayHaveHappened = true;
+          const isUnclear = mayHaveHappened || (wasConflict && isGone);
+          if (isRefused && !isUnclear) throw this.#alreadyExists(key);
+          if (!isUnclear || !(isRefused || isGone || isAmbiguous(ours, error))) throw ours;
+          const found = await this.#findWrite(key, mark, signal);
+          if (found === "of another" && ifAbsent) throw this.#alreadyExists(key);
+          if (found === undefined || found === "of another") throw ours;
+          return found.etag;
+        }
+      });
+    } catch (error) {
+      if (signal?.aborted && wasSent) {
+        throw new HeadpondError("cancelled", `writing ${key} was cancelled on its way`, {
+          cause: error,
+          outcome: "unknown",
+        });
+      }
+      if (!isHeadpondError(error) || error.code === "already-exists") throw error;
+      if (mayHaveHappened) throw unknownOutcome(key, error);
+      // The store has thrown the parts away: "re-initiate the upload" is the advice for this conflict (CompleteMultipartUpload).
+      if (wasConflict && error.code === "not-found") {
+        const message = `another write of ${key} was under way, and won or was removed: write it again`;
+        throw new HeadpondError("under-store", message, { cause: error });
+      }
+      throw error;
+    }
+  }
+
+  /** Whether the object is what the write with this mark made. */
+  async #findWrite(
+    key: string,
+    mark: WriteMark,
+    signal: AbortSignal | undefined,
+  ): Promise<{ readonly etag: string | undefined } | "of another" | undefined> {
+    try {
+      const { ETag, Metadata } = await this.#connection.client.send(
+        new HeadObjectCommand(this.#target(key)),
+        sending(signal),
+      );
+      return Metadata?.[markName] === mark ? { etag: s3Etag(ETag) } : "of another";
+    } catch {
+      // Absent, or not to be had: the write is tried again, or its outcome stays unknown.
+      return undefined;
+    }
+  }
+
+  #alreadyExists(key: string): HeadpondError {
+    return new HeadpondError("already-exists", `${key} already exists in bucket ${this.#connection.place.bucket}`);
+  }
+
+  async #call<T>(operation: string, key: string, signal: AbortSignal | undefined, send: () => Promise<T>): Promise<T> {
+    return this.#gate.run(operation, signal, async () => {
+      try {
+        return await send();
+      } catch (error) {
+        throw this.#connection.error(error, key);
+      }
+    });
+  }
+
+  #target(key: string): ObjectTarget {
+    return { Bucket: this.#connection.place.bucket, Key: this.#connection.objectKey(key) };
+  }
+}
+
+/** Whether a failed request may have taken effect all the same. A conflict with another and a refused connection did not. */
+function isAmbiguous(ours: HeadpondError, sdkError: unknown): boolean {
+  if (ours.code !== "under-store" || !ours.retryable || isConflict(sdkError)) return false;
+  const { code, $metadata } = sdkError as SdkError;
+  const status = $metadata?.httpStatusCode ?? 0;
+  // What the store refuses, it did not do.
+  return (status === 0 || status >= 500 || status === 408) && code !== "ECONNREFUSED" && code !== "ENOTFOUND";
+}
+
+/** Another write of the same key was under way (409): "ConditionalRequestConflict", "OperationAborted". */
+function isConflict(sdkError: unknown): boolean {
+  return (sdkError as SdkError).$metadata?.httpStatusCode === 409;
+}
+
+type SdkError = { readonly code?: string; readonly $metadata?: { readonly httpStatusCode?: number } };
+
+function newMark(): WriteMark {
+  return crypto.randomUUID();
+}
+
+function unknownOutcome(key: string, cause: HeadpondError): HeadpondError {
+  return new HeadpondError("unknown-outcome", `it is not known whether ${key} was written: ${cause.message}`, {
+    cause,
+  });
+}
+
+function sending(signal: AbortSignal | undefined): { readonly abortSignal?: AbortSignal } {
+  return signal === undefined ? {} : { abortSignal: signal };
+}
+
+/**
+ * An ETag as S3 writes it. Others leave out the quotes, in listings or everywhere, and proxies mark as weak what they pass on. Undefined: there is none.
+ */
+export function s3Etag(etag: string | undefined): string | undefined {
+  const plain = etag?.replace(/^W\//, "").replaceAll('"', "");
+  return plain ? `"${plain}"` : undefined;
+}

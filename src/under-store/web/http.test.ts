@@ -1,0 +1,245 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import {
+  bytesOf,
+  fileAt,
+  holdsUnderStoreContract,
+  listAll,
+  readBytes,
+  rejectsWith,
+} from "../../testing/contracts/under-store.ts";
+import { type HttpTraits, ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
+import { openUnderStore, type UnderStoreOptions } from "../open.ts";
+import { entryOrderKey, type UnderStore } from "../under-store.ts";
+import { parseIndex } from "./http-index.ts";
+
+function openHttp(uri: string, options: UnderStoreOptions = {}): Promise<UnderStore> {
+  const clock = new NodeClock();
+  const common = { disk: new NodeDisk(), clock, logger: silentLogger, metrics: new Metrics(), environment: {} };
+  return openUnderStore(uri, options, common);
+}
+
+const servers: readonly [name: string, traits: Partial<HttpTraits>][] = [
+  ["http", {}],
+  ["http with a listing in JSON", { index: "json" }],
+  ["http without HEAD", { head: false }],
+  ["http with weak etags", { etags: "weak" }],
+  ["http with times only", { etags: "none" }],
+  ["http without ranges", { ranges: false, etags: "none" }],
+];
+
+for (const [name, traits] of servers) {
+  holdsUnderStoreContract({
+    name,
+    writable: false,
+    open: async () => {
+      const server = await ScriptedHttpServer.start(traits);
+      const store = await openHttp(server.origin);
+      const seed = async (key: string, bytes: Uint8Array): Promise<void> => server.put(`/${key}`, bytes);
+      const close = async (): Promise<void> => {
+        await store.close();
+        await server.close();
+      };
+      return { store, seed, close };
+    },
+  });
+}
+
+async function withServer(
+  body: (server: ScriptedHttpServer, store: UnderStore) => Promise<void>,
+  { traits = {}, options = {} }: { readonly traits?: Partial<HttpTraits>; readonly options?: UnderStoreOptions } = {},
+): Promise<void> {
+  const server = await ScriptedHttpServer.start(traits);
+  const store = await openHttp(`${server.origin}/m/`, options);
+  try {
+    await body(server, store);
+  } finally {
+    await store.close();
+    await server.close();
+  }
+}
+
+test("http: a server that ignores ranges is used for small files and refused for large ones", async () => {
+  await withServer(
+    async (server, store) => {
+      server.put("/m/large", new Uint8Array(17 * 1024 * 1024));
+      const { etag } = await fileAt(store, "large");
+      const error = await rejectsWith("unsupported", readBytes(store, "large", { position: 0, length: 10, etag }));
+      assert.match(error.message, /ignores ranges/);
+      server.put("/m/small", new Uint8Array(1000));
+      const { etag: small } = await fileAt(store, "small");
+      const came = { used: 0, unused: 0 };
+      const onChunk = (chunk: Uint8Array): void => void (came.used += chunk.length);
+      const onUnused = (bytes: number): void => void (came.unused += bytes);
+      await store.read("small", { position: 990, length: 10, etag: small, onChunk, onUnused });
+      assert.deepEqual(came, { used: 10, unused: 990 }, "all that came is told of");
+    },
+    { traits: { ranges: false } },
+  );
+});
+
+test("http: a file that is stored encoded is read as it is stored, and one that is encoded unasked is not", async () => {
+  await withServer(async (server, store) => {
+    const headers = { "content-encoding": "x-gzip" };
+    server.put("/m/model.tar.gz", bytesOf("as stored"));
+    server.inject({ kind: "headers", headers }, { method: "HEAD" });
+    const { etag, sizeBytes } = await fileAt(store, "model.tar.gz");
+    server.inject({ kind: "headers", headers });
+    const whole = { position: 0, length: sizeBytes, etag };
+    assert.equal(String(await readBytes(store, "model.tar.gz", whole)), "as stored");
+    assert.match(String(server.requests.at(-1)?.headers["if-match"]), /^"[0-9a-f]+"$/);
+    server.inject({ kind: "headers", headers });
+    const plain = await fileAt(store, "model.tar.gz");
+    await rejectsWith("unsupported", readBytes(store, "model.tar.gz", { ...whole, etag: plain.etag }));
+  });
+});
+
+test("http: a directory that cannot be listed says what to do", async () => {
+  await withServer(
+    async (server, store) => {
+      server.put("/m/f", bytesOf("x"));
+      assert.match((await rejectsWith("unsupported", store.list(""))).message, /switch on listings/);
+      assert.equal((await fileAt(store, "f")).sizeBytes, 1);
+    },
+    { traits: { index: "none" } },
+  );
+});
+
+test("http: credentials go to the server of the mount, and to no other that it redirects to", async () => {
+  const elsewhere = await ScriptedHttpServer.start();
+  elsewhere.put("/blob", bytesOf("moved"));
+  const options = { authorization: "Bearer hidden-token" };
+  await withServer(
+    async (server, store) => {
+      const redirect = { kind: "status", status: 302, headers: { location: `${elsewhere.origin}/blob` } } as const;
+      server.inject(redirect, { method: "HEAD" });
+      server.inject(redirect);
+      const { etag } = await fileAt(store, "f");
+      assert.equal(String(await readBytes(store, "f", { position: 0, length: 5, etag })), "moved");
+      assert.deepEqual(
+        new Set(server.requests.map(({ headers }) => headers.authorization)),
+        new Set(["Bearer hidden-token"]),
+      );
+      assert.deepEqual(new Set(elsewhere.requests.map(({ headers }) => headers.authorization)), new Set([undefined]));
+      assert.doesNotMatch(store.uri, /hidden/);
+    },
+    { options },
+  );
+  await elsewhere.close();
+});
+
+test("http: too many redirects end in an error", async () => {
+  await withServer(async (server, store) => {
+    server.inject({ kind: "status", status: 302, headers: { location: "/m/g" } }, { method: "HEAD", times: 100 });
+    await rejectsWith("under-store", store.head("f"));
+    assert.ok(server.requests.length <= 6, `${server.requests.length} requests`);
+  });
+});
+
+test("http: denied, missing and throttled are told apart", async () => {
+  await withServer(async (server, store) => {
+    server.put("/m/f", bytesOf("x"));
+    server.inject({ kind: "status", status: 401 }, { method: "HEAD" });
+    server.inject({ kind: "status", status: 401 });
+    await rejectsWith("denied", store.head("f"));
+    server.inject({ kind: "status", status: 429, headers: { "retry-after": "0" } }, { method: "HEAD", times: 2 });
+    assert.equal((await fileAt(store, "f")).sizeBytes, 1);
+    server.inject({ kind: "status", status: 503, headers: { "retry-after": "3600" } }, { method: "HEAD" });
+    assert.equal((await rejectsWith("overloaded", store.head("f"))).details?.["retryAfterMs"], 3_600_000);
+  });
+});
+
+test("http: a body that is encoded unasked is refused", async () => {
+  await withServer(async (server, store) => {
+    server.put("/m/f", bytesOf("0123456789"));
+    const { etag } = await fileAt(store, "f");
+    server.inject({ kind: "headers", headers: { "content-encoding": "gzip" } });
+    await rejectsWith("unsupported", readBytes(store, "f", { position: 0, length: 10, etag }));
+  });
+});
+
+test("http: links that lead up, away, or sort are no entries, and hostile ones do no harm", () => {
+  const html = `
+    <a href="?C=N;O=D">Name</a><a href="/up/">up</a><a href="../">..</a><a href="http://other.example/x">x</a>
+    <a href='single.bin'>s</a><a href=bare.bin>b</a><a class="c" href="&#x61;&amp;b">e</a><a href="dir/">d</a>
+    <a href="/base/absolute">a</a><a href="/base/deep/er">no</a><a href="%2e%2e%2fescape">e</a><a href="%ff">bad</a>
+    <a href="dir/">again</a><a href="#top">t</a><a href="javascript:alert(1)">j</a><a href="">e</a>`;
+  const names = parseIndex("http://h/base/", "text/html", html).map(
+    ({ kind, name }) => `${kind} ${JSON.stringify(name)}`,
+  );
+  assert.deepEqual(names, [
+    'file "single.bin"',
+    'file "bare.bin"',
+    'file "a&b"',
+    'directory "dir"',
+    'file "absolute"',
+    'file "../escape"',
+    'file "\\u0000%ff"',
+  ]);
+});
+
+test("http: hostile names in a listing are skipped and counted", async () => {
+  await withServer(async (server, store) => {
+    server.put("/m/good", bytesOf("x"));
+    const body = '<a href="good">g</a><a href="%2e%2e%2fescape">e</a><a href="%00">n</a><a href="%ff">b</a>';
+    server.inject({ kind: "status", status: 200, headers: { "content-type": "text/html" }, body });
+    const page = await store.list("");
+    assert.deepEqual(page.entries.map(entryOrderKey), ["good"]);
+    assert.equal(page.skipped, 3);
+    assert.deepEqual((await listAll(store, "", 5)).map(entryOrderKey), ["good"]);
+  });
+});
+
+/** Reads `[from, to)` in pieces of 1,000 bytes, each of which says how much will follow. */
+async function readInPieces(store: UnderStore, key: string, from: number, to: number): Promise<Buffer> {
+  const { etag } = await fileAt(store, key);
+  const pieces: Buffer[] = [];
+  for (let position = from; position < to; position += 1000)
+    pieces.push(await readBytes(store, key, { position, length: 1000, etag, aheadBytes: to - position - 1000 }));
+  return Buffer.concat(pieces);
+}
+
+test("http: pieces that follow each other come by one request, and by another one from where that broke", async () => {
+  await withServer(async (server, store) => {
+    const bytes = Buffer.from(Array.from({ length: 8000 }, (_, i) => i % 251));
+    server.put("/m/model", bytes);
+    const ranges = (): (string | undefined)[] =>
+      server.requests.filter(({ method }) => method === "GET").map(({ headers }) => headers.range);
+    assert.deepEqual(await readInPieces(store, "model", 0, 8000), bytes);
+    assert.deepEqual(ranges(), ["bytes=0-7999"]);
+
+    server.inject({ kind: "cut", afterBytes: 4500 });
+    assert.deepEqual(await readInPieces(store, "model", 0, 8000), bytes);
+    assert.deepEqual(ranges(), ["bytes=0-7999", "bytes=0-7999", "bytes=4500-7999"]);
+  });
+});
+
+test("http: what was to be read next and is not is given up, and told of", async () => {
+  const clock = new ManualClock();
+  const server = await ScriptedHttpServer.start();
+  const common = { disk: new NodeDisk(), clock, logger: silentLogger, metrics: new Metrics(), environment: {} };
+  const store = await openUnderStore(`${server.origin}/m/`, {}, common);
+  try {
+    server.put("/m/model", new Uint8Array(8000));
+    const { etag } = await fileAt(store, "model");
+    let unusedBytes = 0;
+    const onUnused = (bytes: number): void => void (unusedBytes += bytes);
+    const end = new AbortController();
+    const read = { position: 0, length: 1000, etag, aheadBytes: 7000, signal: end.signal, onUnused };
+    await readBytes(store, "model", read);
+    end.abort();
+    assert.equal(unusedBytes, 0, "the end of the read before it does not end the answer");
+    await clock.advance(6000);
+    assert.equal(unusedBytes, 7000);
+    await readBytes(store, "model", { position: 1000, length: 1000, etag });
+    assert.equal(server.requests.at(-1)?.headers.range, "bytes=1000-1999");
+  } finally {
+    await store.close();
+    await server.close();
+  }
+});

@@ -1,0 +1,180 @@
+/**
+ * The memory of all fills: a fixed number of page-aligned buffers, and more for a while when a disk does not keep up with a reader. Those of blocks that are stored already stay readable
+ * ("warm") as long as nobody else needs them, so that the readers who waited need not go to the disk. A bounded number of them is
+ * lent to sockets, which send from them without a copy; a lent buffer changes hands only when the last of its bytes is gone.
+ * Small files have buffers of their own: in those of whole blocks only a few would be on their way at once.
+ */
+
+import { assert } from "../../base/assert.ts";
+import type { Clock } from "../../io/clock.ts";
+import { BufferPool } from "../../io/system/aligned-buffer.ts";
+import type { CardNodes } from "../../io/system/card-nodes.ts";
+import { sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
+import { smallBytes } from "../cache/index-file.ts";
+import type { Fill } from "./fill.ts";
+
+/** Bytes of a fill that stay as they are until they are given back, once. */
+export type Loan = { readonly bytes: Uint8Array; giveBack(): void };
+
+/** 16 MiB, made when they are needed. */
+const smallCountMax = 256;
+
+type Warm = Map<string, { readonly fill: Fill; readonly buffer: Buffer }>;
+
+export class FillBuffers {
+  /** Without those for a slow disk. */
+  readonly countMax: number;
+  readonly #pool: BufferPool;
+  readonly #lentMax: number;
+  readonly #cards: Pick<CardNodes, "nodeOf"> | undefined;
+  readonly #warm: Warm = new Map();
+  readonly #smallPool = new BufferPool({ bufferBytes: smallBytes, countMax: smallCountMax });
+  readonly #smallWarm: Warm = new Map();
+  /** Loans of each buffer that has any. */
+  readonly #lent = new Map<Buffer, number>();
+  /** Buffers that would be free if they were not lent. */
+  readonly #awaited = new Set<Buffer>();
+
+  /**
+   * `lentMax`: buffers that slow readers may hold on to, while fills go on with the others. `surgeMax`: buffers beyond `countMax`, whose
+   * memory goes back when it is idle.
+   */
+  constructor(options: {
+    readonly bufferBytes: number;
+    readonly countMax: number;
+    readonly lentMax?: number;
+    readonly surge?: { readonly countMax: number; readonly clock: Clock };
+    /** Whether threads fill them. */
+    readonly isShared?: boolean;
+    readonly cards?: Pick<CardNodes, "nodeOf" | "settle"> | undefined;
+  }) {
+    const { bufferBytes, countMax, surge, cards } = options;
+    this.#cards = cards;
+    this.countMax = countMax;
+    this.#pool = new BufferPool({
+      bufferBytes,
+      countMax: countMax + (surge?.countMax ?? 0),
+      isShared: options.isShared ?? false,
+      cards,
+      ...(surge === undefined ? {} : { keptMax: { count: countMax, clock: surge.clock } }),
+    });
+    this.#lentMax = Math.min(options.lentMax ?? 0, countMax - 1);
+  }
+
+  /** With those for a slow disk. */
+  get surgeCountMax(): number {
+    return this.#pool.countMax;
+  }
+
+  get takenCount(): number {
+    return this.#pool.takenCount - this.#warm.size;
+  }
+
+  get lentCount(): number {
+    return this.#lent.size;
+  }
+
+  /** A buffer, near the card that reaches the host `from` if that can be; the oldest warm block makes room if it must. */
+  take(signal?: AbortSignal, isSmall = false, from?: string): Promise<Buffer> {
+    if (isSmall && smallBytes < this.#pool.bufferBytes) {
+      if (this.#smallPool.takenCount >= smallCountMax) this.#retireOldest(this.#smallWarm);
+      return this.#smallPool.take(signal);
+    }
+    const node = this.#cards?.nodeOf(from);
+    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm, node);
+    return this.#pool.take(signal, node);
+  }
+
+  give(buffer: Buffer): void {
+    if (this.#lent.has(buffer)) this.#awaited.add(buffer);
+    else this.#toPool(buffer);
+  }
+
+  /** Bytes of the fill that are there already; undefined: they are not in memory, or too much is lent. */
+  lend(fill: Fill, offset: number, lengthMax: number): Loan | undefined {
+    const bytes = fill.bytes()?.subarray(offset, offset + lengthMax);
+    return bytes === undefined || bytes.length === 0 ? undefined : this.#lend(fill, bytes);
+  }
+
+  /** All bytes of the fill, also those that are still to come, for a thread that sends them as they do. */
+  lendAll(fill: Fill): Loan | undefined {
+    const bytes = fill.buffer?.subarray(0, fill.length);
+    return bytes === undefined || sharedMemoryOf(bytes) === undefined ? undefined : this.#lend(fill, bytes);
+  }
+
+  #lend(fill: Fill, bytes: Uint8Array): Loan | undefined {
+    const buffer = fill.buffer as Buffer;
+    const loans = this.#lent.get(buffer) ?? 0;
+    if (loans === 0 && this.#lent.size >= this.#lentMax) return undefined;
+    this.#lent.set(buffer, loans + 1);
+    return { bytes, giveBack: () => this.#takeBack(buffer) };
+  }
+
+  /** The fill has ended; its buffer stays readable for a while. */
+  keepWarm(fill: Fill, buffer: Buffer): void {
+    const key = warmKey(fill.file.id, fill.block);
+    this.#retire(key);
+    const pool = this.#poolOf(buffer);
+    const warm = pool === this.#pool ? this.#warm : this.#smallWarm;
+    warm.set(key, { fill, buffer });
+    if (pool.waiterCount > 0 || (pool === this.#pool && pool.takenCount > this.countMax)) this.#retireOldest(warm);
+  }
+
+  warm(id: string, block: number): Fill | undefined {
+    const key = warmKey(id, block);
+    return (this.#warm.get(key) ?? this.#smallWarm.get(key))?.fill;
+  }
+
+  /** The bytes of a version are not to be trusted any more. */
+  forget(id: string, block: number): void {
+    this.#retire(warmKey(id, block));
+  }
+
+  #takeBack(buffer: Buffer): void {
+    const loans = this.#lent.get(buffer) ?? 0;
+    assert(loans > 0, "a loan is given back once");
+    if (loans > 1) {
+      this.#lent.set(buffer, loans - 1);
+      return;
+    }
+    this.#lent.delete(buffer);
+    const pool = this.#poolOf(buffer);
+    if (this.#awaited.delete(buffer)) this.#toPool(buffer);
+    // Whoever waits found only lent ones to retire.
+    else if (pool.waiterCount > 0) this.#retireOldest(pool === this.#pool ? this.#warm : this.#smallWarm);
+  }
+
+  /** A read that was given up may still write for a moment. */
+  #toPool(buffer: Buffer): void {
+    const pool = this.#poolOf(buffer);
+    const quiet = untilQuiet(buffer);
+    if (quiet === undefined) pool.give(buffer);
+    else void quiet.then(() => this.#toPool(buffer));
+  }
+
+  #poolOf(buffer: Buffer): BufferPool {
+    return buffer.length === this.#pool.bufferBytes ? this.#pool : this.#smallPool;
+  }
+
+  /** Of that node, if it has one. */
+  #retireOldest(warm: Warm, node?: number): void {
+    for (const [key, { buffer }] of warm) {
+      const isNear = node === undefined || this.#pool.nodeOf(buffer) === node;
+      if (isNear && !this.#lent.has(buffer)) return this.#retire(key);
+    }
+    if (node !== undefined) this.#retireOldest(warm);
+  }
+
+  #retire(key: string): void {
+    const warm = this.#warm.has(key) ? this.#warm : this.#smallWarm;
+    const entry = warm.get(key);
+    if (entry === undefined) return;
+    warm.delete(key);
+    entry.fill.detach();
+    this.give(entry.buffer);
+  }
+}
+
+export function warmKey(id: string, block: number): string {
+  return `${id}/${block}`;
+}

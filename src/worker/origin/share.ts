@@ -1,0 +1,228 @@
+/**
+ * What this worker may take from one under store now: the leader's lease while it lasts, then the floor that came with it, so that a worker
+ * which reaches no master still gets on without all of them together taking too much. Holds the slots of reads and
+ * the pace of requests and bytes; an under store without a budget that nobody complained of has no pace.
+ */
+
+import type { MountId } from "../../base/ids.ts";
+import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { ReadBudget } from "../../under-store/under-store.ts";
+import { Slots, type Urgency } from "../slots.ts";
+import { Pacer } from "./rate-limiter.ts";
+import { RateMeter } from "./rate-meter.ts";
+
+/** What may be saved up while nothing is read. */
+const burstMs = 200;
+const burstBytesMin = 64 * 1024;
+
+type Lease = {
+  readonly sequence: number;
+  readonly grantor: string;
+  readonly limits: OriginRates;
+  readonly untilMs: number;
+  readonly floor: OriginRates;
+  readonly floorUntilMs: number;
+};
+
+export class OriginShare {
+  readonly mountId: MountId;
+  /** Reads at once. */
+  readonly slots: Slots;
+  readonly #clock: Clock;
+  readonly #readsMax: number;
+  readonly #bytes: Pacer;
+  readonly #requests: Pacer;
+  readonly #usedBytes: RateMeter;
+  readonly #usedRequests: RateMeter;
+  readonly #onNews: () => void;
+  readonly #onWaited: (ms: number) => void;
+  /** Its mount has a budget: without a lease nothing is allowed. */
+  isBudgeted = false;
+  #lease: Lease | undefined;
+  #renewAtMs = 0;
+  #pausedUntilMs = 0;
+  #throttledMs: number | undefined;
+  #wasHeldBack = false;
+  /** The leader thinks that reads are under way or wanted. */
+  #isKnownToWant = false;
+
+  constructor(options: {
+    readonly mountId: MountId;
+    readonly clock: Clock;
+    readonly readsMax: number;
+    /** There is something to tell the leader. */
+    readonly onNews: () => void;
+    /** A read was held back for so long. */
+    readonly onWaited?: (ms: number) => void;
+  }) {
+    const { clock, mountId } = options;
+    this.mountId = mountId;
+    this.#clock = clock;
+    this.#readsMax = options.readsMax;
+    this.#onNews = options.onNews;
+    this.#onWaited = options.onWaited ?? (() => {});
+    this.slots = new Slots({ name: `origin reads of mount ${mountId}`, limit: options.readsMax });
+    this.#bytes = new Pacer({ clock, burstMs, burstMin: burstBytesMin });
+    this.#requests = new Pacer({ clock, burstMs, burstMin: 1 });
+    this.#usedBytes = new RateMeter(clock);
+    this.#usedRequests = new RateMeter(clock);
+  }
+
+  get isWanted(): boolean {
+    return this.slots.takenCount + this.slots.waiterCount > 0;
+  }
+
+  /** When the leader is to be asked next; undefined: there is nothing to say. */
+  get renewAtMs(): number | undefined {
+    if (this.#throttledMs !== undefined) return 0;
+    return this.isWanted || this.#isKnownToWant ? this.#renewAtMs : undefined;
+  }
+
+  /** What it may do now. */
+  get limits(): OriginRates {
+    return this.#limitsAt(this.#clock.monotonicMs());
+  }
+
+  /** Whether it may do less than it likes. */
+  get isLimited(): boolean {
+    const { bytesPerSecond, requests, requestsPerSecond } = this.limits;
+    return bytesPerSecond !== undefined || requests !== undefined || requestsPerSecond !== undefined;
+  }
+
+  /** How long its lease lasts; 0: it has none. */
+  get leaseLeftMs(): number {
+    return Math.max(0, (this.#lease?.untilMs ?? 0) - this.#clock.monotonicMs());
+  }
+
+  /** Somebody is about to wait for a slot. */
+  want(): void {
+    if (this.#isKnownToWant) return;
+    this.#isKnownToWant = true;
+    this.#renewAtMs = 0;
+    this.apply();
+    this.#onNews();
+  }
+
+  /** For one read: what it waits for before its requests, and its bytes. */
+  budget(
+    urgency: () => Urgency,
+    stopped: AbortSignal,
+  ): ReadBudget & { readonly pace: (bytes: number) => Promise<void> | undefined } {
+    return {
+      beforeRequest: async (signal) => {
+        const sinceMs = this.#clock.monotonicMs();
+        const either = signal ?? stopped;
+        for (;;) {
+          const pauseMs = this.#pausedUntilMs - this.#clock.monotonicMs();
+          if (pauseMs <= 0) break;
+          await this.#clock.sleep(pauseMs, either);
+        }
+        const turn = this.#requests.take(1, urgency, either);
+        if (turn !== undefined) await this.#heldBack(turn, sinceMs);
+        this.#usedRequests.add(1);
+      },
+      throttled: (pauseMs) => this.throttled(pauseMs),
+      pace: (bytes) => {
+        this.#usedBytes.add(bytes);
+        const turn = this.#bytes.take(bytes, urgency, stopped);
+        return turn === undefined ? undefined : this.#heldBack(turn, this.#clock.monotonicMs());
+      },
+    };
+  }
+
+  /** The store asked this worker for a pause: everybody shall hear of it. */
+  throttled(pauseMs: number): void {
+    this.#throttledMs = Math.max(this.#throttledMs ?? 0, pauseMs);
+    this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + pauseMs);
+    this.#onNews();
+  }
+
+  /** What the leader is told. */
+  demand(): OriginDemand {
+    const nowMs = this.#clock.monotonicMs();
+    const lease = this.#lease;
+    const throttledMs = this.#throttledMs;
+    this.#throttledMs = undefined;
+    const isHeldBack = this.#wasHeldBack || this.#bytes.waiterCount + this.#requests.waiterCount > 0;
+    this.#wasHeldBack = false;
+    this.#isKnownToWant = this.isWanted;
+    const { takenCount: active, waiterCount: waiting } = this.slots;
+    const used = {
+      bytesPerSecond: this.#usedBytes.rate(),
+      requests: active,
+      requestsPerSecond: this.#usedRequests.rate(),
+    };
+    return {
+      mountId: this.mountId,
+      sequence: lease?.sequence ?? 0,
+      grantor: lease?.grantor ?? "",
+      leftMs: this.leaseLeftMs,
+      held: lease === undefined || lease.untilMs <= nowMs ? {} : lease.limits,
+      active,
+      waiting,
+      used,
+      isHeldBack,
+      ...(throttledMs === undefined ? {} : { throttledMs }),
+    };
+  }
+
+  /** The demand did not arrive: what it said is said again. */
+  notHeard(demand: OriginDemand, retryMs: number): void {
+    this.#isKnownToWant = true;
+    this.#renewAtMs = this.#clock.monotonicMs() + retryMs;
+    if (demand.throttledMs !== undefined) this.#throttledMs = Math.max(this.#throttledMs ?? 0, demand.throttledMs);
+  }
+
+  /** The leader's answer to a demand that was sent at `sentMs`: times run from then. */
+  grant(lease: OriginLease, sentMs: number): void {
+    const { sequence, grantor, limits, floor } = lease;
+    if (this.#lease?.grantor === grantor && this.#lease.sequence >= sequence) return;
+    const untilMs = sentMs + lease.leaseMs;
+    this.#lease = { sequence, grantor, limits, untilMs, floor, floorUntilMs: sentMs + lease.floorMs };
+    this.#renewAtMs = sentMs + lease.renewMs;
+    if (lease.pauseMs > 0) {
+      this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + lease.pauseMs);
+    }
+    this.apply();
+  }
+
+  /** Brings slots and pace in line with what is allowed now; returns when that changes next by itself. */
+  apply(): number | undefined {
+    const nowMs = this.#clock.monotonicMs();
+    const { bytesPerSecond, requests, requestsPerSecond } = this.#limitsAt(nowMs);
+    this.slots.setLimit(Math.min(this.#readsMax, requests ?? this.#readsMax));
+    this.#bytes.setRate(bytesPerSecond);
+    this.#requests.setRate(requestsPerSecond);
+    const lease = this.#lease;
+    if (lease === undefined) return undefined;
+    return [lease.untilMs, lease.floorUntilMs].find((atMs) => atMs > nowMs);
+  }
+
+  close(): void {
+    this.#bytes.close();
+    this.#requests.close();
+  }
+
+  #limitsAt(nowMs: number): OriginRates {
+    const lease = this.#lease;
+    const isLimited = this.isBudgeted || (lease !== undefined && Object.keys(lease.limits).length > 0);
+    if (!isLimited) return {};
+    if (lease === undefined) return nothing;
+    if (nowMs < lease.untilMs) return lease.limits;
+    if (nowMs < lease.floorUntilMs) return lease.floor;
+    // A store that was only throttled is free again by then.
+    return this.isBudgeted ? nothing : {};
+  }
+
+  async #heldBack(turn: Promise<void>, sinceMs: number): Promise<void> {
+    this.#wasHeldBack = true;
+    try {
+      await turn;
+    } finally {
+      this.#onWaited(this.#clock.monotonicMs() - sinceMs);
+    }
+  }
+}
+
+const nothing: OriginRates = { bytesPerSecond: 0, requests: 0, requestsPerSecond: 0 };

@@ -1,0 +1,59 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { WorkerId } from "../../base/ids.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { type Life, type Sign, SignsOfLife, signsOfLifeLimits } from "./liveness.ts";
+
+const other = "other" as WorkerId;
+
+function signs(): { readonly clock: ManualClock; readonly see: (life: Life) => Promise<Sign> } {
+  const clock = new ManualClock();
+  let life: Life = "answers";
+  const looks = new SignsOfLife({ clock, limits: signsOfLifeLimits, probe: () => Promise.resolve(life) });
+  return {
+    clock,
+    see: (next) => {
+      life = next;
+      return looks.look(other);
+    },
+  };
+}
+
+test("a refused connection is death at once, an answer is life whatever was before", async () => {
+  const { see } = signs();
+  assert.equal(await see("refuses"), "gone");
+  for (let i = 1; i < signsOfLifeLimits.silentMax; i++) assert.equal(await see("silent"), "silent");
+  assert.equal(await see("answers"), "lives");
+  assert.equal(await see("silent"), "silent");
+});
+
+test("silence counts when it lasts for several looks in a row, and for more of them while connections are accepted", async () => {
+  const nobody = signs();
+  for (let i = 1; i < signsOfLifeLimits.silentMax; i++) assert.equal(await nobody.see("silent"), "silent");
+  assert.equal(await nobody.see("silent"), "gone");
+  const starved = signs();
+  for (let i = 1; i < signsOfLifeLimits.acceptsMax; i++) assert.equal(await starved.see("accepts"), "starved");
+  assert.equal(await starved.see("accepts"), "gone");
+});
+
+test("looks that are far apart are not in a row", async () => {
+  const { see, clock } = signs();
+  for (let i = 0; i < 3 * signsOfLifeLimits.silentMax; i++) {
+    assert.equal(await see("silent"), "silent");
+    await clock.advance(signsOfLifeLimits.forgetMs + 1);
+  }
+});
+
+test("those who ask at the same time share one look", async () => {
+  let asked = 0;
+  const looks = new SignsOfLife({
+    clock: new ManualClock(),
+    limits: signsOfLifeLimits,
+    probe: () => {
+      asked++;
+      return Promise.resolve("silent");
+    },
+  });
+  await Promise.all([looks.look(other), looks.look(other), looks.look(other)]);
+  assert.equal(asked, 1);
+});
