@@ -66,7 +66,11 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
 
   const { hf = "", files = "", data = "" } = workers[0]?.ready.endpoints ?? {};
   const worker = (workers[0]?.ready.endpoints["http"] ?? "").replace("http:", "https:");
-  const doors = { hf: hf.replace("http:", "https:"), files: files.replace("http:", "https:"), data: `https://${data}` };
+  const runtime = {
+    hf: hf.replace("http:", "https:"),
+    files: files.replace("http:", "https:"),
+    data: `https://${data}`,
+  };
   const { ca } = people.person;
   const bearer = { authorization: `Bearer ${token}` };
   const reader = connect({ masters: masters.addresses, tls: people.person, token });
@@ -74,9 +78,9 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
     const file = await reader.open(open);
     const read: Readonly<Record<string, Uint8Array>> = {
       "by the SDK": await file.read({ position: 0, length: file.sizeBytes }),
-      "as a file": (await ask(doors.files + open, { ca, headers: bearer })).body,
+      "as a file": (await ask(runtime.files + open, { ca, headers: bearer })).body,
       "from the Hub mirror": (
-        await ask(`${doors.hf}/acme/open/resolve/main/model.safetensors`, { ca, headers: bearer })
+        await ask(`${runtime.hf}/acme/open/resolve/main/model.safetensors`, { ca, headers: bearer })
       ).body,
     };
     for (const [way, bytes] of Object.entries(read)) {
@@ -94,25 +98,25 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
       "a foreign certificate to a master": () => bySdk({ masters: masters.addresses, tls: people.foreign }),
       "an expired certificate to a master": () => bySdk({ masters: masters.addresses, tls: people.expired }),
       "plain text to a worker's data": () => byHttp(`http://${data}/v1/alive`),
-      "no certificate to a worker's data": () => byTls(`${doors.data}/v1/alive`, anonymous),
-      "a foreign certificate to a worker's data": () => byTls(`${doors.data}/v1/alive`, { ...people.foreign, ca }),
+      "no certificate to a worker's data": () => byTls(`${runtime.data}/v1/alive`, anonymous),
+      "a foreign certificate to a worker's data": () => byTls(`${runtime.data}/v1/alive`, { ...people.foreign, ca }),
       "a certificate without a token to a master": () => bySdk({ masters: masters.addresses, tls: people.person }),
       "a wrong token to a master": () => bySdk({ masters: masters.addresses, tls: people.person, token: `${token}x` }),
-      "no token for a file": () => byTls(doors.files + open, anonymous),
-      "a wrong token for a file": () => byTls(doors.files + open, wrong),
-      "no token for a model of the Hub mirror": () => byTls(`${doors.hf}/api/models/acme/open`, anonymous),
+      "no token for a file": () => byTls(runtime.files + open, anonymous),
+      "a wrong token for a file": () => byTls(runtime.files + open, wrong),
+      "no token for a model of the Hub mirror": () => byTls(`${runtime.hf}/api/models/acme/open`, anonymous),
       "no token for the status page": () => byTls(`${status}/api/v1/cluster`, anonymous),
       "no token for the status of a worker": () => byTls(`${worker}/v1/status`, anonymous),
       "no token for a change by the JSON API": () => byTls(api, { ...mkdir, ca }),
       "the reader opens another model": () => attempt(() => reader.open(secret)),
-      "the reader asks for its file": () => byTls(doors.files + secret, known),
+      "the reader asks for its file": () => byTls(runtime.files + secret, known),
       "the reader asks for it by a detour": () =>
-        byTls(`${doors.files}/models/acme/open/%2e%2e/secret/model.safetensors`, known),
+        byTls(`${runtime.files}/models/acme/open/%2e%2e/secret/model.safetensors`, known),
       "the reader asks the Hub mirror for it": () =>
-        byTls(`${doors.hf}/acme/secret/resolve/main/model.safetensors`, known),
+        byTls(`${runtime.hf}/acme/secret/resolve/main/model.safetensors`, known),
       "the reader writes a file": () => attempt(() => reader.write("/models/acme/open/new", Buffer.from("x"))),
       "the reader puts a file": () =>
-        byTls(`${doors.files}/models/acme/open/new`, { ...known, method: "PUT", body: "x" }),
+        byTls(`${runtime.files}/models/acme/open/new`, { ...known, method: "PUT", body: "x" }),
       "the reader removes his model": () => attempt(() => reader.remove("/models/acme/open", { recursive: true })),
       "the reader makes workers load": () => attempt(() => reader.load("/models/acme/open")),
       "the reader mounts a directory of the masters": () =>

@@ -34,7 +34,7 @@ async function openPastCache(path: string): Promise<number> {
   return opened(path, flags | constants.O_DIRECT).catch(() => opened(path, flags));
 }
 
-function relay(asker: Socket, asked: string): void {
+function relay(requester: Socket, asked: string): void {
   const isLast = asked.startsWith(last);
   const [, from, to] = /bytes=([0-9]+)-([0-9]+)/.exec(asked) ?? [];
   let position = Number(from);
@@ -66,7 +66,7 @@ function relay(asker: Socket, asked: string): void {
     if (--used.users > 0) return;
     free.push(used);
     if (position >= end) {
-      if (free.length === blocksOfConnection) asker.end();
+      if (free.length === blocksOfConnection) requester.end();
     } else if (block === undefined) {
       next();
       upstream.resume();
@@ -79,7 +79,7 @@ function relay(asker: Socket, asked: string): void {
   /** The next bytes lie in the block. Returns whether more may come. */
   const take = (count: number): boolean => {
     const current = block as Block;
-    if (!isLast) asker.write(current.bytes.subarray(filled, filled + count), use(current));
+    if (!isLast) requester.write(current.bytes.subarray(filled, filled + count), use(current));
     filled += count;
     hash?.update(filled);
     if (filled < blockBytes) return true;
@@ -108,7 +108,7 @@ function relay(asker: Socket, asked: string): void {
     headBytes += count;
     const bodyAt = head.indexOf("\r\n\r\n") + 4;
     if (bodyAt < 4 || bodyAt > headBytes) return true;
-    if (!isLast) asker.write(Buffer.from(head.subarray(0, bodyAt)));
+    if (!isLast) requester.write(Buffer.from(head.subarray(0, bodyAt)));
     const early = head.subarray(bodyAt, headBytes);
     headBytes = -1;
     block?.bytes.set(early);
@@ -117,12 +117,14 @@ function relay(asker: Socket, asked: string): void {
   next();
   const onread = { buffer: room, callback: onBytes };
   const upstream = connect({ port: Number(upstreamPort), host: upstreamHost, onread });
-  upstream.on("error", (error) => asker.destroy(error));
-  asker.on("error", () => upstream.destroy());
-  asker.on("close", () => upstream.destroy());
+  upstream.on("error", (error) => requester.destroy(error));
+  requester.on("error", () => upstream.destroy());
+  requester.on("close", () => upstream.destroy());
   upstream.write(isLast ? asked.slice(last.length) : asked);
 }
 
-const server = createServer((asker) => asker.once("data", (asked: Buffer) => relay(asker, asked.toString("latin1"))));
+const server = createServer((requester) =>
+  requester.once("data", (asked: Buffer) => relay(requester, asked.toString("latin1"))),
+);
 server.listen(0, ownHost, () => process.stdout.write(`${(server.address() as { port: number }).port}\n`));
 process.once("SIGTERM", () => close(descriptor, () => process.exit(0)));

@@ -1,9 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Climb } from "./adaptive-concurrency.ts";
+import { AdaptiveConcurrency } from "./adaptive-concurrency.ts";
 
 /** Things that take `eachMs` however many there are, while the line lets through `mostPerMs`. Returns the most at once, and the last. */
-function run(climb: Climb, total: number, eachMs: number, mostPerMs: number): { readonly most: number; last: number } {
+function run(
+  climb: AdaptiveConcurrency,
+  total: number,
+  eachMs: number,
+  mostPerMs: number,
+): { readonly most: number; last: number } {
   let most = 0;
   let got = 0;
   for (let ms = 0; got < total; ms += 50) {
@@ -16,31 +21,31 @@ function run(climb: Climb, total: number, eachMs: number, mostPerMs: number): { 
 
 test("as many at once as it takes to fill the line, and no more", () => {
   // 100 ms each: 2 a millisecond need 200 at once.
-  assert.deepEqual(run(new Climb(9, 1000), 100_000, 100, 2), { most: 576, last: 288 });
-  assert.deepEqual(run(new Climb(9, 100), 100_000, 100, 2), { most: 100, last: 100 });
+  assert.deepEqual(run(new AdaptiveConcurrency(9, 1000), 100_000, 100, 2), { most: 576, last: 288 });
+  assert.deepEqual(run(new AdaptiveConcurrency(9, 100), 100_000, 100, 2), { most: 100, last: 100 });
 });
 
 test("where few fill the line, more are tried rarely", () => {
-  const climb = new Climb(9, 1000);
+  const climb = new AdaptiveConcurrency(9, 1000);
   assert.deepEqual(run(climb, 2000, 100, 0.09), { most: 18, last: 9 });
 });
 
 test("nothing is tried that has no time to pay", () => {
-  assert.equal(run(new Climb(9, 1000), 50, 100, 2).most, 9);
+  assert.equal(run(new AdaptiveConcurrency(9, 1000), 50, 100, 2).most, 9);
 });
 
 test("bounds that change hold at once", () => {
-  const climb = new Climb(9, 1000);
+  const climb = new AdaptiveConcurrency(9, 1000);
   run(climb, 100_000, 100, 2);
   climb.setBounds(8, 100);
   assert.equal(climb.atOnce, 100);
-  const fresh = new Climb(9, 1000);
+  const fresh = new AdaptiveConcurrency(9, 1000);
   fresh.setBounds(8, 100);
   assert.equal(fresh.atOnce, 8);
 });
 
 test("a beginning that takes long does not count for those that were tried first", () => {
-  const climb = new Climb(8, 1000);
+  const climb = new AdaptiveConcurrency(8, 1000);
   let tried = 0;
   // Eight fill the line, but the first ones take two seconds; sixteen bring a fifth less.
   for (let ms = 0, got = 0; got < 80; ms += 50) {

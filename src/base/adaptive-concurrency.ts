@@ -13,7 +13,7 @@ const roundsLeftMin = 4;
 /** Rounds until it is tried again, twice as many each time. */
 const restRounds = 16;
 
-export class Climb {
+export class AdaptiveConcurrency {
   #least: number;
   #most: number;
   #atOnce: number;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
-import { areKin, restoredClusterId } from "./cluster-lineage.ts";
+import { restoredClusterId, shareLineage } from "./cluster-lineage.ts";
 import { parseClusterId } from "./ids.ts";
 
 test("a restored cluster is kin to all that were restored from the same one, and to no other", () => {
@@ -10,8 +10,8 @@ test("a restored cluster is kin to all that were restored from the same one, and
     const again = parseClusterId(restoredClusterId(randomUUID(), restored));
     const beside = parseClusterId(restoredClusterId(randomUUID(), first));
     const line = [first, restored, again, beside];
-    for (const one of line) for (const other of line) assert.ok(areKin(one, other), `${one} ${other}`);
+    for (const one of line) for (const other of line) assert.ok(shareLineage(one, other), `${one} ${other}`);
     assert.equal(new Set(line).size, 4);
-    for (const one of line) assert.ok(!areKin(one, restoredClusterId(randomUUID(), parseClusterId("another"))));
+    for (const one of line) assert.ok(!shareLineage(one, restoredClusterId(randomUUID(), parseClusterId("another"))));
   }
 });

@@ -13,7 +13,7 @@ export function restoredClusterId(unique: string, former: ClusterId): ClusterId 
   return `${unique}.${originOf(former)}` as ClusterId;
 }
 
-export function areKin(one: string, other: string): boolean {
+export function shareLineage(one: string, other: string): boolean {
   return originOf(one) === originOf(other);
 }
 

@@ -10,13 +10,13 @@ export const copiesMax = 16;
 
 type Mount = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
-export function isKeptMount(mount: Pick<Mount, "uri"> | undefined): boolean {
+export function isWorkerStorage(mount: Pick<Mount, "uri"> | undefined): boolean {
   return mount?.uri.startsWith(workersUri) === true;
 }
 
 /** How many workers must have a file before its writer is answered; 0: the mount has a store. */
 export function copiesOf(mount: Mount | undefined): number {
-  if (mount === undefined || !isKeptMount(mount)) return 0;
+  if (mount === undefined || !isWorkerStorage(mount)) return 0;
   // It was checked when it was mounted.
   return Number(mount.options["copies"] ?? copiesDefault);
 }

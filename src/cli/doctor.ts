@@ -111,13 +111,13 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
   const { clock } = context;
   const check = "certificates";
   const parts = new MutualTls({ ...tls, clock });
-  const doors = [
+  const runtime = [
     ...status.masters.filter(({ reachable }) => reachable !== false).map(({ id, address }) => ({ id, address })),
     ...status.workers.filter(({ state }) => state !== "lost").map(({ id, data }) => ({ id, address: data })),
   ];
   const nowMs = clock.wallMs();
   const shown = await Promise.all(
-    doors.map(async ({ id, address }): Promise<{ readonly daysLeft: number; readonly finding?: Finding }> => {
+    runtime.map(async ({ id, address }): Promise<{ readonly daysLeft: number; readonly finding?: Finding }> => {
       try {
         const seen = await shownCertificate(parts, parseAddress(address), askTimeoutMs);
         const left = seen === undefined ? Number.POSITIVE_INFINITY : daysLeft(seen, nowMs);

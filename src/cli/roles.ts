@@ -24,9 +24,9 @@ export function addRoles({ program, signal }: Commands): void {
           const { config, masters } = await withToken(context, "master", flags["join"]);
           // A token without masters is for the first ones: it gives the certificate only.
           const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
-          const { makeDoors, serveMaster } = await loadMaster();
+          const { makeRuntime, serveMaster } = await loadMaster();
           const join = joinOptions({ ...flags, join: seeds }, context, signal);
-          return serveMaster(config ?? given, makeDoors(config ?? given), { join });
+          return serveMaster(config ?? given, makeRuntime(config ?? given), { join });
         }),
       ),
     );
@@ -36,8 +36,8 @@ export function addRoles({ program, signal }: Commands): void {
       action(signal, async (context, flags) =>
         serveRole(context, context.loadConfig().config, async (given) => {
           const { config = given } = await withToken(context, "worker", flags["join"]);
-          const { makeDoors, serveWorker } = await loadWorker();
-          return serveWorker(config, makeDoors(config));
+          const { makeRuntime, serveWorker } = await loadWorker();
+          return serveWorker(config, makeRuntime(config));
         }),
       ),
     );

@@ -19,7 +19,7 @@ import { parsePairs } from "./fs/change.ts";
 import { parseCount } from "./fs/list.ts";
 import type { JoinOptions } from "./roles/joining.ts";
 import { journalDirectory } from "./roles/master-directory.ts";
-import type { Doors, Served } from "./roles/serve.ts";
+import type { Runtime, Served } from "./roles/serve.ts";
 import { announce, loadMaster, loadWorker, startError, whenStopped } from "./roles.ts";
 
 const portBaseDefault = 7070;
@@ -93,7 +93,7 @@ export function addUp({ program, signal }: Commands): void {
 
 async function serveAll(options: UpOptions, partToken: string, signal: AbortSignal): Promise<Served> {
   const { directory, portBase } = options;
-  const { makeDoors, serveMaster } = await loadMaster();
+  const { makeRuntime, serveMaster } = await loadMaster();
   const { serveWorker } = await loadWorker();
   const masters: Served[] = [];
   const workers: Served[] = [];
@@ -103,9 +103,9 @@ async function serveAll(options: UpOptions, partToken: string, signal: AbortSign
     await Promise.all(masters.map((served) => served.close()));
   };
   try {
-    const doors: Doors = { ...makeDoors(configOf(options, {})), partToken };
-    for (const { config, join: joins } of await masterPlans(options, doors.disk, signal)) {
-      masters.push(await serveMaster(config, doors, { join: joins, handsOver: false }));
+    const runtime: Runtime = { ...makeRuntime(configOf(options, {})), partToken };
+    for (const { config, join: joins } of await masterPlans(options, runtime.disk, signal)) {
+      masters.push(await serveMaster(config, runtime, { join: joins, handsOver: false }));
     }
     const addresses = masters.flatMap((served) => served.masters);
     for (let index = 0; index < options.workers; index++) {
@@ -123,7 +123,7 @@ async function serveAll(options: UpOptions, partToken: string, signal: AbortSign
         "gateways.files": at(workerPorts.files),
         ...(options.hub === undefined ? {} : { "hub.endpoint": options.hub }),
       });
-      workers.push(await serveWorker(workerConfig, { ...doors, logger: doors.logger }));
+      workers.push(await serveWorker(workerConfig, { ...runtime, logger: runtime.logger }));
     }
   } catch (error) {
     await close();

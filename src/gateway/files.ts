@@ -20,8 +20,8 @@ import type { HttpHeaders, HttpResponse } from "../io/http/response.ts";
 import { shownTokens, tokenChallenge } from "../io/http/shown-tokens.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { contentType } from "./content-type.ts";
-import { type DoorCallers, needsToken } from "./gateway-callers.ts";
-import type { DoorClient } from "./gateway-client.ts";
+import { type GatewayCallers, needsToken } from "./gateway-callers.ts";
+import type { GatewayClient } from "./gateway-client.ts";
 import { RefusedEnds } from "./refused-ends.ts";
 import { decodePath } from "./request-path.ts";
 import { sendFile } from "./send-file.ts";
@@ -44,14 +44,14 @@ const defaultLimits: FilesGatewayLimits = {
 const rowsPerWrite = 500;
 
 export class FilesGateway {
-  readonly #callers: DoorCallers;
+  readonly #callers: GatewayCallers;
   readonly #clock: Clock;
   readonly #limits: FilesGatewayLimits;
   readonly #refused: RefusedEnds;
   readonly #sender: FileSender | undefined;
 
   constructor(parts: {
-    readonly callers: DoorCallers;
+    readonly callers: GatewayCallers;
     readonly clock: Clock;
     /** Sends what this machine holds past this process. */
     readonly sender?: FileSender | undefined;
@@ -100,7 +100,7 @@ export class FilesGateway {
     }
   }
 
-  async #get(client: DoorClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
+  async #get(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     if (path === "/") return this.#list(client, path, request, response);
     const call = { timeoutMs: this.#limits.metadataTimeoutMs, signal: request.signal };
     try {
@@ -148,7 +148,7 @@ export class FilesGateway {
     }
   }
 
-  async #put(client: DoorClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
+  async #put(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     if (path === "/" || request.path.endsWith("/")) {
       throw new HeadpondError("invalid", `${path} names a directory: PUT takes the path of a file`);
     }
@@ -187,7 +187,7 @@ export class FilesGateway {
     response.json(201, status, status.etag === undefined ? {} : { etag: quoteEtag(status.etag) });
   }
 
-  async #list(client: DoorClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
+  async #list(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     const isPage = request.path.endsWith("/");
     if (!isPage && mirrorNames.test(request.headers["user-agent"] ?? "")) {
       response.empty(301, { location: `${encodeURIComponent(baseName(path))}/` });

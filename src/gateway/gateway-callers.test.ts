@@ -5,18 +5,18 @@ import { type Path, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { ManualClock } from "../io/memory/manual-clock.ts";
 import { MemoryPolicy } from "../testing/memory/policy.ts";
-import { DoorCallers, knownMs } from "./gateway-callers.ts";
+import { GatewayCallers, knownMs } from "./gateway-callers.ts";
 
 const models = "/models" as Path;
 const alice = { token: "hp_a_secret" };
 
 let clock: ManualClock;
 let policy: MemoryPolicy;
-let callers: DoorCallers;
+let callers: GatewayCallers;
 beforeEach(() => {
   clock = new ManualClock();
   policy = new MemoryPolicy().token(alice.token, "alice").grant("alice", "read", "/models");
-  callers = new DoorCallers({ client: { identify: policy.identify } as unknown as HeadpondClient, clock });
+  callers = new GatewayCallers({ client: { identify: policy.identify } as unknown as HeadpondClient, clock });
 });
 
 test("a thousand requests of one caller cost the masters one question", async () => {

@@ -21,7 +21,7 @@ import { MetadataCache } from "../client/metadata-cache.ts";
 import type { Clock } from "../io/clock.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
-import { clientFor, type DoorClient, type Rights, refused } from "./gateway-client.ts";
+import { clientFor, type GatewayClient, type Rights, refused } from "./gateway-client.ts";
 import { HubConsents } from "./hub/consent.ts";
 
 /** A door trusts what it was told for so long. */
@@ -35,7 +35,7 @@ const callersMax = 10_000;
 const timeoutMs = 1500;
 const firstTimeoutMs = 5000;
 
-export type DoorCallersParts = {
+export type GatewayCallersParts = {
   /** The door's own: it may everything. */
   readonly client: HeadpondClient;
   readonly clock: Clock;
@@ -43,24 +43,24 @@ export type DoorCallersParts = {
   readonly rates?: CallerRates;
 };
 
-type Known = { readonly caller: DoorCaller; readonly atMs: number };
+type Known = { readonly caller: GatewayCaller; readonly atMs: number };
 type Refusal = { readonly error: HeadpondError; readonly atMs: number };
 
-export class DoorCallers {
-  readonly #parts: DoorCallersParts;
+export class GatewayCallers {
+  readonly #parts: GatewayCallersParts;
   readonly #hub: HubConsents;
   readonly #lastAnswers: MetadataCache;
   /** About tokens of others: masters are silent on those when their issuer is, which says nothing of the masters. */
   readonly #lastOfIssuers: MetadataCache;
   /** By credential, the oldest answer first. */
   readonly #known = new Map<string, Known | Refusal>();
-  readonly #asking = new Map<string, Promise<DoorCaller>>();
+  readonly #asking = new Map<string, Promise<GatewayCaller>>();
   /** Everybody, as long as access is off. */
   #everybody: Known | undefined;
   /** Since when it is known to be on: an answer from before counts for its own request only. */
   #limitedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(parts: DoorCallersParts) {
+  constructor(parts: GatewayCallersParts) {
     this.#parts = parts;
     this.#hub = new HubConsents(parts);
     this.#lastAnswers = new MetadataCache(parts);
@@ -73,7 +73,7 @@ export class DoorCallers {
   }
 
   /** At once, if he is known. Throws `unauthenticated`: the credential is worth nothing. */
-  find(credential: Credential): DoorCaller | Promise<DoorCaller> {
+  find(credential: Credential): GatewayCaller | Promise<GatewayCaller> {
     const key = keyOf(credential);
     const known = this.#everybody ?? this.#known.get(key);
     const ageMs = known === undefined ? Number.POSITIVE_INFINITY : this.#parts.clock.monotonicMs() - known.atMs;
@@ -84,7 +84,7 @@ export class DoorCallers {
     return known.caller;
   }
 
-  #ask(key: string, credential: Credential): Promise<DoorCaller> {
+  #ask(key: string, credential: Credential): Promise<GatewayCaller> {
     const running = this.#asking.get(key);
     if (running !== undefined) return running;
     const asking = this.#identify(key, credential).finally(() => this.#asking.delete(key));
@@ -92,7 +92,7 @@ export class DoorCallers {
     return asking;
   }
 
-  async #identify(key: string, credential: Credential): Promise<DoorCaller> {
+  async #identify(key: string, credential: Credential): Promise<GatewayCaller> {
     const { client, clock } = this.#parts;
     // An empty credential would mean this door itself, which may everything.
     const isNobody = credential.token === undefined && credential.accessKeyId === undefined;
@@ -125,13 +125,13 @@ export class DoorCallers {
     const now = isNobody ? { ...told, caller: anonymousCaller } : told;
     const before = this.#known.get(key);
     const isSame = before !== undefined && "caller" in before && before.caller.isAs(now);
-    const caller = isSame ? before.caller : new DoorCaller(now, client, this.#hub, this.#parts.rates);
+    const caller = isSame ? before.caller : new GatewayCaller(now, client, this.#hub, this.#parts.rates);
     this.#remember(key, { caller, atMs });
     return caller;
   }
 
-  #letAllIn(atMs: number): DoorCaller {
-    const caller = this.#everybody?.caller ?? new DoorCaller(undefined, this.#parts.client, this.#hub);
+  #letAllIn(atMs: number): GatewayCaller {
+    const caller = this.#everybody?.caller ?? new GatewayCaller(undefined, this.#parts.client, this.#hub);
     if (atMs < this.#limitedMs) return caller;
     this.#everybody = { caller, atMs };
     this.#known.clear();
@@ -149,9 +149,9 @@ export class DoorCallers {
 }
 
 /** The same object for as long as he and his rights are the same. */
-export class DoorCaller implements Rights {
+export class GatewayCaller implements Rights {
   /** What he may have of the cluster. */
-  readonly client: DoorClient;
+  readonly client: GatewayClient;
   readonly #told: Identification | undefined;
   readonly #own: HeadpondClient;
   readonly #hub: HubConsents;
@@ -167,7 +167,7 @@ export class DoorCaller implements Rights {
   }
 
   /** As `client`, for who has also shown a token of the Hub. */
-  clientWith(hubToken: string | undefined): DoorClient {
+  clientWith(hubToken: string | undefined): GatewayClient {
     return this.#told === undefined ? this.#own : clientFor(this, this.#hub.of(hubToken), this.#own);
   }
 

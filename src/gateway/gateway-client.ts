@@ -14,7 +14,7 @@ import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, parsePath, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 
-export type DoorClient = Pick<
+export type GatewayClient = Pick<
   HeadpondClient,
   "stat" | "list" | "open" | "write" | "mkdir" | "remove" | "setAttributes"
 >;
@@ -34,7 +34,7 @@ export type HubConsent = {
   require(path: Path, mount: MountId | Path | undefined, to: "names" | "bytes"): Promise<void> | undefined;
 };
 
-export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClient): DoorClient {
+export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClient): GatewayClient {
   const writable = (text: string): void => {
     const path = parsePath(text);
     if (!rights.mayDo("write", path)) throw refused("write", path, rights);
@@ -44,7 +44,7 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     asked.catch((error: unknown) => {
       throw isHeadpondError(error, "not-found") ? hidden(path, rights) : error;
     });
-  const stat: DoorClient["stat"] = async (text, options) => {
+  const stat: GatewayClient["stat"] = async (text, options) => {
     const path = parsePath(text);
     const isMaybeAlias = mayHaveAlias(path);
     if (!isMaybeAlias && !rights.maySee(path)) throw hidden(path, rights);

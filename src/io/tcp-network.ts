@@ -10,7 +10,7 @@ import type { AddressGuard } from "./address-guard.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { type Refused, TcpConnection } from "./tcp-connection.ts";
 import type { MutualTls } from "./tls/mutual-tls.ts";
-import { FrontDoor } from "./tls/tls-listener.ts";
+import { TlsListener } from "./tls/tls-listener.ts";
 
 export type TcpLimits = {
   /** Open connections of one listener; more are closed at once. */
@@ -64,7 +64,7 @@ export class TcpNetwork implements Network {
 
   async listen(address: Address, onConnection: (connection: Connection) => void): Promise<Listener> {
     const onSocket = (socket: net.Socket): void => onConnection(new TcpConnection(socket));
-    const door = this.tls === undefined ? undefined : new FrontDoor({ tls: this.tls, admits: "parts", onSocket });
+    const door = this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket });
     const server = net.createServer({ highWaterMark: this.#limits.writeBufferBytes }, (socket) => {
       if (door === undefined) onSocket(socket);
       else door.receive(socket);

@@ -12,7 +12,7 @@ import type { WorkerOrders } from "./leader/worker-orders.ts";
 import type { Models } from "./models/models.ts";
 import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
-import type { Upkeep } from "./replication/replication-manager.ts";
+import type { ReplicationManager } from "./replication/replication-manager.ts";
 import type { BackupService } from "./services/backup.ts";
 import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
@@ -37,7 +37,7 @@ export type Services = {
   readonly sessions: SessionService;
   readonly hooks: HookService;
   readonly jobs: Jobs;
-  readonly upkeep: Upkeep;
+  readonly upkeep: ReplicationManager;
   readonly models: Models;
   readonly aliases: AliasService;
   readonly policies: PolicyService;

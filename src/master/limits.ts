@@ -5,7 +5,7 @@ import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
 import type { PublishingLimits } from "./policies/publishing.ts";
-import type { UpkeepLimits } from "./replication/replication-manager.ts";
+import type { ReplicationLimits } from "./replication/replication-manager.ts";
 import type { DeadVersionLimits } from "./services/dead-versions.ts";
 import type { HousekeepingLimits } from "./services/housekeeping.ts";
 import type { EventLimits } from "./state/events.ts";
@@ -26,7 +26,7 @@ export type MasterLimits = {
   readonly intents: Partial<IntentLimits>;
   readonly jobs: Partial<JobLimits>;
   readonly jobRuns: Partial<JobRunLimits>;
-  readonly upkeep: Partial<UpkeepLimits>;
+  readonly upkeep: Partial<ReplicationLimits>;
   readonly publishing: Partial<PublishingLimits>;
   readonly housekeeping: Partial<HousekeepingLimits>;
   readonly deadVersions: Partial<DeadVersionLimits>;

@@ -7,7 +7,7 @@ import { type Address, parseAddress } from "../base/address.ts";
 import { noAudit } from "../base/auth/audit.ts";
 import type { CallerRates } from "../base/auth/caller-rates.ts";
 import { blockSizeBytesDefault } from "../base/blocks.ts";
-import { ownNetwork, type Spot } from "../base/egress/prices.ts";
+import { ownNetwork, type PriceLocation } from "../base/egress/prices.ts";
 import type { ClusterId, InodeId, JobId, MasterId } from "../base/ids.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Path } from "../base/path.ts";
@@ -32,7 +32,7 @@ import { recorded } from "./auth/audit-middleware.ts";
 import { guarded } from "./auth/auth-middleware.ts";
 import { WorkerOwners } from "./auth/worker-owners.ts";
 import { EgressBudgets } from "./egress/budgets.ts";
-import { PriceBook } from "./egress/price-store.ts";
+import { PriceStore } from "./egress/price-store.ts";
 import { EgressRecorder } from "./egress/recorder.ts";
 import { EgressTotals } from "./egress/totals.ts";
 import { masterHandlers } from "./handlers.ts";
@@ -48,22 +48,22 @@ import { Pauses } from "./leader/pauses.ts";
 import { WorkerOrders } from "./leader/worker-orders.ts";
 import type { MasterLimits } from "./limits.ts";
 import { addMasterMetrics } from "./metrics.ts";
-import { HeldContents } from "./models/cached-contents.ts";
+import { CachedContents } from "./models/cached-contents.ts";
 import { Models } from "./models/models.ts";
 import { Revisions } from "./models/revisions.ts";
 import { TreeFiles } from "./models/tree-files.ts";
-import { OriginBudgets } from "./origin/rate-limits.ts";
+import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { AliasService } from "./policies/alias-service.ts";
-import { AliasBook } from "./policies/alias-store.ts";
+import { AliasStore } from "./policies/alias-store.ts";
 import { makeAutomation } from "./policies/make-automation.ts";
 import { PolicyService } from "./policies/policy-service.ts";
 import { governing } from "./policies/policy-store.ts";
-import { KeptTrees } from "./policies/revision-trees.ts";
+import { RevisionTrees } from "./policies/revision-trees.ts";
 import { Copiers } from "./replication/copiers.ts";
 import { Drains } from "./replication/drain.ts";
 import { Keepers } from "./replication/keepers.ts";
-import { Upkeep } from "./replication/replication-manager.ts";
-import { KeptCopies } from "./replication/worker-storage-replicas.ts";
+import { ReplicationManager } from "./replication/replication-manager.ts";
+import { WorkerStorageReplicas } from "./replication/worker-storage-replicas.ts";
 import { aliased, pinnedReads } from "./services/alias-middleware.ts";
 import { BackupService } from "./services/backup.ts";
 import { DataService } from "./services/data.ts";
@@ -83,7 +83,7 @@ import { FeatureLevels } from "./state/feature-levels.ts";
 import { storedJobs } from "./state/job-document.ts";
 import { LeaderClock } from "./state/leader-clock.ts";
 import { MachineClocks } from "./state/machine-clocks.ts";
-import { originBudget, spotOfMount } from "./state/mount-options.ts";
+import { locationOfMount, originBudget } from "./state/mount-options.ts";
 import { MountSecrets } from "./state/mount-secrets.ts";
 import { NewestNotices } from "./state/notices.ts";
 import { Proposer } from "./state/proposer.ts";
@@ -92,7 +92,7 @@ import { type OpenUnderStore, UnderStores } from "./state/under-stores.ts";
 import { SharedContents } from "./sync/shared-contents.ts";
 import { syncLimits } from "./sync/sync.ts";
 import { NamespaceSyncView } from "./sync/view.ts";
-import { KeptMountsSync } from "./sync/worker-storage-sync.ts";
+import { WorkerStorageSync } from "./sync/worker-storage-sync.ts";
 import { BlockMap } from "./workers/block-map.ts";
 import { KnownWorkers } from "./workers/known-workers.ts";
 import { LastHolders } from "./workers/last-holders.ts";
@@ -200,7 +200,7 @@ function makeState(given: Given) {
   const proposer = new Proposer({ journal, clock: leaderClock, features });
   const slices = new TimeSlices({ clock });
   const stores = new UnderStores({ open: openUnderStore, secrets, clock, logger });
-  const sync = new KeptMountsSync({
+  const sync = new WorkerStorageSync({
     view: new NamespaceSyncView(namespace),
     wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),
     proposer,
@@ -234,11 +234,11 @@ function makeState(given: Given) {
     clock,
     logger,
   });
-  const held = new HeldContents();
+  const held = new CachedContents();
   const files = new TreeFiles({ leadership, slices, contents, held });
   const notices = new NewestNotices({ logger });
-  const aliases = new AliasBook({ documents: () => namespace.documents, proposer });
-  const prices = new PriceBook({ namespace, clock });
+  const aliases = new AliasStore({ documents: () => namespace.documents, proposer });
+  const prices = new PriceStore({ namespace, clock });
   return {
     aliases,
     held,
@@ -284,13 +284,13 @@ function makeWorkers(given: Given, { namespace, leadership, proposer, blockMap, 
     logger,
     listDelayMs,
   });
-  const budgets = new OriginBudgets({ leadership, registry, clock });
+  const budgets = new OriginRateLimits({ leadership, registry, clock });
   return { registry, lists, known, orders, budgets, egressBudgets: egress, egressTotals: new EgressTotals() };
 }
 
-function loadPrices(leadership: Leadership, book: PriceBook, budgets: EgressBudgets): LoadPrices {
+function loadPrices(leadership: Leadership, book: PriceStore, budgets: EgressBudgets): LoadPrices {
   book.table();
-  const stores = new Map<number, Spot>(leadership.mounts().map((mount) => [mount.id, spotOfMount(mount)]));
+  const stores = new Map<number, PriceLocation>(leadership.mounts().map((mount) => [mount.id, locationOfMount(mount)]));
   return {
     prices: book.current,
     storeOf: (mountId) => stores.get(mountId) ?? ownNetwork,
@@ -343,8 +343,8 @@ function makeLeader(given: Given, state: State, workers: Workers) {
   });
   const keepers = new Keepers({ namespace, leadership, registry, jobs, copiers });
   const lastHolders = new LastHolders({ blockMap });
-  const kept = new KeptCopies({ leadership, files, blockMap, registry, orders, lastHolders, clock });
-  const upkeep = new Upkeep({
+  const kept = new WorkerStorageReplicas({ leadership, files, blockMap, registry, orders, lastHolders, clock });
+  const upkeep = new ReplicationManager({
     copiers,
     kept,
     wishes: automation,
@@ -553,7 +553,7 @@ function makeHandlers(given: Given, state: State, workers: Workers, leader: Lead
     return jobs.status(id).path;
   };
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
-  const trees = new KeptTrees({ namespace: given.namespace, blockMap });
+  const trees = new RevisionTrees({ namespace: given.namespace, blockMap });
   const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
   const judged = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
   return recorded(aliased(judged, { aliases, leadership }), {

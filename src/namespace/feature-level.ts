@@ -6,7 +6,7 @@
 
 import { isSealed } from "../base/auth/sealed.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { isKeptMount } from "../base/worker-storage.ts";
+import { isWorkerStorage } from "../base/worker-storage.ts";
 import type { Command, CommandKind } from "./command.ts";
 
 /** The level of a new state. */
@@ -43,7 +43,7 @@ const newerSettings = /^(?:alias|policy|hook|budget)\//;
 /** The level that the state must have before `command` may be proposed. */
 export function featureLevelOf(command: Command): number {
   if (command.kind === "mount") {
-    if (isKeptMount(command)) return keptLevel;
+    if (isWorkerStorage(command)) return keptLevel;
     // Older software takes it for an option of the under store, which has none of that name.
     if (command.options["place"] !== undefined) return egressLevel;
     if (command.secretOptions.some((name) => isSealed(command.options[name] ?? ""))) return sealedLevel;

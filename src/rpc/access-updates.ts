@@ -13,10 +13,10 @@ export const TicketKey = Type.Object({ id: Type.String({ maxLength: 64 }), secre
 export type TicketKey = Static<typeof TicketKey>;
 
 /** What a master tells workers of access. */
-export const AccessNews = Type.Object({
+export const AccessUpdates = Type.Object({
   isOn: Type.Boolean(),
   /** Of the policy: what is older does not count. */
   version: Type.Integer({ minimum: 0 }),
   key: TicketKey,
 });
-export type AccessNews = Static<typeof AccessNews>;
+export type AccessUpdates = Static<typeof AccessUpdates>;

@@ -46,7 +46,7 @@ import {
   withHeldPosition,
 } from "../base/schema.ts";
 import { AccessChange, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
-import { AccessNews } from "./access-updates.ts";
+import { AccessUpdates } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";
 import { service, stream, unary } from "./method.ts";
@@ -743,7 +743,7 @@ export const masterService = service("headpond.master", 1, {
       workersVersion: Count,
       /** The next one is early enough after so long: a master with thousands of workers would do little else. Absent: after a second. */
       nextMs: Type.Optional(Count),
-      access: Type.Optional(AccessNews),
+      access: Type.Optional(AccessUpdates),
       /** Of a leader, when the worker knows others. */
       prices: Type.Optional(PriceTableSchema),
       /** Names the state of all aliases: another one when somebody has switched one. */

@@ -5,11 +5,11 @@ import { Count, type Static, Type } from "../base/schema.ts";
 /** More links than this are no price list of one operator. */
 export const priceLinksMax = 1000;
 
-const SpotPattern = Type.String({ minLength: 1, maxLength: 400 });
+const LocationPattern = Type.String({ minLength: 1, maxLength: 400 });
 
 export const LinkPriceSchema = Type.Object({
-  from: SpotPattern,
-  to: SpotPattern,
+  from: LocationPattern,
+  to: LocationPattern,
   dollarsPerGb: Type.Number(),
   bytesPerSecond: Type.Optional(Type.Number()),
 });
@@ -19,7 +19,7 @@ export const PriceTableSchema = Type.Object({
   links: Type.Array(LinkPriceSchema, { maxItems: priceLinksMax }),
 });
 
-const Link = Type.Object({ from: SpotPattern, to: SpotPattern });
+const Link = Type.Object({ from: LocationPattern, to: LocationPattern });
 
 export const PriceChange = Type.Object({
   set: Type.Optional(Type.Array(LinkPriceSchema, { maxItems: priceLinksMax })),

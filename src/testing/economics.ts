@@ -9,7 +9,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import type { LoadPlan } from "../base/cluster.ts";
 import { priceLists } from "../base/egress/default-prices.ts";
 import { formatDollars } from "../base/egress/price-input.ts";
-import { defaultTable, Prices, type Spot } from "../base/egress/prices.ts";
+import { defaultTable, type PriceLocation, Prices } from "../base/egress/prices.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
@@ -20,7 +20,7 @@ import { BlockMap } from "../master/workers/block-map.ts";
 
 const page = new URL("../../docs/economics.md", import.meta.url);
 const machinesPerRegion = 16;
-const store = "aws/us-east-1" as Spot;
+const store = "aws/us-east-1" as PriceLocation;
 const gigabytes = [70, 140, 400, 1000];
 /** GPU memory of a machine does not matter here: each has room for the model. */
 const capacityBytes = 2e12;
@@ -61,7 +61,7 @@ function planOf(regions: readonly string[], sizeBytes: number): LoadPlan {
 /** Each region reads the store once, and its machines share: what a cache in each region costs. */
 function eachRegionOnce(regions: readonly string[], sizeBytes: number): number {
   const prices = new Prices(defaultTable);
-  return regions.reduce((sum, to) => sum + (sizeBytes / 1e9) * prices.dollarsPerGb(store, to as Spot), 0);
+  return regions.reduce((sum, to) => sum + (sizeBytes / 1e9) * prices.dollarsPerGb(store, to as PriceLocation), 0);
 }
 
 function caseTable(): string {

@@ -96,9 +96,9 @@ test("a publish is seen at once at every door of every worker, and outlives its 
       );
       const [client = assert.fail()] = clients;
       await client.mount("/models", `file://${store}`);
-      const everybodyReads = async (bytes: Uint8Array, doors = doorsOf(cluster, clients)): Promise<void> => {
+      const everybodyReads = async (bytes: Uint8Array, runtime = doorsOf(cluster, clients)): Promise<void> => {
         await Promise.all(
-          doors.map(async (each) =>
+          runtime.map(async (each) =>
             assert.ok(Buffer.compare(await each.read(), bytes) === 0, `${each.name} has other bytes`),
           ),
         );

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { spotOfStore } from "./location.ts";
+import { locationOfStore } from "./location.ts";
 
 const cases: readonly (readonly [uri: string, options: Readonly<Record<string, string>>, spot: string])[] = [
   ["s3://models", { place: "GCP/us-central1", region: "us-east-1" }, "gcp/us-central1"],
@@ -23,10 +23,10 @@ const cases: readonly (readonly [uri: string, options: Readonly<Record<string, s
 ];
 
 test("a store is where its mount says, else where its address says, else on the internet", () => {
-  for (const [uri, options, spot] of cases) assert.equal(spotOfStore({ uri, options }), spot, uri);
+  for (const [uri, options, spot] of cases) assert.equal(locationOfStore({ uri, options }), spot, uri);
 });
 
 test("a place that is none is refused with what to write", () => {
   const options = { place: "aws/*" };
-  assert.throws(() => spotOfStore({ uri: "s3://models", options }), { code: "invalid", message: /cloud\/region/ });
+  assert.throws(() => locationOfStore({ uri: "s3://models", options }), { code: "invalid", message: /cloud\/region/ });
 });

@@ -3,8 +3,8 @@
  * store. Directories, other clusters and workers are on networks of one's own.
  */
 
-import { parseSpot } from "../base/egress/price-input.ts";
-import { internet, ownNetwork, type Spot } from "../base/egress/prices.ts";
+import { parseLocation } from "../base/egress/price-input.ts";
+import { internet, ownNetwork, type PriceLocation } from "../base/egress/prices.ts";
 
 type StorePlace = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
@@ -18,28 +18,30 @@ const hosts: readonly (readonly [pattern: RegExp, cloud: string, region?: string
 ];
 
 /** Throws `invalid` for a `place` that is none. */
-export function spotOfStore({ uri, options }: StorePlace): Spot {
+export function locationOfStore({ uri, options }: StorePlace): PriceLocation {
   const { place, endpoint, region } = options;
-  if (place !== undefined) return parseSpot(place);
+  if (place !== undefined) return parseLocation(place);
   const scheme = /^[a-z0-9+]+/i.exec(uri)?.[0].toLowerCase();
   if (scheme === "file" || scheme === "headpond" || scheme === "workers") return ownNetwork;
-  if (scheme === "hf") return endpoint === undefined ? spotOfHost("huggingface.co") : spotOfUrl(endpoint);
-  if (scheme === "http" || scheme === "https") return spotOfUrl(uri);
+  if (scheme === "hf") return endpoint === undefined ? locationOfHost("huggingface.co") : locationOfUrl(endpoint);
+  if (scheme === "http" || scheme === "https") return locationOfUrl(uri);
   if (scheme !== "s3") return internet;
-  const named = endpoint === undefined ? internet : spotOfUrl(endpoint);
+  const named = endpoint === undefined ? internet : locationOfUrl(endpoint);
   // Of other makers of S3 stores the region says nothing.
   const isAmazon = endpoint === undefined || /\.amazonaws\.com(?::\d+)?\/?$/i.test(endpoint);
-  return named === internet && isAmazon && region !== undefined ? (`aws/${region.toLowerCase()}` as Spot) : named;
+  return named === internet && isAmazon && region !== undefined
+    ? (`aws/${region.toLowerCase()}` as PriceLocation)
+    : named;
 }
 
-function spotOfUrl(text: string): Spot {
-  return spotOfHost(URL.parse(text)?.hostname ?? "");
+function locationOfUrl(text: string): PriceLocation {
+  return locationOfHost(URL.parse(text)?.hostname ?? "");
 }
 
-function spotOfHost(host: string): Spot {
+function locationOfHost(host: string): PriceLocation {
   for (const [pattern, cloud, region] of hosts) {
     const match = pattern.exec(host);
-    if (match !== null) return `${cloud}/${region ?? match[1]}` as Spot;
+    if (match !== null) return `${cloud}/${region ?? match[1]}` as PriceLocation;
   }
   return internet;
 }

@@ -10,7 +10,7 @@ import type { OriginDemand, OriginLease } from "../base/origin-lease.ts";
 import type { Path } from "../base/path.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
-import { isKeptMount, workersUri } from "../base/worker-storage.ts";
+import { isWorkerStorage, workersUri } from "../base/worker-storage.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Links } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
@@ -341,7 +341,7 @@ export class TestCluster {
       logger: options.logger ?? silentLogger,
       metrics: new Metrics(),
       masters: [this.master.connection()],
-      openUnderStore: async (mount) => (isKeptMount(mount) ? new WorkersUnderStore(this) : this.origin),
+      openUnderStore: async (mount) => (isWorkerStorage(mount) ? new WorkersUnderStore(this) : this.origin),
       data: { host: "127.0.0.1", port: 0 },
       http: { host: "127.0.0.1", port: 0 },
       software: "test",

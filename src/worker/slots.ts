@@ -4,15 +4,15 @@ import { assert } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
 
 /** A smaller number goes first. A waiting reader is 0; load jobs are 1 (priority 9) to 10 (priority 0). */
-export type Urgency = number;
-export const readerUrgency: Urgency = 0;
+export type Priority = number;
+export const readerPriority: Priority = 0;
 
-export function loadUrgency(priority: number): Urgency {
+export function loadPriority(priority: number): Priority {
   return 10 - Math.min(9, Math.max(0, priority));
 }
 
 type Waiter = {
-  readonly urgency: () => Urgency;
+  readonly priority: () => Priority;
   readonly resolve: () => void;
   readonly reject: (error: Error) => void;
 };
@@ -54,8 +54,8 @@ export class Slots {
   }
 
   /** Runs `work` as soon as there is a slot. `urgency` is asked whenever one is free: it may rise while we wait. Rejects with the signal's reason, or `overloaded` when the queue is full. */
-  async run<T>(urgency: () => Urgency, signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
-    const give = await this.take(urgency, signal);
+  async run<T>(priority: () => Priority, signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
+    const give = await this.take(priority, signal);
     try {
       return await work();
     } finally {
@@ -64,8 +64,8 @@ export class Slots {
   }
 
   /** The same in two steps; resolves with what gives the slot back, once however often it is called. */
-  async take(urgency: () => Urgency, signal: AbortSignal | undefined): Promise<() => void> {
-    await this.#take(urgency, signal);
+  async take(priority: () => Priority, signal: AbortSignal | undefined): Promise<() => void> {
+    await this.#take(priority, signal);
     let given = false;
     return () => {
       if (!given) this.#give();
@@ -73,7 +73,7 @@ export class Slots {
     };
   }
 
-  #take(urgency: () => Urgency, signal: AbortSignal | undefined): Promise<void> {
+  #take(priority: () => Priority, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) return reject(signal.reason as Error);
       if (this.#taken < this.#limit) {
@@ -89,7 +89,7 @@ export class Slots {
         reject(signal?.reason as Error);
       };
       const waiter: Waiter = {
-        urgency,
+        priority,
         resolve: () => {
           signal?.removeEventListener("abort", onAbort);
           resolve();
@@ -114,7 +114,7 @@ export class Slots {
   #admitNext(): void {
     let next: Waiter | undefined;
     for (const waiter of this.#waiters) {
-      if (next === undefined || waiter.urgency() < next.urgency()) next = waiter;
+      if (next === undefined || waiter.priority() < next.priority()) next = waiter;
     }
     if (next === undefined) return;
     this.#waiters.delete(next);

@@ -5,13 +5,13 @@
 
 import type { Address } from "../base/address.ts";
 import type { WorkerAddress } from "../base/cluster.ts";
-import { spotOfPlace } from "../base/egress/prices.ts";
+import { locationOfPlace } from "../base/egress/prices.ts";
 import type { HeadpondError } from "../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import { joinPath, type Path } from "../base/path.ts";
 import type { Place } from "../base/place.ts";
 import type { Random } from "../base/random.ts";
-import { isKeptMount } from "../base/worker-storage.ts";
+import { isWorkerStorage } from "../base/worker-storage.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Links } from "../io/disk/links.ts";
@@ -33,11 +33,11 @@ import type { CacheDirectoryOptions } from "./cache/cache-directory.ts";
 import type { CachedFile } from "./cache/cached-file.ts";
 import type { SharedRoom } from "./cache/shared-room.ts";
 import { Allowances } from "./egress/allowances.ts";
-import type { EgressBook } from "./egress/book.ts";
+import type { EgressStore } from "./egress/book.ts";
 import { KnownPrices } from "./egress/known-prices.ts";
 import { EgressMeter } from "./egress/meter.ts";
 import { EgressReporter } from "./egress/reporter.ts";
-import { OutsideSources } from "./fetch/cross-region-sources.ts";
+import { CrossRegionSources } from "./fetch/cross-region-sources.ts";
 import { Fetcher } from "./fetch/fetcher.ts";
 import { PeerClient } from "./fetch/peer-client.ts";
 import type { ModelFiles } from "./files/model-files.ts";
@@ -73,7 +73,7 @@ import { DamageLog } from "./verify/damage-log.ts";
 import { FileDigests } from "./verify/file-digest.ts";
 import { CopyOffers } from "./writes/copy-offers.ts";
 import { OfferedCopies } from "./writes/offered-copies.ts";
-import { KeptWrites } from "./writes/worker-storage-writes.ts";
+import { WorkerStorageWrites } from "./writes/worker-storage-writes.ts";
 
 export type WorkerOptions = {
   /** Absent: the one kept in the first cache directory, or drawn from the incarnation and kept there. */
@@ -133,7 +133,7 @@ export type WorkerOptions = {
 
 type Given = Omit<WorkerOptions, "id" | "limits"> & {
   readonly id: WorkerId;
-  readonly book: EgressBook;
+  readonly book: EgressStore;
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
   readonly limits: WorkerLimits;
@@ -228,7 +228,7 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
     lease: (demands) => links.leaseOrigins(demands),
     onWaited: (mountId, ms) => metrics.originWaited(ms, stores.path(mountId)),
   });
-  const self = spotOfPlace(place);
+  const self = locationOfPlace(place);
   const allowances = new Allowances({
     clock,
     prices,
@@ -293,11 +293,11 @@ function makeFetching(given: Given, metrics: WorkerMetrics, others: Others) {
     holders: (file) => holders.all(file),
   });
   const domains = new LoadingDomains(() => clock.monotonicMs());
-  const outside = new OutsideSources({
+  const outside = new CrossRegionSources({
     members,
     prices,
     placeOf: (mountId) => stores.spot(mountId),
-    hasStore: (mountId) => !isKeptMount(stores.mount(mountId)),
+    hasStore: (mountId) => !isWorkerStorage(stores.mount(mountId)),
     loading: domains,
     heldElsewhere: (file) => holders.elsewhere(file),
   });
@@ -450,7 +450,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     logger,
     limits: limits.written,
   });
-  const kept = new KeptWrites({
+  const kept = new WorkerStorageWrites({
     ...{ cache, members, clock, logger, tell },
     http: others.bulk,
     peers: others.peers,
@@ -560,5 +560,5 @@ function tellOfCache(
 /** Before a master has told the mounts, what is pinned may be. */
 function isNowhereElse({ isPinned, descriptor }: CachedFile, stores: Pick<UnderStores, "mount">): boolean {
   const mount = stores.mount(descriptor.mountId);
-  return mount === undefined ? isPinned : isKeptMount(mount);
+  return mount === undefined ? isPinned : isWorkerStorage(mount);
 }

@@ -10,7 +10,7 @@ import type { WorkerId } from "../base/ids.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
 import { BlockCache } from "./cache/block-cache.ts";
-import { EgressBook } from "./egress/book.ts";
+import { EgressStore } from "./egress/book.ts";
 import type { EgressMeter } from "./egress/meter.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import { type ModelCatalogue, ModelFiles } from "./files/model-files.ts";
@@ -196,13 +196,13 @@ export class Worker {
   }
 }
 
-type Opened = { readonly cache: BlockCache; readonly files: ModelFiles | undefined; readonly book: EgressBook };
+type Opened = { readonly cache: BlockCache; readonly files: ModelFiles | undefined; readonly book: EgressStore };
 
 /** In the first cache directory that works. */
-function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressBook> {
+function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
   const directory = cache.directories.find(({ state }) => state !== "failed");
   const { path } = directory ?? (directories[0] as { path: string });
-  return EgressBook.open(disk, `${path}/headpond-egress`, logger, (error) => directory?.writeFailed(error));
+  return EgressStore.open(disk, `${path}/headpond-egress`, logger, (error) => directory?.writeFailed(error));
 }
 
 async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Omit<Opened, "book">> {

@@ -7,7 +7,7 @@ import { formatBytes } from "../units.ts";
 import { type EgressAmounts, otherSubjects } from "./egress.ts";
 import { periodAt, periodName, periodStartMs } from "./periods.ts";
 import { formatDollars } from "./price-input.ts";
-import { matchesSpot, type Spot } from "./prices.ts";
+import { matchesLocation, type PriceLocation } from "./prices.ts";
 
 export const EgressBudget = Type.Object({
   name: Type.String({ pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" }),
@@ -73,7 +73,9 @@ export function countsFor({ path, from, to }: EgressBudget, moved: Moved): boole
     directory === otherSubjects
       ? mount === otherSubjects || isWithin(mount as Path, path) || isWithin(path, mount as Path)
       : isWithin(directory as Path, path);
-  return isBelow && matchesSpot(from, moved.from as Spot) && matchesSpot(to, moved.to as Spot);
+  return (
+    isBelow && matchesLocation(from, moved.from as PriceLocation) && matchesLocation(to, moved.to as PriceLocation)
+  );
 }
 
 /** In the budget's own unit. */

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { priceLists } from "./default-prices.ts";
-import { defaultTable, internet, Prices, type Spot } from "./prices.ts";
+import { defaultTable, internet, type PriceLocation, Prices } from "./prices.ts";
 
 const prices = new Prices(defaultTable);
-const price = (from: string, to: string): number => prices.dollarsPerGb(from as Spot, to as Spot);
+const price = (from: string, to: string): number => prices.dollarsPerGb(from as PriceLocation, to as PriceLocation);
 
 /** Pairs as the makers' price lists have them; Google's are for a GiB. */
 const published: readonly (readonly [from: string, to: string, dollars: number, unit?: "GiB"])[] = [
@@ -47,7 +47,7 @@ test("the defaults give what the clouds' price lists say of pairs of regions", (
 });
 
 test("what comes from the internet or from nobody's cloud costs nothing", () => {
-  assert.equal(prices.dollarsPerGb(internet, "aws/us-east-1" as Spot), 0);
+  assert.equal(prices.dollarsPerGb(internet, "aws/us-east-1" as PriceLocation), 0);
   assert.equal(price("local/local", "aws/us-east-1"), 0);
   assert.equal(price("rack/cellar", "aws/us-east-1"), 0);
 });

@@ -27,7 +27,7 @@ export const egressAmountNames = ["bytes", "microDollars", "copyBytes", "copyMic
 export const EgressWay = oneOf("store", "region", "upload");
 export type EgressWay = Static<typeof EgressWay>;
 
-const SpotText = Type.String({ maxLength: 200 });
+const LocationText = Type.String({ maxLength: 200 });
 const link = {
   /** The beginning of the hour, by the cluster's time. */
   hourMs: TimeMs,
@@ -35,8 +35,8 @@ const link = {
   mount: Type.String({ maxLength: 4096 }),
   /** URI of its under store, without secrets. */
   store: Type.String({ maxLength: 4096 }),
-  from: SpotText,
-  to: SpotText,
+  from: LocationText,
+  to: LocationText,
   way: EgressWay,
 };
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { formatDollars, parseDollarsPerGb, parseRate, parseSpot, parseSpotPattern } from "./price-input.ts";
+import { formatDollars, parseDollarsPerGb, parseLocation, parseLocationPattern, parseRate } from "./price-input.ts";
 
 test("a price is taken as people type it", () => {
   for (const text of [
@@ -44,30 +44,30 @@ test("a rate is taken in bits and in bytes", () => {
 });
 
 test("a region alone is made whole by its cloud's way of naming, or by the places of the cluster", () => {
-  assert.equal(parseSpotPattern("us-east-1"), "aws/us-east-1");
-  assert.equal(parseSpotPattern("us-central1"), "gcp/us-central1");
-  assert.equal(parseSpotPattern("westeurope"), "azure/westeurope");
-  assert.equal(parseSpotPattern("cellar", ["rack/cellar"]), "rack/cellar");
-  assert.equal(parseSpotPattern("rack", ["rack/cellar"]), "rack/*");
-  assert.throws(() => parseSpotPattern("cellar"), { code: "invalid", message: /in which cloud/ });
-  assert.throws(() => parseSpotPattern("a", ["x/a", "y/a"]), { code: "invalid", message: /say which/ });
+  assert.equal(parseLocationPattern("us-east-1"), "aws/us-east-1");
+  assert.equal(parseLocationPattern("us-central1"), "gcp/us-central1");
+  assert.equal(parseLocationPattern("westeurope"), "azure/westeurope");
+  assert.equal(parseLocationPattern("cellar", ["rack/cellar"]), "rack/cellar");
+  assert.equal(parseLocationPattern("rack", ["rack/cellar"]), "rack/*");
+  assert.throws(() => parseLocationPattern("cellar"), { code: "invalid", message: /in which cloud/ });
+  assert.throws(() => parseLocationPattern("a", ["x/a", "y/a"]), { code: "invalid", message: /say which/ });
 });
 
 test("letter case, spaces, other names of clouds and places down to the host do not matter", () => {
-  assert.equal(parseSpotPattern(" AWS / US-East-1 "), "aws/us-east-1");
-  assert.equal(parseSpotPattern("Google/us-*"), "gcp/us-*");
-  assert.equal(parseSpotPattern("gcp/us-central1/a/gpu-17"), "gcp/us-central1");
-  assert.equal(parseSpotPattern("gcp"), "gcp/*");
-  assert.equal(parseSpotPattern("any"), "*");
-  assert.equal(parseSpotPattern("Internet"), "internet");
+  assert.equal(parseLocationPattern(" AWS / US-East-1 "), "aws/us-east-1");
+  assert.equal(parseLocationPattern("Google/us-*"), "gcp/us-*");
+  assert.equal(parseLocationPattern("gcp/us-central1/a/gpu-17"), "gcp/us-central1");
+  assert.equal(parseLocationPattern("gcp"), "gcp/*");
+  assert.equal(parseLocationPattern("any"), "*");
+  assert.equal(parseLocationPattern("Internet"), "internet");
   for (const text of ["", "a b", "aws//x", "../x"])
-    assert.throws(() => parseSpotPattern(text), { code: "invalid" }, text);
+    assert.throws(() => parseLocationPattern(text), { code: "invalid" }, text);
 });
 
 test("a place of a store is one place", () => {
-  assert.equal(parseSpot("us-west-2"), "aws/us-west-2");
-  assert.equal(parseSpot("internet"), "internet");
-  for (const text of ["aws/*", "*", "aws"]) assert.throws(() => parseSpot(text), { code: "invalid" }, text);
+  assert.equal(parseLocation("us-west-2"), "aws/us-west-2");
+  assert.equal(parseLocation("internet"), "internet");
+  for (const text of ["aws/*", "*", "aws"]) assert.throws(() => parseLocation(text), { code: "invalid" }, text);
 });
 
 test("dollars are shown as exactly as they say something", () => {

@@ -2,13 +2,13 @@
 
 import { HeadpondError } from "../errors.ts";
 import { parseSizeBytes } from "../units.ts";
-import { internet, type Spot } from "./prices.ts";
+import { internet, type PriceLocation } from "./prices.ts";
 
 /** More a GB than anybody asks: a price for a TB, or in another currency. */
 export const dollarsPerGbMax = 10;
 /** Less is a typing error: a model would take months. */
 const bytesPerSecondMin = 1000;
-const spotLengthMax = 400;
+const locationLengthMax = 400;
 
 /** Names that others use for the clouds of the defaults. */
 const cloudNames: Readonly<Record<string, string>> = {
@@ -29,9 +29,9 @@ const regionNames: readonly (readonly [cloud: string, name: RegExp])[] = [
 ];
 
 /** `aws/us-east-1`, or `internet`. A place down to the host names its region. Throws `invalid`. */
-export function parseSpot(text: string): Spot {
-  const pattern = parseSpotPattern(text);
-  if (!/[*|]/.test(pattern) && (pattern === internet || pattern.includes("/"))) return pattern as Spot;
+export function parseLocation(text: string): PriceLocation {
+  const pattern = parseLocationPattern(text);
+  if (!/[*|]/.test(pattern) && (pattern === internet || pattern.includes("/"))) return pattern as PriceLocation;
   throw new HeadpondError(
     "invalid",
     `${JSON.stringify(text.slice(0, 80))} is no place: write cloud/region, e.g. aws/us-east-1, or internet`,
@@ -42,7 +42,7 @@ export function parseSpot(text: string): Spot {
  * A pattern over places as `Prices` takes it. `known`: places that this cluster has, which make `us-east-1` or `cellar` whole. Throws
  * `invalid`.
  */
-export function parseSpotPattern(text: string, known: readonly string[] = []): string {
+export function parseLocationPattern(text: string, known: readonly string[] = []): string {
   const typed = text
     .trim()
     .toLowerCase()
@@ -52,7 +52,7 @@ export function parseSpotPattern(text: string, known: readonly string[] = []): s
     new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} names no place: ${why}`);
   if (typed === "*" || typed === "any" || typed === "all" || typed === "*/*") return "*";
   if (typed === internet) return internet;
-  if (typed.length > spotLengthMax || !/^[a-z0-9*][a-z0-9._*|-]*(\/[a-z0-9*][a-z0-9._*|-]*){0,3}$/.test(typed)) {
+  if (typed.length > locationLengthMax || !/^[a-z0-9*][a-z0-9._*|-]*(\/[a-z0-9*][a-z0-9._*|-]*){0,3}$/.test(typed)) {
     throw refuse("write aws/us-east-1, aws/us-*, aws/*, internet or *");
   }
   const [first = "", region] = typed.split("/");

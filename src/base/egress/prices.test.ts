@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { defaultTable, internet, microDollars, Prices, type Spot } from "./prices.ts";
+import { defaultTable, internet, microDollars, type PriceLocation, Prices } from "./prices.ts";
 
-const virginia = "aws/us-east-1" as Spot;
-const ohio = "aws/us-east-2" as Spot;
-const dublin = "aws/eu-west-1" as Spot;
-const iowa = "gcp/us-central1" as Spot;
+const virginia = "aws/us-east-1" as PriceLocation;
+const ohio = "aws/us-east-2" as PriceLocation;
+const dublin = "aws/eu-west-1" as PriceLocation;
+const iowa = "gcp/us-central1" as PriceLocation;
 
 test("the most specific link sets the price, whatever the order of the table", () => {
   const links = [
@@ -43,7 +43,7 @@ test("an operator's link comes before a more specific default", () => {
 test("a pattern names several regions, and a dot in it is a dot", () => {
   const links = [{ from: "azure/westeurope|northeurope", to: "my.cloud/a", dollarsPerGb: 0.02 }];
   const prices = new Prices({ version: 1, links }, []);
-  const price = (from: string, to: string) => prices.dollarsPerGb(from as Spot, to as Spot);
+  const price = (from: string, to: string) => prices.dollarsPerGb(from as PriceLocation, to as PriceLocation);
   assert.equal(price("azure/westeurope", "my.cloud/a"), 0.02);
   assert.equal(price("azure/northeurope", "my.cloud/a"), 0.02);
   assert.equal(price("azure/northeurope2", "my.cloud/a"), 0);

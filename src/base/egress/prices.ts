@@ -8,14 +8,14 @@ import { egressDomain, type Place } from "../place.ts";
 import { defaultPrices } from "./default-prices.ts";
 
 /** An egress domain, `aws/us-east-1`: bytes inside are free. Or `internet`, where nobody knows more. */
-export type Spot = Brand<string, "Spot">;
+export type PriceLocation = Brand<string, "Spot">;
 
-export const internet = "internet" as Spot;
+export const internet = "internet" as PriceLocation;
 /** Disks and networks of one's own: nobody asks for what leaves them. */
-export const ownNetwork = "local/local" as Spot;
+export const ownNetwork = "local/local" as PriceLocation;
 
-export function spotOfPlace(place: Place): Spot {
-  return egressDomain(place) as Spot;
+export function locationOfPlace(place: Place): PriceLocation {
+  return egressDomain(place) as PriceLocation;
 }
 
 /**
@@ -58,21 +58,21 @@ export class Prices {
   }
 
   /** 0 inside a domain, and 0 where nothing is known. */
-  dollarsPerGb(from: Spot, to: Spot): number {
+  dollarsPerGb(from: PriceLocation, to: PriceLocation): number {
     return this.#pair(from, to).dollarsPerGb;
   }
 
   /** What the link carries, if somebody has said so. */
-  bytesPerSecond(from: Spot, to: Spot): number | undefined {
+  bytesPerSecond(from: PriceLocation, to: PriceLocation): number | undefined {
     return this.#pair(from, to).bytesPerSecond;
   }
 
   /** The link that sets the price of a pair, for people who ask why. */
-  linkOf(from: Spot, to: Spot): LinkPrice | undefined {
+  linkOf(from: PriceLocation, to: PriceLocation): LinkPrice | undefined {
     return [...this.#own, ...this.#defaults].find((link) => fits(link, from, to))?.price;
   }
 
-  #pair(from: Spot, to: Spot): Pair {
+  #pair(from: PriceLocation, to: PriceLocation): Pair {
     const key = `${from}>${to}`;
     const kept = this.#pairs.get(key);
     if (kept !== undefined) return kept;
@@ -89,7 +89,7 @@ export class Prices {
 }
 
 /** Whether a place is among those that a pattern names. */
-export function matchesSpot(pattern: string, spot: Spot): boolean {
+export function matchesLocation(pattern: string, spot: PriceLocation): boolean {
   return patternOf(pattern).matches.test(spot);
 }
 
@@ -107,7 +107,7 @@ function byWeight(prices: readonly LinkPrice[]): readonly Link[] {
     .sort((a, b) => b.from.weight + b.to.weight - a.from.weight - a.to.weight);
 }
 
-function fits(link: Link, from: Spot, to: Spot): boolean {
+function fits(link: Link, from: PriceLocation, to: PriceLocation): boolean {
   return link.from.matches.test(from) && link.to.matches.test(to);
 }
 

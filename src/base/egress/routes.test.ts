@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../random.ts";
-import { type LinkPrice, Prices, type Spot } from "./prices.ts";
+import { type LinkPrice, type PriceLocation, Prices } from "./prices.ts";
 import { type BlockSource, sourcesOfBlock } from "./routes.ts";
 
-type Case = { readonly domains: readonly Spot[]; readonly origin: Spot; readonly prices: Prices };
+type Case = { readonly domains: readonly PriceLocation[]; readonly origin: PriceLocation; readonly prices: Prices };
 
 /** Prices of few values, so that many trees cost the same; some links are free, and most differ by direction. */
 function randomCase(random: Random, count: number): Case {
-  const domains = Array.from({ length: count }, (_, i) => `cloud${i % 2}/region-${i}` as Spot);
-  const origin = random.chance(0.3) ? random.pick(domains) : ("store/somewhere" as Spot);
+  const domains = Array.from({ length: count }, (_, i) => `cloud${i % 2}/region-${i}` as PriceLocation);
+  const origin = random.chance(0.3) ? random.pick(domains) : ("store/somewhere" as PriceLocation);
   const links: LinkPrice[] = [];
   for (const from of new Set([origin, ...domains])) {
     for (const to of domains) links.push({ from, to, dollarsPerGb: random.pick([0, 0.01, 0.02, 0.02, 0.05, 0.09]) });
@@ -17,11 +17,11 @@ function randomCase(random: Random, count: number): Case {
   return { domains, origin, prices: new Prices({ version: 1, links }, []) };
 }
 
-function firstChoices({ domains, origin, prices }: Case, block: number): Map<Spot, BlockSource> {
+function firstChoices({ domains, origin, prices }: Case, block: number): Map<PriceLocation, BlockSource> {
   return new Map(domains.map((to) => [to, sourcesOfBlock({ to, domains, origin, block, prices })[0] ?? assert.fail()]));
 }
 
-function reachesOrigin(choices: ReadonlyMap<Spot, BlockSource>): boolean {
+function reachesOrigin(choices: ReadonlyMap<PriceLocation, BlockSource>): boolean {
   return [...choices.keys()].every((start) => {
     let at: BlockSource | undefined = start;
     for (let steps = 0; steps <= choices.size && at !== undefined && at !== "origin"; steps++) at = choices.get(at);
@@ -29,13 +29,13 @@ function reachesOrigin(choices: ReadonlyMap<Spot, BlockSource>): boolean {
   });
 }
 
-function costOf({ origin, prices }: Case, choices: ReadonlyMap<Spot, BlockSource>): number {
+function costOf({ origin, prices }: Case, choices: ReadonlyMap<PriceLocation, BlockSource>): number {
   const costs = [...choices].map(([to, from]) => prices.dollarsPerGb(from === "origin" ? origin : from, to));
   return Math.round(costs.reduce((sum, cost) => sum + cost, 0) * 1e6);
 }
 
 /** All ways in which each domain has one source. */
-function* allChoices(domains: readonly Spot[]): Generator<Map<Spot, BlockSource>> {
+function* allChoices(domains: readonly PriceLocation[]): Generator<Map<PriceLocation, BlockSource>> {
   const sources: readonly BlockSource[] = ["origin", ...domains];
   for (let number = 0; number < sources.length ** domains.length; number++) {
     yield new Map(
@@ -107,9 +107,9 @@ test("the order of the domains changes nothing, and all who ask get one tree", (
 });
 
 function evenPrices(count: number, dollarsPerGb: number, more: readonly LinkPrice[] = []): Case {
-  const domains = Array.from({ length: count }, (_, i) => `cloud/region-${i}` as Spot);
+  const domains = Array.from({ length: count }, (_, i) => `cloud/region-${i}` as PriceLocation);
   const links = [{ from: "*", to: "*", dollarsPerGb }, ...more];
-  return { domains, origin: "store/somewhere" as Spot, prices: new Prices({ version: 1, links }, []) };
+  return { domains, origin: "store/somewhere" as PriceLocation, prices: new Prices({ version: 1, links }, []) };
 }
 
 /** Blocks by link, over as many blocks. */
@@ -149,17 +149,17 @@ test("where the origin costs nothing, every region reads it for itself", () => {
 });
 
 test("each byte crosses from cloud to cloud once, and from region to region by the cheap link", () => {
-  const domains = ["aws/a", "aws/b", "aws/c", "gcp/a", "gcp/b", "gcp/c"] as Spot[];
+  const domains = ["aws/a", "aws/b", "aws/c", "gcp/a", "gcp/b", "gcp/c"] as PriceLocation[];
   const links = [
     { from: "*", to: "*", dollarsPerGb: 0.09 },
     { from: "aws/*", to: "aws/*", dollarsPerGb: 0.02 },
     { from: "gcp/*", to: "gcp/*", dollarsPerGb: 0.02 },
   ];
-  const given = { domains, origin: "aws/a" as Spot, prices: new Prices({ version: 1, links }, []) };
+  const given = { domains, origin: "aws/a" as PriceLocation, prices: new Prices({ version: 1, links }, []) };
   const entries = new Set<string>();
   for (let block = 0; block < 60; block++) {
     const choices = firstChoices(given, block);
-    assert.equal(choices.get("aws/a" as Spot), "origin");
+    assert.equal(choices.get("aws/a" as PriceLocation), "origin");
     const crossing = [...choices].filter(([to, from]) => to.startsWith("gcp") && !from.startsWith("gcp"));
     assert.equal(crossing.length, 1);
     entries.add(crossing.map(([to, from]) => `${from} > ${to}`).join());
@@ -172,7 +172,7 @@ test("thirty regions are asked for each block", () => {
   const given = randomCase(new Random(6), 30);
   let asked = 0;
   for (let block = 0; block < 20_000; block++) {
-    const to = given.domains[block % 30] as Spot;
+    const to = given.domains[block % 30] as PriceLocation;
     asked += sourcesOfBlock({ ...given, to, block }).length;
   }
   assert.ok(asked >= 20_000);

@@ -7,16 +7,16 @@
  */
 
 import { hashText } from "../rendezvous.ts";
-import { microDollars, type Prices, type Spot } from "./prices.ts";
+import { microDollars, type PriceLocation, type Prices } from "./prices.ts";
 
-export type BlockSource = Spot | "origin";
+export type BlockSource = PriceLocation | "origin";
 
 export type BlockRoute = {
-  readonly to: Spot;
+  readonly to: PriceLocation;
   /** Regions that load together; `to` is one of them. The order does not matter. */
-  readonly domains: readonly Spot[];
+  readonly domains: readonly PriceLocation[];
   /** Where the under store is. */
-  readonly origin: Spot;
+  readonly origin: PriceLocation;
   /** Shares go round by this number. For files of one block take something that differs from file to file. */
   readonly block: number;
   readonly prices: Prices;
@@ -54,7 +54,7 @@ export function sharesOfSources({
 
 const kept = new WeakMap<Prices, Map<string, Trees>>();
 
-function treesOf(domains: readonly Spot[], origin: Spot, prices: Prices): Trees {
+function treesOf(domains: readonly PriceLocation[], origin: PriceLocation, prices: Prices): Trees {
   const sets = kept.get(prices) ?? new Map<string, Trees>();
   kept.set(prices, sets);
   const key = `${origin} ${domains.join(" ")}`;
@@ -76,7 +76,7 @@ type Tree = {
 
 /** The trees of one set of domains, each worked out when a block first asks for it. */
 class Trees {
-  readonly #domains: readonly Spot[];
+  readonly #domains: readonly PriceLocation[];
   /** Micro-dollars a GB, at `from * nodes + to`. */
   readonly #costs: Float64Array;
   /** How long a block takes over the link, relative. */
@@ -86,7 +86,7 @@ class Trees {
   readonly #loads: number[];
   readonly #sources = new Map<number, readonly BlockSource[]>();
 
-  constructor(domains: readonly Spot[], origin: Spot, prices: Prices) {
+  constructor(domains: readonly PriceLocation[], origin: PriceLocation, prices: Prices) {
     this.#domains = domains;
     const spots = [origin, ...domains];
     const links = spots.flatMap((from) => spots.map((to) => ({ from, to })));
@@ -95,7 +95,7 @@ class Trees {
     this.#loads = spots.map(() => 0);
   }
 
-  sources(block: number, to: Spot): readonly BlockSource[] {
+  sources(block: number, to: PriceLocation): readonly BlockSource[] {
     const turn = Math.abs(Math.trunc(block)) % treesMax;
     const node = this.#domains.indexOf(to) + 1;
     const key = turn * (this.#domains.length + 1) + node;
@@ -149,14 +149,14 @@ class Trees {
       from > 0 && from !== parent && turn(from) < turn(to) && cost(from) <= cost(0) ? [from] : [],
     );
     others.sort((a, b) => cost(a) - cost(b) || turn(a) - turn(b));
-    return [...[parent, ...others].map((from) => this.#domains[from - 1] as Spot), "origin"];
+    return [...[parent, ...others].map((from) => this.#domains[from - 1] as PriceLocation), "origin"];
   }
 }
 
 /** Of links whose rate nobody has set: 10 Gbit/s. */
 const usualBytesPerSecond = 1.25e9;
 
-function rateOf(prices: Prices, from: Spot, to: Spot): number {
+function rateOf(prices: Prices, from: PriceLocation, to: PriceLocation): number {
   const rate = prices.bytesPerSecond(from, to) ?? usualBytesPerSecond;
   return rate > 0 ? rate : usualBytesPerSecond;
 }

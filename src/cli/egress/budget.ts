@@ -3,7 +3,7 @@
 import type { Command } from "commander";
 import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
 import { formatAmount } from "../../base/egress/budget.ts";
-import { parseSpotPattern } from "../../base/egress/price-input.ts";
+import { parseLocationPattern } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { parseSizeBytes } from "../../base/units.ts";
@@ -58,8 +58,8 @@ export function budgetOf(name: string, flags: Readonly<Record<string, unknown>>)
   return {
     name,
     path: parsePath(String(flags["path"])),
-    from: parseSpotPattern(String(flags["from"])),
-    to: parseSpotPattern(String(flags["to"])),
+    from: parseLocationPattern(String(flags["from"])),
+    to: parseLocationPattern(String(flags["to"])),
     per: oneOfWords("--per", String(flags["per"]), ["day", "month"]),
     ...parseLimit(String(flags["limit"])),
     hard: flags["hard"] === true,

@@ -7,7 +7,7 @@ import type { Command } from "commander";
 import { nearestName } from "../../base/config.ts";
 import { defaultPrices, priceLists } from "../../base/egress/default-prices.ts";
 import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/price-input.ts";
-import { internet, type LinkPrice, matchesSpot, Prices, type Spot } from "../../base/egress/prices.ts";
+import { internet, type LinkPrice, matchesLocation, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { PriceState } from "../../client/connect.ts";
 import { action, leaf } from "../core/command.ts";
@@ -107,7 +107,7 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
 /** A pattern that fits no place of the cluster is taken, for places may come; but it may be a typing error. */
 function warnOfStrangers(context: Context, { from, to }: Ends, places: readonly string[]): void {
   for (const pattern of [from, to]) {
-    if (pattern === internet || places.some((place) => matchesSpot(pattern, place as Spot))) continue;
+    if (pattern === internet || places.some((place) => matchesLocation(pattern, place as PriceLocation))) continue;
     const nearest = nearestName(pattern, places);
     const hint = nearest === undefined ? "" : `; do you mean ${nearest}?`;
     context.output.note(`no worker and no under store of this cluster is in ${pattern}${hint}`);
@@ -121,7 +121,7 @@ function pricesBetween({ version, links, places }: PriceState): readonly Counted
   const prices = new Prices({ version, links });
   return places.flatMap((from) =>
     places.flatMap((to) => {
-      const [a, b] = [from as Spot, to as Spot];
+      const [a, b] = [from as PriceLocation, to as PriceLocation];
       if (from === to) return [];
       const bytesPerSecond = prices.bytesPerSecond(a, b);
       const source = prices.linkOf(a, b);

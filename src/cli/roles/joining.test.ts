@@ -3,13 +3,13 @@ import { test } from "node:test";
 import { loadConfig } from "../../base/config.ts";
 import { type LogFields, silentLogger } from "../../io/logger.ts";
 import { Joining } from "./joining.ts";
-import { makeDoors } from "./serve.ts";
+import { makeRuntime } from "./serve.ts";
 
 test("who joins is told at once which masters are asked and until when, and in the end that none answers", async () => {
   const { config } = loadConfig({ file: { journal: { type: "raft" } } });
   const notes: (LogFields | undefined)[] = [];
   const logger = {
-    ...makeDoors(config).logger,
+    ...makeRuntime(config).logger,
     ...silentLogger,
     info: (_: string, fields?: LogFields) => notes.push(fields),
   };
@@ -17,7 +17,7 @@ test("who joins is told at once which masters are asked and until when, and in t
   const { signal } = new AbortController();
   const options = { seeds, replace: undefined, learner: false, patienceMs: 300, signal };
   const startMs = Date.now();
-  const prepared = new Joining(config, { ...makeDoors(config), logger }, options).prepare();
+  const prepared = new Joining(config, { ...makeRuntime(config), logger }, options).prepare();
   assert.deepEqual(notes[0]?.["masters"], seeds);
   const until = notes[0]?.["until"] as Date;
   assert.ok(until.getTime() >= startMs + 300 && until.getTime() < startMs + 10_000);

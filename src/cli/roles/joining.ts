@@ -14,7 +14,7 @@ import { parseSecretKeys, type SecretKeys } from "../../io/crypto/seal.ts";
 import { Receiver } from "../../io/crypto/wrapped-key.ts";
 import { joinAsLearner, promoteWhenLevel, waitUntilLevel } from "../join-steps.ts";
 import type { NewJournal } from "./master-directory.ts";
-import { type Doors, reachedHost } from "./serve.ts";
+import { type Runtime, reachedHost } from "./serve.ts";
 
 export type JoinOptions = {
   /** `host:port` of masters of the cluster. */
@@ -42,13 +42,13 @@ export function journalAddress(config: Config): string {
 
 export class Joining {
   readonly #config: Config;
-  readonly #doors: Doors;
+  readonly #runtime: Runtime;
   readonly #options: JoinOptions;
   readonly #id: MasterId;
 
-  constructor(config: Config, doors: Doors, options: JoinOptions) {
+  constructor(config: Config, runtime: Runtime, options: JoinOptions) {
     this.#config = config;
-    this.#doors = doors;
+    this.#runtime = runtime;
     this.#options = options;
     this.#id = config["master.id"] as MasterId;
     if (config["journal.type"] !== "raft") {
@@ -132,7 +132,7 @@ export class Joining {
       const request = { step: "share", to: receiver.address } as const;
       const { parcel = "" } = await this.#ask((membership, signal) => membership.secretKeys(request, { signal }));
       await keys.replace(parseSecretKeys(receiver.unpack(parcel), "the answer"));
-      this.#doors.logger.info("took the keys of secrets from the other masters", { keys: keys.ids });
+      this.#runtime.logger.info("took the keys of secrets from the other masters", { keys: keys.ids });
     } catch (error) {
       // `unsupported`: masters of a release without such keys.
       if (!isHeadpondError(error, "not-found", "unsupported")) throw error;
@@ -141,7 +141,7 @@ export class Joining {
 
   /** Once this master listens: until it is a voter, or with `learner` until it is level. */
   async join(): Promise<void> {
-    const { clock, logger } = this.#doors;
+    const { clock, logger } = this.#runtime;
     const { replace, learner } = this.#options;
     const note = (text: string): void => logger.info(text);
     await this.#ask(async (membership, signal) => {
@@ -167,7 +167,8 @@ export class Joining {
     const { replace } = this.#options;
     if (replace === undefined) return;
     this.#checkReplaced(members);
-    if (await membership.remove(replace, { signal })) this.#doors.logger.info("removed a dead master", { id: replace });
+    if (await membership.remove(replace, { signal }))
+      this.#runtime.logger.info("removed a dead master", { id: replace });
   }
 
   #checkReplaced(members: MembersReply["members"]): void {
@@ -190,7 +191,7 @@ export class Joining {
 
   /** Addresses that are all dead are tried for a while: who waits is told so at once. */
   async #findCluster(): Promise<MembersReply> {
-    const { clock, logger } = this.#doors;
+    const { clock, logger } = this.#runtime;
     const { seeds: masters, patienceMs: timeoutMs = patienceMsDefault } = this.#options;
     logger.info("asks masters for their cluster", { masters, until: new Date(clock.wallMs() + timeoutMs) });
     try {
@@ -209,7 +210,7 @@ export class Joining {
   }
 
   async #ask<T>(ask: (membership: Membership, signal: AbortSignal) => Promise<T>): Promise<T> {
-    const { network, clock, logger, partToken } = this.#doors;
+    const { network, clock, logger, partToken } = this.#runtime;
     const { seeds, signal } = this.#options;
     const client = connect({
       masters: seeds,

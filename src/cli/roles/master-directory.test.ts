@@ -7,7 +7,7 @@ import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { PacedCopier } from "../../io/disk/rate-limited-copy.ts";
+import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -90,7 +90,7 @@ test("all that a master keeps, its log, checkpoints, state and locks, can be rea
     const disk = new NodeDisk({ isPrivate: true });
     const directory = `${root}/master`;
     await formatMaster({ disk, clock, directory, journal, segmentBytes: 64 * KiB });
-    const copier = new PacedCopier({ disk, clock });
+    const copier = new RateLimitedCopier({ disk, clock });
     const namespace = new Namespace({
       store: await LmdbStore.open({ directory: stateDirectory(directory), disk, copier }),
     });

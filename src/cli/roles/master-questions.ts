@@ -2,7 +2,7 @@
 
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { Network } from "../../io/network.ts";
-import type { Doors } from "./serve.ts";
+import type { Runtime } from "./serve.ts";
 
 const askTimeoutMs = 1000;
 /** Connections that are kept; one more and all are made anew. */
@@ -14,7 +14,7 @@ export class MasterQuestions {
   readonly #partToken: string | undefined;
   #isClosed = false;
 
-  constructor({ network, partToken }: Pick<Doors, "network" | "partToken">) {
+  constructor({ network, partToken }: Pick<Runtime, "network" | "partToken">) {
     this.#network = network;
     this.#partToken = partToken;
   }

@@ -30,7 +30,7 @@ import { featureLevelMax } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { version } from "../version.ts";
 import { journalDirectory } from "./master-directory.ts";
-import { type Doors, knownHost, reachedHost } from "./serve.ts";
+import { knownHost, type Runtime, reachedHost } from "./serve.ts";
 import { electionPreparation, openConfiguredStore, openSharedJournal } from "./serve-shared-journal.ts";
 
 /** Part of the election timeout for which a quorum's answer is a lease. */
@@ -42,7 +42,7 @@ const tickMsMin = 5;
 
 export type JournalParts = {
   readonly config: Config;
-  readonly doors: Doors;
+  readonly runtime: Runtime;
   readonly logger: Logger;
   readonly metrics: Metrics;
   readonly clusterId: ClusterId;
@@ -53,8 +53,8 @@ export type JournalParts = {
 
 /** Of the directory of a locked master. Not started. Throws `invalid` when directory and configuration do not go together. */
 export async function makeMovingJournal(parts: JournalParts): Promise<MovingJournal<CommandResult>> {
-  const { config, doors, logger, namespace } = parts;
-  const { disk, clock, onFatal } = doors;
+  const { config, runtime, logger, namespace } = parts;
+  const { disk, clock, onFatal } = runtime;
   const directory = journalDirectory(config["master.dir"]);
   const moved = await readMoved(disk, directory);
   const current = placeOf(config, directory, moved);
@@ -115,7 +115,7 @@ async function openJournal(
 ): Promise<InnerJournal<CommandResult>> {
   const config = withSettings(parts.config, { ...settings, "journal.type": type });
   const opened = { ...parts, config, metrics: parts.metrics.replacing(), directory, machine, succession };
-  const shared = await readSharedIdentity(parts.doors.disk, directory);
+  const shared = await readSharedIdentity(parts.runtime.disk, directory);
   if (shared !== undefined && type !== "zookeeper") {
     throw new HeadpondError(
       "invalid",
@@ -137,8 +137,8 @@ async function openJournal(
 }
 
 async function openLocalJournal(parts: OpenedParts): Promise<InnerJournal<CommandResult>> {
-  const { config, doors, logger, metrics, clusterId, directory, machine } = parts;
-  const { disk, clock, onFatal } = doors;
+  const { config, runtime, logger, metrics, clusterId, directory, machine } = parts;
+  const { disk, clock, onFatal } = runtime;
   const identity = await readIdentity(disk, directory);
   if (identity !== undefined) {
     throw new HeadpondError(
@@ -152,8 +152,8 @@ async function openLocalJournal(parts: OpenedParts): Promise<InnerJournal<Comman
 }
 
 async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<CommandResult>> {
-  const { config, doors, logger, metrics, clusterId, directory, machine, addresses, succession } = parts;
-  const { disk, clock, network, onFatal } = doors;
+  const { config, runtime, logger, metrics, clusterId, directory, machine, addresses, succession } = parts;
+  const { disk, clock, network, onFatal } = runtime;
   const id = await checkedMember(parts);
   const random = new Random(randomBytes(4).readUInt32LE());
   const { host: listenHost, port } = config["journal.raft.listen"];
@@ -193,11 +193,11 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
 }
 
 /** The id of this master. Throws `invalid` unless the directory is that member's. */
-async function checkedMember({ config, doors, clusterId, directory }: OpenedParts): Promise<string> {
+async function checkedMember({ config, runtime, clusterId, directory }: OpenedParts): Promise<string> {
   const id = config["master.id"];
-  const identity = await readIdentity(doors.disk, directory);
+  const identity = await readIdentity(runtime.disk, directory);
   if (identity === undefined) {
-    await checkIsLocal({ disk: doors.disk, directory }, clusterId);
+    await checkIsLocal({ disk: runtime.disk, directory }, clusterId);
     throw new HeadpondError(
       "invalid",
       `${directory} holds a local journal: \`headpond journal migrate --dir ${config["master.dir"]} --to raft --id ${id} --listen HOST:PORT\` makes it the first of several`,
@@ -233,8 +233,8 @@ async function openTarget(
   directory: string,
   leads: () => boolean,
 ): Promise<MoveTarget> {
-  const { config, doors, logger, clusterId } = parts;
-  const { disk, clock } = doors;
+  const { config, runtime, logger, clusterId } = parts;
+  const { disk, clock } = runtime;
   // What is wrong with the settings shows before anything is decided.
   const wanted = withSettings(config, { ...plan.settings, "journal.type": plan.to });
   const id = config["master.id"];
@@ -243,7 +243,7 @@ async function openTarget(
   const common = { disk, clock, logger, directory, clusterId, id, plan };
   if (plan.to !== "zookeeper") return new DirectoryTarget(common);
   const random = new Random(randomBytes(4).readUInt32LE());
-  const store = await openConfiguredStore(wanted, doors, parts.metrics.replacing());
-  const prepareElection = electionPreparation(wanted, doors, logger, clusterId);
+  const store = await openConfiguredStore(wanted, runtime, parts.metrics.replacing());
+  const prepareElection = electionPreparation(wanted, runtime, logger, clusterId);
   return new SharedMoveTarget({ ...common, store, random, leads, prepareElection });
 }

@@ -11,7 +11,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
-import { PacedCopier } from "../../io/disk/rate-limited-copy.ts";
+import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -37,10 +37,10 @@ import {
 import { readRecovery } from "./recovery.ts";
 import {
   advertisedHost,
-  type Doors,
   makeAudit,
   makeMetrics,
   openUnderStoreWith,
+  type Runtime,
   reachedHost,
   type Served,
 } from "./serve.ts";
@@ -53,13 +53,13 @@ export type ServeMasterOptions = {
   readonly handsOver?: boolean;
 };
 
-export async function serveMaster(config: Config, given: Doors, options: ServeMasterOptions = {}): Promise<Served> {
+export async function serveMaster(config: Config, given: Runtime, options: ServeMasterOptions = {}): Promise<Served> {
   const { join: joins, handsOver = true } = options;
-  const doors = { ...given, disk: given.privateDisk };
-  const { clock, disk, network } = doors;
-  const joining = joins === undefined ? undefined : new Joining(config, doors, joins);
-  const logger = doors.logger.child({ master: config["master.id"] });
-  const metrics = makeMetrics(doors);
+  const runtime = { ...given, disk: given.privateDisk };
+  const { clock, disk, network } = runtime;
+  const joining = joins === undefined ? undefined : new Joining(config, runtime, joins);
+  const logger = runtime.logger.child({ master: config["master.id"] });
+  const metrics = makeMetrics(runtime);
   const directory = config["master.dir"];
   const closers: (() => Promise<void>)[] = [];
   const close = async (): Promise<void> => {
@@ -68,12 +68,12 @@ export async function serveMaster(config: Config, given: Doors, options: ServeMa
   try {
     const lock = await lockMaster(disk, directory);
     closers.push(() => lock.release());
-    const clusterId = await openOrFormat(config, doors, joining, metrics);
+    const clusterId = await openOrFormat(config, runtime, joining, metrics);
     const secrets = await SecretKeys.of(disk, secretsFile(config));
     await joining?.takeKeys(secrets);
-    const { audit, rates } = makeAudit(config, doors, directory);
+    const { audit, rates } = makeAudit(config, runtime, directory);
     closers.push(() => audit.close());
-    const namespace = await openNamespace(config, doors);
+    const namespace = await openNamespace(config, runtime);
     closers.push(() => namespace.close());
     const outside = new HttpClient({ clock });
     closers.push(() => outside.close());
@@ -86,7 +86,7 @@ export async function serveMaster(config: Config, given: Doors, options: ServeMa
     const made: { master?: Master } = {};
     const journal = await makeMovingJournal({
       config,
-      doors,
+      runtime,
       logger,
       metrics,
       clusterId,
@@ -118,7 +118,7 @@ export async function serveMaster(config: Config, given: Doors, options: ServeMa
       secrets,
       audit,
       callerRates: rates,
-      verifyJournal: () => verifyPlace(config, doors, journal.place),
+      verifyJournal: () => verifyPlace(config, runtime, journal.place),
       openUnderStore: openUnderStoreWith(given, metrics),
       outside: receivers,
       workerTimeoutMs: config["master.workerTimeout"],
@@ -138,7 +138,7 @@ export async function serveMaster(config: Config, given: Doors, options: ServeMa
     if (aboutSecrets !== undefined) logger.warn(aboutSecrets);
     const warning = exposureWarning({
       isReachable: !isLoopback(config["master.rpc"]) || !isLoopback(config["master.http"]),
-      isTlsRequired: doors.network.tls?.mode === "require",
+      isTlsRequired: runtime.network.tls?.mode === "require",
       isAccessOn: namespace.policy.isOn,
     });
     if (warning !== undefined) logger.warn(warning);
@@ -156,15 +156,15 @@ export async function serveMaster(config: Config, given: Doors, options: ServeMa
 /** The cluster that the directory belongs to, which is locked; an empty one is formatted if that can do no harm. */
 async function openOrFormat(
   config: Config,
-  doors: Doors,
+  runtime: Runtime,
   joining: Joining | undefined,
   metrics: Metrics,
 ): Promise<ClusterId> {
-  const { disk, clock, logger } = doors;
+  const { disk, clock, logger } = runtime;
   const directory = config["master.dir"];
   const isNew = await isEmpty(disk, directory);
   if (isNew && config["journal.type"] === "zookeeper") {
-    const store = await openConfiguredStore(config, doors, metrics);
+    const store = await openConfiguredStore(config, runtime, metrics);
     try {
       const journal = await sharedJournalToFormat(config, store, { founds: false });
       await formatLocked({ disk, clock, directory, journal });
@@ -197,12 +197,12 @@ async function openOrFormat(
   return clusterId;
 }
 
-async function openNamespace(config: Config, { disk, clock }: Doors): Promise<Namespace> {
+async function openNamespace(config: Config, { disk, clock }: Runtime): Promise<Namespace> {
   const bootId = await readBootId(disk);
   const store = await LmdbStore.open({
     directory: stateDirectory(config["master.dir"]),
     disk,
-    copier: new PacedCopier({ disk, clock }),
+    copier: new RateLimitedCopier({ disk, clock }),
     ...(bootId === undefined ? {} : { bootId }),
   });
   return new Namespace({ store, limits: { cachedRowsBytesMax: config["master.inodeCache"] } });
@@ -211,12 +211,12 @@ async function openNamespace(config: Config, { disk, clock }: Doors): Promise<Na
 /** Reads the whole journal, wherever it is now. */
 function verifyPlace(
   config: Config,
-  doors: Doors,
+  runtime: Runtime,
   { type, directory, settings }: JournalPlace,
 ): ReturnType<typeof verifyConfiguredStore> {
-  if (type !== "zookeeper") return verifyJournal(doors.disk, directory);
+  if (type !== "zookeeper") return verifyJournal(runtime.disk, directory);
   const inForce = withSettings(config, { ...settings, "journal.type": type });
-  return verifyConfiguredStore(inForce, doors, join(directory, "verified"));
+  return verifyConfiguredStore(inForce, runtime, join(directory, "verified"));
 }
 
 /** Damage in the journal is named by the journal; what to do about it depends on what there is beside it. */

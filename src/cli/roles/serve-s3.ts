@@ -5,21 +5,21 @@ import { isLoopback } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { DoorCallers } from "../../gateway/gateway-callers.ts";
+import type { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { clusterS3Keys, fixedS3Keys, type S3Keys } from "../../gateway/s3/keys.ts";
 import { S3Gateway } from "../../gateway/s3/s3.ts";
 import { UploadStore } from "../../gateway/s3/upload-store.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import type { Doors } from "./serve.ts";
+import type { Runtime } from "./serve.ts";
 
 export type OpenS3 = { readonly handle: HttpHandler; close(): Promise<void> };
 
 /** Throws `invalid` when the keys cannot be read. */
 export async function openS3(
   config: Config,
-  { clock, disk, network, logger: parentLogger }: Pick<Doors, "clock" | "disk" | "network" | "logger">,
+  { clock, disk, network, logger: parentLogger }: Pick<Runtime, "clock" | "disk" | "network" | "logger">,
   {
     client,
     callers,
@@ -27,7 +27,7 @@ export async function openS3(
     sender,
   }: {
     readonly client: HeadpondClient;
-    readonly callers: DoorCallers;
+    readonly callers: GatewayCallers;
     readonly worker: string;
     readonly sender: FileSender | undefined;
   },

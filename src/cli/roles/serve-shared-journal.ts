@@ -31,7 +31,7 @@ import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
 import { version } from "../version.ts";
 import type { NewJournal } from "./master-directory.ts";
 import { MasterQuestions } from "./master-questions.ts";
-import type { Doors } from "./serve.ts";
+import type { Runtime } from "./serve.ts";
 
 /** The next in line takes so much of a session's time of silence for a hint. */
 const silenceShare = 2 / 3;
@@ -42,7 +42,7 @@ const preparePatienceMs = 10_000;
 /** Whoever opens it closes it. */
 export function openConfiguredStore(
   config: Config,
-  { clock, privateDisk, logger }: Pick<Doors, "clock" | "privateDisk" | "logger">,
+  { clock, privateDisk, logger }: Pick<Runtime, "clock" | "privateDisk" | "logger">,
   metrics: Metrics,
 ): Promise<SharedStore> {
   const uri = config["journal.zookeeper.store"];
@@ -81,11 +81,11 @@ export async function sharedJournalToFormat(
 /** Reads the whole log in the store, and what its checkpoints name. `scratch`: a directory for that, which is removed again. */
 export async function verifyConfiguredStore(
   config: Config,
-  doors: Doors,
+  runtime: Runtime,
   scratch: string,
 ): Promise<Pick<VerifyReport, "ok" | "entries" | "bytes" | "findings">> {
-  const { clock, privateDisk } = doors;
-  const store = await openConfiguredStore(config, doors, new Metrics());
+  const { clock, privateDisk } = runtime;
+  const store = await openConfiguredStore(config, runtime, new Metrics());
   try {
     const log = await SharedLogAtRest.open({ store, clock, signal: new AbortController().signal });
     return await log.verify(privateDisk, scratch);
@@ -96,7 +96,7 @@ export async function verifyConfiguredStore(
 
 export type SharedJournalParts<Result> = {
   readonly config: Config;
-  readonly doors: Doors;
+  readonly runtime: Runtime;
   readonly logger: Logger;
   readonly metrics: Metrics;
   readonly random: Random;
@@ -111,8 +111,8 @@ export type SharedJournalParts<Result> = {
 
 /** Not started. Throws `invalid` when the directory was made for another type of journal or another master. */
 export async function openSharedJournal<Result>(parts: SharedJournalParts<Result>): Promise<InnerJournal<Result>> {
-  const { config, doors, logger, metrics, random, clusterId, directory, machine, addresses, isLevel } = parts;
-  const { clock, disk, network, onFatal } = doors;
+  const { config, runtime, logger, metrics, random, clusterId, directory, machine, addresses, isLevel } = parts;
+  const { clock, disk, network, onFatal } = runtime;
   const id = config["master.id"];
   if ((await readSharedIdentity(disk, directory)) === undefined) {
     throw new HeadpondError(
@@ -120,10 +120,10 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
       `${directory} holds another type of journal: \`headpond journal migrate\` moves it, or give this master an empty directory`,
     );
   }
-  const store = await openConfiguredStore(config, doors, metrics);
+  const store = await openConfiguredStore(config, runtime, metrics);
   const sessionTimeoutMs = config["journal.zookeeper.sessionTimeout"];
   const election = new ZooKeeperElection({
-    connect: zookeeperBy(config, doors, logger, random),
+    connect: zookeeperBy(config, runtime, logger, random),
     network,
     clock,
     logger,
@@ -143,7 +143,7 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
       },
     },
   });
-  const others = new MasterQuestions(doors);
+  const others = new MasterQuestions(runtime);
   const journal = new SharedJournal<Result>({
     disk,
     clock,
@@ -171,13 +171,13 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
 /** What a move to such a journal asks of ZooKeeper before it begins. */
 export function electionPreparation(
   config: Config,
-  doors: Pick<Doors, "network" | "clock">,
+  runtime: Pick<Runtime, "network" | "clock">,
   logger: Logger,
   clusterId: ClusterId,
 ): (signal: AbortSignal) => Promise<void> {
-  const connect = zookeeperBy(config, doors, logger, new Random(randomBytes(4).readUInt32LE()));
+  const connect = zookeeperBy(config, runtime, logger, new Random(randomBytes(4).readUInt32LE()));
   const root = config["journal.zookeeper.root"];
-  const options = { connect, clock: doors.clock, root, acl: aclOf(config), clusterId, patienceMs: preparePatienceMs };
+  const options = { connect, clock: runtime.clock, root, acl: aclOf(config), clusterId, patienceMs: preparePatienceMs };
   return (signal) => prepareElection(options, signal);
 }
 
@@ -188,7 +188,7 @@ function aclOf(config: Config): readonly Acl[] {
 /** Begins sessions with the ensemble as the configuration says. Throws `invalid` when the password cannot be read. */
 export function zookeeperBy(
   config: Config,
-  { network, clock }: Pick<Doors, "network" | "clock">,
+  { network, clock }: Pick<Runtime, "network" | "clock">,
   logger: Logger,
   random: Random,
 ): () => ZooKeeper {

@@ -13,7 +13,7 @@ import { formatBytes, MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { audited } from "../../gateway/audited.ts";
 import { FilesGateway } from "../../gateway/files.ts";
-import { DoorCallers } from "../../gateway/gateway-callers.ts";
+import { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { HuggingFaceGateway } from "../../gateway/hub/hugging-face.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
@@ -28,7 +28,7 @@ import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import { Worker } from "../../worker/worker.ts";
 import { hubOriginSettings } from "../core/hub-path.ts";
 import { version } from "../version.ts";
-import { advertisedHost, type Doors, makeAudit, makeMetrics, openUnderStoreWith, type Served } from "./serve.ts";
+import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { openS3 } from "./serve-s3.ts";
 import { modelCatalogue } from "./shown-models.ts";
 import { closeThreads, openThreads, type WorkerThreads } from "./worker-threads.ts";
@@ -39,13 +39,13 @@ const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
 
-export async function serveWorker(config: Config, doors: Doors): Promise<Served> {
-  const { clock, network, logger } = doors;
+export async function serveWorker(config: Config, runtime: Runtime): Promise<Served> {
+  const { clock, network, logger } = runtime;
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
   const threads = await openThreads(config["worker.threads"], [host, ...config["worker.cards"]], logger);
   // The doors' client reads by the worker, which has to be there first.
-  const known: { callers?: DoorCallers } = {};
+  const known: { callers?: GatewayCallers } = {};
   const admits = async (request: HttpRequest): Promise<void> => {
     const { own } = shownTokens(request.headers);
     const { callers } = known;
@@ -58,7 +58,7 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
       if (!isUnheard) throw error;
     }
   };
-  const worker = await startWorker(config, doors, { threads, host, gateways: () => addresses, admits }).catch(
+  const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, admits }).catch(
     async (error: unknown) => {
       // Its threads would keep the process.
       await closeThreads(threads);
@@ -66,7 +66,7 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
     },
   );
   const gateways: RunningGateway[] = [];
-  const { audit, rates } = makeAudit(config, doors, config["worker.dirs"][0]?.path ?? "");
+  const { audit, rates } = makeAudit(config, runtime, config["worker.dirs"][0]?.path ?? "");
   let client: HeadpondClient | undefined;
   const close = async (): Promise<void> => {
     await Promise.all(gateways.map((gateway) => gateway.close()));
@@ -83,15 +83,15 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
       localReader: worker.reader,
       staleOnUnavailable: true,
       clientName: `gateway of ${worker.id}`,
-      ...(doors.partToken === undefined ? {} : { token: doors.partToken }),
+      ...(runtime.partToken === undefined ? {} : { token: runtime.partToken }),
       clock,
       network,
       logger,
     });
-    const callers = new DoorCallers({ client, clock, rates });
+    const callers = new GatewayCallers({ client, clock, rates });
     known.callers = callers;
-    warnIfOpen(config, doors, callers);
-    for await (const gateway of openGateways(config, doors, {
+    warnIfOpen(config, runtime, callers);
+    for await (const gateway of openGateways(config, runtime, {
       client,
       callers,
       worker: worker.id,
@@ -124,7 +124,7 @@ export async function serveWorker(config: Config, doors: Doors): Promise<Served>
 
 async function startWorker(
   config: Config,
-  doors: Doors,
+  runtime: Runtime,
   parts: {
     readonly threads: WorkerThreads;
     readonly host: string;
@@ -132,14 +132,14 @@ async function startWorker(
     readonly admits: (request: HttpRequest) => Promise<void>;
   },
 ): Promise<Worker> {
-  const { clock, disk, room, network, logger } = doors;
-  const metrics = makeMetrics(doors);
-  const openUnderStore = openUnderStoreWith(doors, metrics, {
+  const { clock, disk, room, network, logger } = runtime;
+  const metrics = makeMetrics(runtime);
+  const openUnderStore = openUnderStoreWith(runtime, metrics, {
     place: config["worker.place"],
     lanes: parts.threads.lanes,
   });
   const id = config["worker.id"];
-  const { partToken: token } = doors;
+  const { partToken: token } = runtime;
   const self = { software: version, role: "worker", name: id ?? "worker", ...(token === undefined ? {} : { token }) };
   const running: { worker?: Worker } = {};
   // A master of another cluster does not even get to know of the worker. Who answers before the worker is there is judged by its welcome.
@@ -173,8 +173,8 @@ async function startWorker(
     admits: parts.admits,
     machine: new MachineMeter(),
     tls: network.tls,
-    partToken: doors.partToken,
-    onRestored: doors.onFatal,
+    partToken: runtime.partToken,
+    onRestored: runtime.onFatal,
     software: version,
     limits: limitsOf(config, parts.threads),
   });
@@ -185,22 +185,22 @@ async function startWorker(
 /** Those that the configuration has an address for. Whoever takes them closes them, also when the next one cannot listen. */
 async function* openGateways(
   config: Config,
-  doors: Doors,
+  runtime: Runtime,
   parts: WorkerThreads & {
     readonly client: HeadpondClient;
-    readonly callers: DoorCallers;
+    readonly callers: GatewayCallers;
     readonly worker: WorkerId;
     readonly audit: AuditLog;
   },
 ): AsyncGenerator<RunningGateway> {
-  const { clock, logger } = doors;
+  const { clock, logger } = runtime;
   const { client, callers, sender, tlsThreads, audit } = parts;
   const open = async (name: string, listen: Address, handler: HttpHandler): Promise<RunningGateway> => {
     const server = new HttpServer({
       clock,
       logger: logger.child({ gateway: name }),
       handler: audited(name, handler, audit),
-      tls: doors.network.tls,
+      tls: runtime.network.tls,
       tlsThreads,
       admits: "anyone",
     });
@@ -209,7 +209,7 @@ async function* openGateways(
   };
   const { "gateways.s3": s3At, "gateways.hf": hubAt, "gateways.files": filesAt } = config;
   if (s3At !== undefined) {
-    const s3 = await openS3(config, doors, parts);
+    const s3 = await openS3(config, runtime, parts);
     const gateway = await open("s3", s3At, s3.handle).catch(async (error: unknown) => {
       await s3.close();
       throw error;
@@ -237,9 +237,9 @@ async function* openGateways(
 }
 
 /** As soon as a master has said whether callers are known. */
-function warnIfOpen(config: Config, { network, logger }: Doors, callers: DoorCallers): void {
-  const doors = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
-  const isReachable = doors.some((key) => config[key] !== undefined && !isLoopback(config[key]));
+function warnIfOpen(config: Config, { network, logger }: Runtime, callers: GatewayCallers): void {
+  const runtime = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
+  const isReachable = runtime.some((key) => config[key] !== undefined && !isLoopback(config[key]));
   const isTlsRequired = network.tls?.mode === "require";
   if (!isReachable || isTlsRequired) return;
   Promise.resolve(callers.find({})).then(

@@ -22,7 +22,7 @@ import type { UnderStore } from "../../under-store/under-store.ts";
 import { SharedRoom } from "../../worker/cache/shared-room.ts";
 import { tlsOf } from "../core/tls-settings.ts";
 
-export type Doors = {
+export type Runtime = {
   readonly clock: Clock;
   /** Of files that users may see: under stores, the block cache. */
   readonly disk: Disk;
@@ -53,7 +53,7 @@ export type Served = {
 
 const fatalExitCode = 70;
 
-export function makeDoors(config: Config): Doors {
+export function makeRuntime(config: Config): Runtime {
   const logger = createLogger({ level: config["log.level"] });
   const disk = new NodeDisk();
   const clock = new NodeClock();
@@ -92,7 +92,7 @@ function readPartToken(file: string | undefined): string | undefined {
 }
 
 /** Those of this process, and how long its certificates last if it has any. */
-export function makeMetrics({ network, clock }: Doors): Metrics {
+export function makeMetrics({ network, clock }: Runtime): Metrics {
   const metrics = new Metrics();
   metrics.addProcess();
   const { tls } = network;
@@ -131,7 +131,7 @@ export function advertisedHost(listenHost: string, advertise: string | undefined
 /** The audit of a role whose files are in `directory`, and how often each caller may ask it. */
 export function makeAudit(
   config: Config,
-  { privateDisk: disk, clock, logger }: Doors,
+  { privateDisk: disk, clock, logger }: Runtime,
   directory: string,
 ): { readonly audit: AuditLog; readonly rates: CallerRates } {
   const limits = { sizeBytes: config["audit.size"] };
@@ -149,7 +149,7 @@ export type OpenUnderStore = (uri: string, options: Readonly<Record<string, stri
 
 /** How masters and workers open an under store: with the doors of the process and the credentials of its environment. */
 export function openUnderStoreWith(
-  { clock, disk, network, logger, storeGuard: guard }: Doors,
+  { clock, disk, network, logger, storeGuard: guard }: Runtime,
   metrics: Metrics,
   { place, lanes }: { readonly place?: Place; readonly lanes?: Lanes | undefined } = {},
 ): OpenUnderStore {

@@ -9,7 +9,7 @@ import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
-import { DoorCallers } from "../gateway-callers.ts";
+import { GatewayCallers } from "../gateway-callers.ts";
 import { HuggingFaceGateway } from "./hugging-face.ts";
 
 let world: MemoryGateways;
@@ -233,7 +233,7 @@ test("the reason why a repository cannot be shown is told, not that it is not th
   };
   const identify = async (): Promise<object> => ({ isOn: false });
   const client = { revision: refuse, stat: refuse, identify } as unknown as HeadpondClient;
-  const callers = new DoorCallers({ client, clock });
+  const callers = new GatewayCallers({ client, clock });
   const { handle } = new HuggingFaceGateway({ client, callers, clock, logger: silentLogger });
   const server = new HttpServer({ handler: handle, clock, logger: silentLogger });
   const { port } = await server.listen({ host: "127.0.0.1", port: 0 });

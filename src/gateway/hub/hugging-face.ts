@@ -17,7 +17,7 @@ import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 import { shownTokens } from "../../io/http/shown-tokens.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import type { DoorCallers } from "../gateway-callers.ts";
+import type { GatewayCallers } from "../gateway-callers.ts";
 import { publicAddress } from "../public-address.ts";
 import { RefusedEnds } from "../refused-ends.ts";
 import { encodePath } from "../request-path.ts";
@@ -72,7 +72,7 @@ const crossOrigin = {
 
 export class HuggingFaceGateway {
   readonly #client: HeadpondClient;
-  readonly #callers: DoorCallers;
+  readonly #callers: GatewayCallers;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #repositories: HubRepositories;
@@ -82,7 +82,7 @@ export class HuggingFaceGateway {
 
   constructor(parts: {
     readonly client: HeadpondClient;
-    readonly callers: DoorCallers;
+    readonly callers: GatewayCallers;
     readonly clock: Clock;
     readonly logger: Logger;
     readonly roots?: Partial<HubRoots>;

@@ -11,8 +11,8 @@ import { splitAlias } from "../../base/models/aliases.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { baseName, isWithin, type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { DoorCaller } from "../gateway-callers.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayCaller } from "../gateway-callers.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import type { HubCaller, HubCallers, HubNotes } from "./callers.ts";
 import { HubCommit, type HubFile } from "./commit.ts";
 import { HubError, repositoryNeedsToken, repositoryNotFound, revisionNotFound } from "./error.ts";
@@ -39,7 +39,7 @@ const revisionCharactersMax = 256;
 const foundMax = 100_000;
 
 /** Who asks: known to this cluster, and maybe to the Hub. */
-export type MirrorCaller = HubCaller & { readonly door: DoorCaller };
+export type MirrorCaller = HubCaller & { readonly door: GatewayCaller };
 
 /** A question under way, and the one that those who asked meanwhile wait for. */
 type Asking = { readonly answer: Promise<HubCommit>; next: Promise<HubCommit> | undefined };
@@ -105,7 +105,7 @@ export class HubRepositories {
     }
   }
 
-  async #readable(repository: Repository, revision: string, door: DoorCaller): Promise<HubCommit> {
+  async #readable(repository: Repository, revision: string, door: GatewayCaller): Promise<HubCommit> {
     const mayRead = (path: Path): boolean => door.mayDo("read", path);
     const hidden = (): HubError =>
       door.isStranger ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
@@ -205,7 +205,7 @@ export class HubRepositories {
   async names(
     kind: RepositoryKind,
     { limit, after, matches }: { limit: number; after: string; matches: (name: string) => boolean },
-    client: DoorClient,
+    client: GatewayClient,
     signal: AbortSignal,
   ): Promise<readonly string[]> {
     const root = this.#roots[kind];
@@ -372,7 +372,7 @@ export class HubRepositories {
 }
 
 async function* directoriesIn(
-  client: DoorClient,
+  client: GatewayClient,
   root: Path,
   signal: AbortSignal,
 ): AsyncGenerator<FileStatus, void, undefined> {

@@ -6,7 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { bucketConfiguration } from "./bucket-configuration.ts";
 import { listObjects, listVersions } from "./listing.ts";
 import type { MultipartUploads } from "./multipart.ts";
@@ -21,11 +21,11 @@ const region = "us-east-1";
 const documentBytesMax = 8 * 1024 * 1024;
 
 export class BucketRequests {
-  readonly #client: DoorClient;
+  readonly #client: GatewayClient;
   readonly #root: Path;
   readonly #uploads: MultipartUploads;
 
-  constructor(parts: { readonly client: DoorClient; readonly root: Path; readonly uploads: MultipartUploads }) {
+  constructor(parts: { readonly client: GatewayClient; readonly root: Path; readonly uploads: MultipartUploads }) {
     this.#client = parts.client;
     this.#root = parts.root;
     this.#uploads = parts.uploads;
@@ -98,11 +98,11 @@ export class BucketRequests {
 }
 
 /** Throws `NoSuchBucket`. */
-export async function requireBucket(client: DoorClient, path: Path, bucket: string): Promise<void> {
+export async function requireBucket(client: GatewayClient, path: Path, bucket: string): Promise<void> {
   if ((await statOrNothing(client, path))?.kind !== "directory") throw noSuchBucket(bucket);
 }
 
-async function statOrNothing(client: DoorClient, path: Path): Promise<FileStatus | undefined> {
+async function statOrNothing(client: GatewayClient, path: Path): Promise<FileStatus | undefined> {
   try {
     return await client.stat(path);
   } catch (error) {

@@ -4,7 +4,7 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import { judge } from "../../io/http/conditions.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { objectEtag } from "./object-facts.ts";
 import { bucketPath, objectPath } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";
@@ -22,7 +22,7 @@ export type CopySource = {
 };
 
 /** Throws `NoSuchKey`, `PreconditionFailed`, `InvalidArgument`, `not-found`. */
-export async function openCopySource(client: DoorClient, root: Path, headers: Headers): Promise<CopySource> {
+export async function openCopySource(client: GatewayClient, root: Path, headers: Headers): Promise<CopySource> {
   const [name = "", version] = (headers["x-amz-copy-source"] ?? "").split("?versionId=", 2);
   if (version !== undefined && version !== "null") throw new S3Error("NoSuchVersion", "Objects have no versions here.");
   const text = decodeUri(name).replace(/^\//, "");

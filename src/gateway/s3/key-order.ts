@@ -7,7 +7,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { objectPath } from "./object-names.ts";
 
 export type KeyRow = {
@@ -28,7 +28,7 @@ export type KeyQuery = {
 
 /** Throws `not-found` only if the bucket is gone. */
 export async function* keysInOrder(
-  client: DoorClient,
+  client: GatewayClient,
   bucket: Path,
   query: KeyQuery,
 ): AsyncGenerator<KeyRow, void, undefined> {
@@ -46,7 +46,7 @@ export async function* keysInOrder(
 
 /** What is in a directory, or the directory if that is nothing. */
 async function* keysWithin(
-  client: DoorClient,
+  client: GatewayClient,
   directory: KeyRow,
   query: KeyQuery,
 ): AsyncGenerator<KeyRow, void, undefined> {
@@ -67,7 +67,7 @@ async function* keysWithin(
 }
 
 async function* keysBelow(
-  client: DoorClient,
+  client: GatewayClient,
   directory: Path,
   base: string,
   query: KeyQuery,
@@ -107,7 +107,7 @@ async function* keysBelow(
  * `a/` comes behind `a-b`.
  */
 async function rowsBefore(
-  client: DoorClient,
+  client: GatewayClient,
   directory: Path,
   base: string,
   name: string,
@@ -137,7 +137,7 @@ function rowOf(base: string, status: FileStatus): KeyRow | undefined {
   return status.complete && status.etag !== undefined ? { key: base + name, status } : undefined;
 }
 
-async function statOrNothing(client: DoorClient, path: Path, signal: AbortSignal): Promise<FileStatus | undefined> {
+async function statOrNothing(client: GatewayClient, path: Path, signal: AbortSignal): Promise<FileStatus | undefined> {
   try {
     return await client.stat(path, { signal });
   } catch (error) {
@@ -146,7 +146,7 @@ async function statOrNothing(client: DoorClient, path: Path, signal: AbortSignal
   }
 }
 
-async function hasChildren(client: DoorClient, path: Path, signal: AbortSignal): Promise<boolean> {
+async function hasChildren(client: GatewayClient, path: Path, signal: AbortSignal): Promise<boolean> {
   for await (const _ of client.list(path, { limit: 1, signal })) return true;
   return false;
 }

@@ -4,14 +4,14 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import type { DoorCaller, DoorCallers } from "../gateway-callers.ts";
+import type { GatewayCaller, GatewayCallers } from "../gateway-callers.ts";
 
 export type S3Caller = {
   /** For logs and messages; never a secret. */
   readonly name: string;
   readonly mayWrite: boolean;
   /** His rights on paths. Absent: access is off, and he has all. */
-  readonly door?: DoorCaller;
+  readonly door?: GatewayCaller;
 };
 
 export type S3Key = { readonly secretAccessKey: string; readonly caller: S3Caller };
@@ -38,10 +38,10 @@ export function fixedS3Keys(secrets: Readonly<Record<string, string>>, anonymous
 }
 
 /** The cluster's keys; `fixed` count as long as access is off. */
-export function clusterS3Keys(callers: DoorCallers, fixed: S3Keys): S3Keys {
+export function clusterS3Keys(callers: GatewayCallers, fixed: S3Keys): S3Keys {
   return {
     find: (accessKeyId) => {
-      const keyOf = (door: DoorCaller): Found<S3Key> => {
+      const keyOf = (door: GatewayCaller): Found<S3Key> => {
         if (!door.isLimited) return fixed.find(accessKeyId);
         const { secretAccessKey, name } = door;
         return secretAccessKey === undefined ? undefined : { secretAccessKey, caller: { name, mayWrite: true, door } };
@@ -54,7 +54,7 @@ export function clusterS3Keys(callers: DoorCallers, fixed: S3Keys): S3Keys {
       });
     },
     anonymous: () => {
-      const callerOf = (door: DoorCaller): Found<S3Caller> =>
+      const callerOf = (door: GatewayCaller): Found<S3Caller> =>
         door.isLimited ? { name: door.name, mayWrite: true, door } : fixed.anonymous();
       const found = callers.find({});
       return found instanceof Promise ? found.then(callerOf) : callerOf(found);

@@ -2,7 +2,7 @@
 
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { type KeyRow, keysInOrder } from "./key-order.ts";
 import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";
 import { readCount } from "./query-numbers.ts";
@@ -21,7 +21,7 @@ type Page = {
 };
 
 export type BucketListing = {
-  readonly client: DoorClient;
+  readonly client: GatewayClient;
   readonly bucket: string;
   readonly path: Path;
   readonly query: URLSearchParams;

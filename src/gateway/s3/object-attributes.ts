@@ -4,7 +4,7 @@ import type { Path } from "../../base/path.ts";
 import { httpDate } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { checksumElements, objectEtag } from "./object-facts.ts";
 import { S3Error } from "./s3-error.ts";
 import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
@@ -13,7 +13,7 @@ const known = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
 /** Throws `InvalidRequest`, `InvalidArgument`, or as the client's `open`. */
 export async function answerAttributes(
-  client: DoorClient,
+  client: GatewayClient,
   path: Path,
   request: HttpRequest,
   response: HttpResponse,

@@ -6,7 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { contentType } from "../content-type.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { S3Error } from "./s3-error.ts";
 
 const headersAttribute = "s3.headers";
@@ -87,7 +87,7 @@ export type NotedFile = { readonly version: number; readonly contentVersion: num
  * What is absent stays as it is, what is empty goes. If the file has another content by now, nothing is kept: that one has notes of its own.
  */
 export async function keepNotes(
-  client: DoorClient,
+  client: GatewayClient,
   path: string,
   { version, contentVersion }: NotedFile,
   { headers, tags }: ObjectNotes,

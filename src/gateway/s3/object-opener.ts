@@ -9,7 +9,7 @@
 import type { Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import type { Departure } from "./departures.ts";
 import { objectEtag } from "./object-facts.ts";
 
@@ -28,14 +28,14 @@ type Question = {
 type Known = { readonly etag: string; readonly file: HeadpondFile; readonly atMs: number };
 
 export class ObjectOpener {
-  readonly #client: DoorClient;
+  readonly #client: GatewayClient;
   readonly #clock: Clock;
   readonly #timeoutMs: number;
   readonly #questions = new Map<Path, Question>();
   /** Oldest first. */
   readonly #known = new Map<Path, Known>();
 
-  constructor(parts: { readonly client: DoorClient; readonly clock: Clock; readonly timeoutMs: number }) {
+  constructor(parts: { readonly client: GatewayClient; readonly clock: Clock; readonly timeoutMs: number }) {
     this.#client = parts.client;
     this.#clock = parts.clock;
     this.#timeoutMs = parts.timeoutMs;

@@ -14,7 +14,7 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { contentType } from "../content-type.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import type { RefusedEnds } from "../refused-ends.ts";
 import { sendFile } from "../send-file.ts";
 import type { Departure, Departures } from "./departures.ts";
@@ -28,7 +28,7 @@ import { S3Error } from "./s3-error.ts";
 const headWithinMs = 400;
 
 export type ObjectReadingParts = {
-  readonly client: DoorClient;
+  readonly client: GatewayClient;
   readonly opener: ObjectOpener;
   readonly departures: Departures;
   readonly clock: Clock;

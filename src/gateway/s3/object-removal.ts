@@ -5,7 +5,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { emptyEtag, objectEtag } from "./object-facts.ts";
 import { objectPath } from "./object-names.ts";
 import { S3Error, toS3Error } from "./s3-error.ts";
@@ -20,13 +20,13 @@ const attemptsMax = 5;
 type Removal = { readonly key: string; readonly ifMatch?: string | undefined };
 
 /** Throws `PreconditionFailed`, or as the client's `remove`. */
-export async function removeObject(client: DoorClient, bucket: Path, removal: Removal): Promise<void> {
+export async function removeObject(client: GatewayClient, bucket: Path, removal: Removal): Promise<void> {
   const path = await removeFile(client, bucket, removal);
   if (path !== undefined) await removeEmptyParents(client, bucket, [path]);
 }
 
 /** The answer to a `Delete` document. */
-export async function removeObjects(client: DoorClient, bucket: Path, document: string): Promise<string> {
+export async function removeObjects(client: GatewayClient, bucket: Path, document: string): Promise<string> {
   const request = readXml(document, "Delete");
   const removals = request.all("Object").map((object): Removal => {
     const key = object.value("Key");
@@ -60,7 +60,7 @@ export async function removeObjects(client: DoorClient, bucket: Path, document: 
 }
 
 /** Undefined: there was nothing. */
-async function removeFile(client: DoorClient, bucket: Path, { key, ifMatch }: Removal): Promise<Path | undefined> {
+async function removeFile(client: GatewayClient, bucket: Path, { key, ifMatch }: Removal): Promise<Path | undefined> {
   const path = objectPath(bucket, key);
   if (path === undefined) return undefined;
   const expect = key.endsWith("/") ? "directory" : "file";
@@ -79,7 +79,7 @@ async function removeFile(client: DoorClient, bucket: Path, { key, ifMatch }: Re
 }
 
 /** Of the file that has this ETag: it is removed as it is now, or not at all. Throws `PreconditionFailed`. */
-async function versionOf(client: DoorClient, path: Path, ifMatch: string): Promise<{ readonly ifVersion: number }> {
+async function versionOf(client: GatewayClient, path: Path, ifMatch: string): Promise<{ readonly ifVersion: number }> {
   const { etag = emptyEtag, version } = await client.stat(path);
   if (unquoted(ifMatch) === unquoted(objectEtag(etag))) return { ifVersion: version };
   throw new S3Error("PreconditionFailed", "At least one of the pre-conditions you specified did not hold.");
@@ -90,7 +90,7 @@ function unquoted(etag: string): string {
 }
 
 /** The deepest first. Whoever puts something there meanwhile keeps its directory, or makes it anew. */
-async function removeEmptyParents(client: DoorClient, bucket: Path, removed: readonly Path[]): Promise<void> {
+async function removeEmptyParents(client: GatewayClient, bucket: Path, removed: readonly Path[]): Promise<void> {
   let parents = new Set(removed.map(parentPath));
   while (parents.size > 0) {
     const above = new Set<Path | undefined>();

@@ -2,7 +2,7 @@
 
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { accessControlDocument } from "./bucket-configuration.ts";
 import { requireBucket } from "./bucket-requests.ts";
 import { openCopySource } from "./copy-source.ts";
@@ -24,7 +24,7 @@ const documentBytesMax = 64 * 1024;
 const unserved = ["legal-hold", "retention", "torrent", "select", "restore", "renameObject"];
 
 export type ObjectRequestsParts = {
-  readonly client: DoorClient;
+  readonly client: GatewayClient;
   readonly clock: Clock;
   readonly root: Path;
   readonly reading: ObjectReadingParts;

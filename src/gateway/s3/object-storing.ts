@@ -4,7 +4,7 @@ import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import type { CheckedRequest } from "./authentication.ts";
 import type { CopySource } from "./copy-source.ts";
 import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";
@@ -16,7 +16,7 @@ import { xmlDocument, xmlText } from "./xml-writing.ts";
 
 const objectBytesMax = 5 * 1024 ** 4;
 
-export type StoringParts = { readonly client: DoorClient; readonly clock: Clock; readonly writer: ObjectWriter };
+export type StoringParts = { readonly client: GatewayClient; readonly clock: Clock; readonly writer: ObjectWriter };
 export type StoredAt = { readonly path: Path; readonly key: string };
 
 export async function putObject(

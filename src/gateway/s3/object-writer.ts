@@ -7,7 +7,7 @@ import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { WrittenFile } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { objectEtag } from "./object-facts.ts";
 import { keepNotes, type ObjectNotes } from "./object-notes.ts";
 import { S3Error } from "./s3-error.ts";
@@ -32,10 +32,10 @@ const patienceMs = 500;
 const lookEveryMs = 25;
 
 export class ObjectWriter {
-  readonly #client: DoorClient;
+  readonly #client: GatewayClient;
   readonly #clock: Clock;
 
-  constructor(parts: { readonly client: DoorClient; readonly clock: Clock }) {
+  constructor(parts: { readonly client: GatewayClient; readonly clock: Clock }) {
     this.#client = parts.client;
     this.#clock = parts.clock;
   }

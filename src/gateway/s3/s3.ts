@@ -16,7 +16,7 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import type { DoorClient } from "../gateway-client.ts";
+import type { GatewayClient } from "../gateway-client.ts";
 import { RefusedEnds } from "../refused-ends.ts";
 import { requireAccess } from "./access.ts";
 import { joinRepeated, queryHeaders } from "./amz-headers.ts";
@@ -80,8 +80,8 @@ export class S3Gateway {
   readonly #authentication: Authentication;
   readonly #root: Path;
   readonly #domain: string;
-  readonly #serversFor: (client: DoorClient) => Servers;
-  readonly #servers = new WeakMap<DoorClient, Servers>();
+  readonly #serversFor: (client: GatewayClient) => Servers;
+  readonly #servers = new WeakMap<GatewayClient, Servers>();
   readonly #requestIds = new RequestIds();
   readonly #departures: Departures;
 
@@ -159,7 +159,7 @@ export class S3Gateway {
     return key === "" ? servers.buckets.serve(exchange) : servers.objects.serve(exchange);
   }
 
-  async #listBuckets(client: DoorClient, request: HttpRequest, response: HttpResponse): Promise<void> {
+  async #listBuckets(client: GatewayClient, request: HttpRequest, response: HttpResponse): Promise<void> {
     const { query, signal } = request;
     const prefix = query.get("prefix") ?? "";
     const max = readCount(query, "max-buckets", bucketsMax, bucketsMax);

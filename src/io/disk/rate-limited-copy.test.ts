@@ -12,7 +12,7 @@ import { MemoryDisk } from "../memory/memory-disk.ts";
 import { NodeClock } from "../node-clock.ts";
 import type { Disk, DiskFile, OpenMode } from "./disk.ts";
 import { NodeDisk } from "./node-disk.ts";
-import { PacedCopier } from "./rate-limited-copy.ts";
+import { RateLimitedCopier } from "./rate-limited-copy.ts";
 
 const fast = { pieceBytes: 64 * KiB, bytesPerSecond: 1e12 };
 
@@ -39,7 +39,7 @@ test("a copy has the head, the runs and zeros between them, and its sum is that 
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
   const directory = await temporaryDirectory(t);
-  const copier = new PacedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
+  const copier = new RateLimitedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
   for (let round = 0; round < 20; round++) {
     const sizeBytes = random.between(0, 3 * MiB);
     // Shorter than it should be at times: what is missing is zeros.
@@ -64,7 +64,7 @@ test("a copy has the head, the runs and zeros between them, and its sum is that 
 
 test("what is not copied takes no room on the disk", async (t) => {
   const directory = await temporaryDirectory(t);
-  const copier = new PacedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
+  const copier = new RateLimitedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
   const sizeBytes = 64 * MiB;
   const to = join(directory, "copy");
   const runs: [number, number][] = [
@@ -88,7 +88,7 @@ test("a copy is never ahead of its rate by more than a piece and the burst", asy
     },
   };
   const limits = { pieceBytes: 64 * KiB, bytesPerSecond: MiB };
-  const copier = new PacedCopier({ disk, clock, limits });
+  const copier = new RateLimitedCopier({ disk, clock, limits });
   const runs: [number, number][] = [[0, 2 * MiB]];
   let done = false;
   const copied = copier.copy({ from, to: "/copy", sizeBytes: 2 * MiB, head: new Uint8Array(0), runs }).then(() => {
@@ -135,7 +135,7 @@ test("no more than the allowed bytes are unsynced, and a crash behind the copy l
   const limits = { ...fast, unsyncedBytesMax: 256 * KiB };
   const bytes = new Random(2).bytes(MiB);
   const request = { from: source(bytes), to: "/copy", sizeBytes: MiB, head: new Uint8Array(0) };
-  await new PacedCopier({ disk: watched, clock: new NodeClock(), limits }).copy({ ...request, runs: [[0, MiB]] });
+  await new RateLimitedCopier({ disk: watched, clock: new NodeClock(), limits }).copy({ ...request, runs: [[0, MiB]] });
   assert.equal(unsyncedBytesMost, 256 * KiB);
   await disk.syncDirectory("/");
   disk.crash({ random: new Random(3) });
@@ -150,7 +150,7 @@ test("a copy that fails or is ended leaves no file", async () => {
   const memory = new MemoryDisk();
   const clock = new NodeClock();
   const disk = new FaultyDisk({ disk: memory, clock });
-  const copier = new PacedCopier({ disk, clock, limits: fast });
+  const copier = new RateLimitedCopier({ disk, clock, limits: fast });
   const request = { to: "/copy", sizeBytes: MiB, head: new Uint8Array(0), runs: [[0, MiB]] as [number, number][] };
   const from = source(new Uint8Array(MiB));
   for (const operation of ["write", "datasync", "truncate"] as const) {

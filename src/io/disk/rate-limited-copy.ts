@@ -43,7 +43,7 @@ export type PacedCopyRequest = {
 
 export type FileSum = { readonly bytes: number; readonly xxh64: string };
 
-export class PacedCopier {
+export class RateLimitedCopier {
   readonly #disk: Disk;
   readonly #clock: Clock;
   readonly #limits: PacedCopyLimits;

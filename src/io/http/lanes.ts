@@ -261,7 +261,7 @@ class Lane {
   }
 }
 
-type LaneDoor = {
+type LaneListener = {
   readonly tell: (order: LaneOrder) => void;
   readonly placeOf: (bytes: Uint8Array) => LanePlace | undefined;
   readonly pace: Pick<LaneClient, "easyBytes">;
@@ -274,7 +274,7 @@ class LaneExchange {
   readonly origin: string;
   readonly #id: number;
   readonly #request: HttpClientRequest;
-  readonly #lane: LaneDoor;
+  readonly #lane: LaneListener;
   readonly #head = Promise.withResolvers<HttpClientResponse>();
   #response: HttpClientResponse | undefined;
   /** The lane owes an answer. */
@@ -295,7 +295,7 @@ class LaneExchange {
   constructor(
     { id, client, origin }: { readonly id: number; readonly client: number; readonly origin: string },
     request: HttpClientRequest,
-    lane: LaneDoor,
+    lane: LaneListener,
   ) {
     this.#id = id;
     this.client = client;

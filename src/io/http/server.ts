@@ -13,7 +13,7 @@ import { listenForReaders } from "../local-readers.ts";
 import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
-import { type Admission, FrontDoor } from "../tls/tls-listener.ts";
+import { type Admission, TlsListener } from "../tls/tls-listener.ts";
 import type { TlsThreads } from "../tls/tls-threads.ts";
 import { browserHeaders } from "./browser-headers.ts";
 import { defaultHttpLimits, type HttpLimits } from "./limits.ts";
@@ -48,7 +48,7 @@ export class HttpServer {
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #limits: HttpLimits;
-  readonly #door: FrontDoor | undefined;
+  readonly #door: TlsListener | undefined;
   /** People open it in browsers. */
   readonly #hasPages: boolean;
   /** What listens in front of the door, which hands connections on. */
@@ -83,7 +83,7 @@ export class HttpServer {
     this.#door =
       tls === undefined
         ? undefined
-        : new FrontDoor({
+        : new TlsListener({
             tls,
             admits,
             threads: options.tlsThreads,

@@ -12,7 +12,7 @@ import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
 import { boundAddress } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
-import { FrontDoor } from "../tls/tls-listener.ts";
+import { TlsListener } from "../tls/tls-listener.ts";
 import type { TlsThreads } from "../tls/tls-threads.ts";
 import type { HttpServer } from "./server.ts";
 
@@ -67,7 +67,7 @@ export async function listenShared(address: Address, options: SharedPortOptions)
   };
   const { tls, tlsThreads: threads, connectionsMax = 20_000 } = options;
   const door =
-    tls === undefined ? undefined : new FrontDoor({ tls, admits: "parts", onSocket, threads, connectionsMax });
+    tls === undefined ? undefined : new TlsListener({ tls, admits: "parts", onSocket, threads, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
     if (door === undefined) onSocket(socket);
     else door.receive(socket);

@@ -19,7 +19,7 @@ import type { HttpClientResponse } from "./client-response.ts";
 export type TokenOwner = { readonly name: string; readonly groups: readonly string[]; readonly expiresMs: number };
 
 /** An `HttpClient`, mostly. */
-type Asker = {
+type Requester = {
   readonly request: (request: HttpClientRequest) => Promise<Pick<HttpClientResponse, "status" | "text">>;
 };
 
@@ -49,14 +49,14 @@ const ownersMax = 10_000;
 
 export class TokenIssuers {
   readonly #issuers: ReadonlyMap<string, TokenIssuer>;
-  readonly #http: Asker;
+  readonly #http: Requester;
   readonly #clock: Clock;
   readonly #keys = new Map<string, Keys>();
   readonly #asking = new Map<string, Promise<Keys>>();
   /** By a digest of the token, the oldest first. */
   readonly #owners = new Map<string, TokenOwner>();
 
-  constructor(parts: { readonly issuers: readonly TokenIssuer[]; readonly http: Asker; readonly clock: Clock }) {
+  constructor(parts: { readonly issuers: readonly TokenIssuer[]; readonly http: Requester; readonly clock: Clock }) {
     this.#issuers = new Map(parts.issuers.map((issuer) => [issuer.issuer, issuer]));
     this.#http = parts.http;
     this.#clock = parts.clock;

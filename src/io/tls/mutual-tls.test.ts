@@ -19,7 +19,7 @@ import { certificatesIn } from "./certificates.ts";
 import { daysLeft, isOverdue, shownCertificate } from "./expiry.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import type { TlsMode } from "./options.ts";
-import { type Admission, FrontDoor } from "./tls-listener.ts";
+import { type Admission, TlsListener } from "./tls-listener.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "headpond-mutual-tls-"));
 after(() => rmSync(directory, { recursive: true }));
@@ -226,7 +226,7 @@ test("a chain of which half is written is not taken, and the door stays open", a
 });
 
 test("who says nothing, or begins a handshake and stops, is let go", { timeout: 10_000 }, async (context) => {
-  const door = new FrontDoor({ tls: part(), admits: "parts", onSocket: () => {}, greetingTimeoutMs: 50 });
+  const door = new TlsListener({ tls: part(), admits: "parts", onSocket: () => {}, greetingTimeoutMs: 50 });
   const server = net.createServer((socket) => door.receive(socket));
   await listenOn(server, anyPort);
   context.after(() => server.close());

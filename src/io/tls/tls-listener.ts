@@ -19,11 +19,11 @@ import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./accep
 import { handshakeOf } from "./handshake.ts";
 import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
-import type { ThreadDoor, TlsThreads } from "./tls-threads.ts";
+import type { ThreadListener, TlsThreads } from "./tls-threads.ts";
 
 export type Admission = "parts" | "anyone" | "pages";
 
-export type FrontDoorOptions = {
+export type TlsListenerOptions = {
   readonly tls: MutualTls;
   readonly admits: Admission;
   /** Of `pages`: whether the handler itself judges who asks. */
@@ -47,17 +47,17 @@ const openPages: readonly string[] = ["/healthz", "/readyz", "/metrics"];
 /** Who calls them proves by a secret that he may, which nobody should read on its way. */
 const webhooks = "/hooks/";
 
-export class FrontDoor {
-  readonly #options: FrontDoorOptions;
+export class TlsListener {
+  readonly #options: TlsListenerOptions;
   readonly #acceptor: TlsAcceptor;
-  readonly #threads: ThreadDoor | undefined;
+  readonly #threads: ThreadListener | undefined;
   readonly #undecided = new Set<net.Socket>();
   readonly #greetingTimeoutMs: number;
   /** Connections that this thread has itself. */
   #ownCount = 0;
   #isClosed = false;
 
-  constructor(options: FrontDoorOptions) {
+  constructor(options: TlsListenerOptions) {
     this.#options = options;
     this.#greetingTimeoutMs = options.greetingTimeoutMs ?? greetingTimeoutMsDefault;
     const events: AcceptorEvents = {
@@ -65,7 +65,7 @@ export class FrontDoor {
       onFailed: (remote, reason) => this.#note(remote, reason),
     };
     this.#acceptor = new TlsAcceptor(this.#settings(), events);
-    this.#threads = options.threads?.addDoor(events);
+    this.#threads = options.threads?.addListener(events);
   }
 
   /** A connection that was just accepted. */

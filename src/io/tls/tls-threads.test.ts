@@ -20,7 +20,7 @@ import { systemCalls } from "../system/system-calls.ts";
 import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { type Issued, issue, makeAuthority } from "./authority.ts";
 import { MutualTls } from "./mutual-tls.ts";
-import { FrontDoor } from "./tls-listener.ts";
+import { TlsListener } from "./tls-listener.ts";
 import { TlsThreads } from "./tls-threads.ts";
 
 const skip = (await systemCalls()) === undefined && "this machine has no koffi, or is no Linux";
@@ -256,7 +256,7 @@ test("a handshake that stops is ended, and a renewed certificate is shown at onc
   const identity = new MutualTls({ ca: ours.certificate, certificate, key, clock, checkEveryMs: 0 });
   const listen = async (greetingTimeoutMs: number): Promise<number> => {
     const onSocket = (socket: net.Socket): void => void socket.destroy();
-    const door = new FrontDoor({ tls: identity, threads, admits: "anyone", onSocket, greetingTimeoutMs });
+    const door = new TlsListener({ tls: identity, threads, admits: "anyone", onSocket, greetingTimeoutMs });
     const front = net.createServer((socket) => door.receive(socket));
     await listenOn(front, anyPort);
     context.after(() => front.close());

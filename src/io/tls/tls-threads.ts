@@ -27,7 +27,7 @@ export type TlsThreadsOptions = {
 };
 
 /** The connections of one port. */
-export type ThreadDoor = {
+export type ThreadListener = {
   /**
    * Takes a connection of which `greeting` has been read and nothing else, and destroys `socket`. False: no thread is to be had, and the socket is as it
    * was.
@@ -55,7 +55,7 @@ export class TlsThreads {
   readonly #calls: SystemCalls;
   readonly #options: TlsThreadsOptions;
   readonly #cards: CardNodes;
-  readonly #doors: AcceptorEvents[] = [];
+  readonly #listeners: AcceptorEvents[] = [];
   readonly #threads: Thread[] = [];
   /** No more than could be started. */
   #threadsMax: number;
@@ -80,8 +80,8 @@ export class TlsThreads {
     return this.#threads.reduce((count, { load }) => count + load, 0);
   }
 
-  addDoor(events: AcceptorEvents): ThreadDoor {
-    const door = this.#doors.push(events) - 1;
+  addListener(events: AcceptorEvents): ThreadListener {
+    const door = this.#listeners.push(events) - 1;
     return {
       accept: (socket, greeting, settings) => this.#accept(door, socket, greeting, settings),
       connectionCount: () => this.#threads.reduce((count, { loads }) => count + (loads[door] ?? 0), 0),
@@ -164,7 +164,7 @@ export class TlsThreads {
   }
 
   #hear(thread: Thread, report: TlsReport): void {
-    const events = this.#doors[report.door] as AcceptorEvents;
+    const events = this.#listeners[report.door] as AcceptorEvents;
     switch (report.kind) {
       case "secure": {
         const socket = new net.Socket({ fd: report.socket });

@@ -104,7 +104,7 @@ const defaultMovingJournalLimits: MovingJournalLimits = {
   copy: defaultMoveCopyLimits,
 };
 
-type Reign<Result> = InnerJournal<Result> & {
+type LeaderEpoch<Result> = InnerJournal<Result> & {
   readonly place: JournalPlace;
   readonly gate: MoveGate<Result>;
   /** The move that brought it. */
@@ -120,7 +120,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   readonly #memberListeners: (() => void)[] = [];
   readonly #former: FormerJournals;
   readonly #arrivals: MoveArrivals;
-  #reign: Reign<Result> | undefined;
+  #leaderEpoch: LeaderEpoch<Result> | undefined;
   #role: Role = "standby";
   #copy: MoveCopy | undefined;
   /** From the mark's proposal until it is known what became of it. */
@@ -171,14 +171,14 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   get leaderAddress(): string | undefined {
-    return this.#reign?.journal.leaderAddress;
+    return this.#leaderEpoch?.journal.leaderAddress;
   }
   get noSpace(): string | undefined {
-    return this.#reign?.journal.noSpace;
+    return this.#leaderEpoch?.journal.noSpace;
   }
 
   get cluster(): JournalCluster | undefined {
-    return this.#reign?.journal.cluster;
+    return this.#leaderEpoch?.journal.cluster;
   }
 
   /** As `JournalCluster.onMembersChange`, of this journal and those to come. */
@@ -196,9 +196,9 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   get mayRead(): boolean {
-    const reign = this.#reign;
+    const leaderEpoch = this.#leaderEpoch;
     if (this.#seal !== undefined || this.#moving !== undefined || this.#arrivals.differs !== undefined) return false;
-    return reign?.gate.cut === undefined && reign?.journal.mayRead === true;
+    return leaderEpoch?.gate.cut === undefined && leaderEpoch?.journal.mayRead === true;
   }
 
   async readBarrier(): Promise<void> {
@@ -206,31 +206,31 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       await this.#seal?.promise;
       await this.#moving;
       this.#requireHere();
-      const reign = this.#current();
-      if (reign.gate.cut === undefined) await reign.journal.readBarrier();
+      const leaderEpoch = this.#current();
+      if (leaderEpoch.gate.cut === undefined) await leaderEpoch.journal.readBarrier();
       // The mark came meanwhile: what was acknowledged since is in the new journal.
-      if (reign.gate.cut === undefined) return;
-      await this.#passed(reign);
+      if (leaderEpoch.gate.cut === undefined) return;
+      await this.#passed(leaderEpoch);
     }
   }
 
   async *committed(fromIndex: number, signal: AbortSignal): AsyncIterable<Entry> {
     for (let next = fromIndex; !signal.aborted && !this.#closing.signal.aborted; ) {
-      const reign = this.#current();
-      const last = (): number => reign.gate.cut?.index ?? Number.POSITIVE_INFINITY;
-      for await (const entry of reign.journal.committed(next, signal)) {
+      const leaderEpoch = this.#current();
+      const last = (): number => leaderEpoch.gate.cut?.index ?? Number.POSITIVE_INFINITY;
+      for await (const entry of leaderEpoch.journal.committed(next, signal)) {
         if (entry.index > last()) break;
         yield entry;
         next = entry.index + 1;
         if (next > last()) break;
       }
-      if (reign.gate.cut === undefined) return;
-      await this.#passed(reign);
+      if (leaderEpoch.gate.cut === undefined) return;
+      await this.#passed(leaderEpoch);
     }
   }
 
   get checkpoints(): readonly SavedCheckpoint[] {
-    return this.#reign?.journal.checkpoints ?? [];
+    return this.#leaderEpoch?.journal.checkpoints ?? [];
   }
 
   checkpoint(): ReturnType<Journal<Result>["checkpoint"]> {
@@ -238,7 +238,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   status(): JournalStatus {
-    const status = this.#reign?.journal.status();
+    const status = this.#leaderEpoch?.journal.status();
     if (status !== undefined) return { ...status, role: this.#role };
     const { index, term } = this.#options.machine.applied;
     const { type } = this.#options.current;
@@ -253,19 +253,19 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     await this.#moving?.catch(() => {});
     await this.#arrivals.close();
     await this.#copy?.close();
-    if (this.#reign !== undefined) await closeJournal(this.#reign);
+    if (this.#leaderEpoch !== undefined) await closeJournal(this.#leaderEpoch);
     await this.#former.close();
     this.#setRole("standby");
   }
 
   /** Where the journal in force is. */
   get place(): JournalPlace {
-    return this.#reign?.place ?? this.#options.current;
+    return this.#leaderEpoch?.place ?? this.#options.current;
   }
 
   /** Why nothing here must be relied on; undefined: it can. */
   get alarm(): string | undefined {
-    return this.#leftBehind ?? this.#arrivals.differs ?? this.#reign?.alarm();
+    return this.#leftBehind ?? this.#arrivals.differs ?? this.#leaderEpoch?.alarm();
   }
 
   // The move, as its driver asks for it.
@@ -332,7 +332,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
 
   async commit(move: string, members: Readonly<Record<string, MoveMember>>): Promise<MoveReport> {
     const { id, marks } = this.#options;
-    const reign = this.#current();
+    const leaderEpoch = this.#current();
     const plan = this.#copy?.plan;
     if (this.#role !== "leader") throw this.#notLeader("only the leader can end it");
     if (plan === undefined || plan.move !== move) {
@@ -345,19 +345,19 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       throw new HeadpondError("invalid", `the members of the new journal do not include ${id} as it is prepared`);
     }
     if (this.#seal !== undefined) throw new HeadpondError("overloaded", "the move is being committed already");
-    const { type: from, generation } = reign.place;
+    const { type: from, generation } = leaderEpoch.place;
     this.#seal = Promise.withResolvers<void>();
     try {
-      await reign.journal.propose(
+      await leaderEpoch.journal.propose(
         marks.encode({ move, generation: generation + 1, from, to: plan.to, leader: id, members }),
       );
     } catch (error) {
-      if (reign.gate.cut === undefined) {
-        await this.#learnFate(reign, toHeadpondError(error));
-        if (reign.gate.cut === undefined) throw error;
+      if (leaderEpoch.gate.cut === undefined) {
+        await this.#learnFate(leaderEpoch, toHeadpondError(error));
+        if (leaderEpoch.gate.cut === undefined) throw error;
       }
     } finally {
-      if (reign.gate.cut === undefined) this.#unseal();
+      if (leaderEpoch.gate.cut === undefined) this.#unseal();
     }
     await this.#moving;
     return this.report();
@@ -393,11 +393,11 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     const about = { generation, beganIndex: moved?.index ?? 0 };
     const gate = new MoveGate<Result>({ ...this.#options, ...about, onCut: (cut) => this.#onCut(cut) });
     const inner = await this.#options.open(place, gate);
-    const reign = { ...inner, place, gate, moved };
-    inner.journal.onRoleChange((role) => this.#onRole(reign, role));
-    this.#reign = reign;
+    const leaderEpoch = { ...inner, place, gate, moved };
+    inner.journal.onRoleChange((role) => this.#onRole(leaderEpoch, role));
+    this.#leaderEpoch = leaderEpoch;
     inner.journal.cluster?.onMembersChange(() => {
-      if (this.#reign === reign) for (const listener of this.#memberListeners) listener();
+      if (this.#leaderEpoch === leaderEpoch) for (const listener of this.#memberListeners) listener();
     });
     await inner.journal.start();
     if (moved !== undefined) this.#arrivals.compare(moved);
@@ -474,13 +474,13 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
 
   // Roles.
 
-  #onRole(reign: Reign<Result>, role: Role): void {
-    if (reign !== this.#reign || reign.gate.cut !== undefined) return;
-    const { moved, journal } = reign;
+  #onRole(leaderEpoch: LeaderEpoch<Result>, role: Role): void {
+    if (leaderEpoch !== this.#leaderEpoch || leaderEpoch.gate.cut !== undefined) return;
+    const { moved, journal } = leaderEpoch;
     if (role === "standby" || moved === undefined || this.#arrivals.isIn(moved)) return this.#setRole(role);
     // The first leader of a new journal lets all compare their states before it takes anything in.
     this.#arrivals.propose(moved, journal, () => {
-      if (this.#reign === reign && journal.role === "leader") this.#setRole("leader");
+      if (this.#leaderEpoch === leaderEpoch && journal.role === "leader") this.#setRole("leader");
     });
   }
 
@@ -510,16 +510,16 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   /** The journal of `reign` has ended: until there is another one. Throws `unavailable` when there will be none here. */
-  async #passed(reign: Reign<Result>): Promise<void> {
+  async #passed(leaderEpoch: LeaderEpoch<Result>): Promise<void> {
     await Promise.resolve();
     await this.#moving;
     this.#requireHere();
-    if (this.#reign === reign)
+    if (this.#leaderEpoch === leaderEpoch)
       throw new HeadpondError("unavailable", "this master could not follow the cluster to its new journal");
   }
 
   /** The mark's proposal failed, and the mark may be committed all the same. */
-  async #learnFate({ journal, gate }: Reign<Result>, error: HeadpondError): Promise<void> {
+  async #learnFate({ journal, gate }: LeaderEpoch<Result>, error: HeadpondError): Promise<void> {
     const { clock } = this.#options;
     if (error.outcome === "none") return;
     while (gate.cut === undefined && !this.#closing.signal.aborted) {
@@ -551,9 +551,9 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     });
   }
 
-  #current(): Reign<Result> {
-    if (this.#reign === undefined) throw new HeadpondError("unavailable", "the journal is not started yet");
-    return this.#reign;
+  #current(): LeaderEpoch<Result> {
+    if (this.#leaderEpoch === undefined) throw new HeadpondError("unavailable", "the journal is not started yet");
+    return this.#leaderEpoch;
   }
 
   #pathOf(move: string): string {

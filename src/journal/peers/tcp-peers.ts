@@ -21,16 +21,16 @@ import type { Message, NodeId } from "../../raft/types.ts";
 import { decodeMessages } from "./codec.ts";
 import type { PeerConnection } from "./connection.ts";
 import type { DialEnd, DialOptions } from "./dial.ts";
-import { type DoorLimits, PeerDoor } from "./door.ts";
 import { type Frame, frameKind, readJson } from "./frame.ts";
 import { type Hello, type LaneKind, readRefusal } from "./hello.ts";
 import { type BackoffLimits, PeerLane } from "./lane.ts";
+import { type ListenerLimits, PeerListener } from "./listener.ts";
 import type { CheckpointFile, PeerEvents, PeerIdentity, PeerReport, Peers, SnapshotMessage } from "./peers.ts";
 import { defaultSenderLimits, EntriesCache, PeerSender, type SenderLimits } from "./sender.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSending, Throttle } from "./snapshot-stream.ts";
 
-export type TcpPeersLimits = DoorLimits &
+export type TcpPeersLimits = ListenerLimits &
   BackoffLimits &
   SenderLimits & {
     readonly connectTimeoutMs: number;
@@ -85,7 +85,7 @@ export class TcpPeers implements Peers {
   readonly #ending = new Set<Promise<void>>();
   #self: PeerIdentity | undefined;
   #events: PeerEvents | undefined;
-  #door: PeerDoor | undefined;
+  #door: PeerListener | undefined;
   #receiver: SnapshotReceiver | undefined;
   #report: PeerReport | undefined;
   #beat: Timer | undefined;
@@ -118,7 +118,7 @@ export class TcpPeers implements Peers {
     assert(this.#self === undefined, "peers are started once");
     this.#self = self;
     this.#events = events;
-    const door = new PeerDoor({
+    const door = new PeerListener({
       network: this.#network,
       clock: this.#clock,
       logger: this.#logger,

@@ -8,7 +8,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Barriers } from "../state/barriers.ts";
-import type { SharedReign } from "./reign.ts";
+import type { SharedLeaderEpoch } from "./leader-epoch.ts";
 
 export type SharedReadsOptions = {
   readonly clock: Clock;
@@ -43,7 +43,7 @@ export class SharedReads {
   }
 
   /** Of a primary: all that were asked for in one turn share one read of the epoch. */
-  answer({ fence, writer }: SharedReign): void {
+  answer({ fence, writer }: SharedLeaderEpoch): void {
     const { appliedIndex, notLeader } = this.#options;
     const context = this.#barriers.takeQuestion();
     if (context === undefined) return;

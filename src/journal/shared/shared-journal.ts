@@ -17,10 +17,10 @@ import { type JournalCounts, journalMetrics } from "../state/metrics.ts";
 import { Proposals } from "../state/proposals.ts";
 import { closed, leadershipLost, overloadedProposals, overloadedReads, wrongSize } from "../state/refusals.ts";
 import { SharedBell } from "./bell.ts";
+import { type LeaderEpochEnd, SharedLeaderEpoch } from "./leader-epoch.ts";
 import { defaultSharedJournalLimits, type SharedJournalLimits } from "./limits.ts";
 import { SharedMembers } from "./members.ts";
 import { SharedReads } from "./reads.ts";
-import { type ReignEnd, SharedReign } from "./reign.ts";
 import { SharedRoom } from "./room.ts";
 import { openSharedParts, type SharedJournalOptions, type SharedParts } from "./wiring.ts";
 
@@ -41,7 +41,7 @@ export class SharedJournal<Result> implements Journal<Result> {
   readonly #abort = new AbortController();
   readonly #roleListeners: ((role: Role) => void)[] = [];
   #parts: SharedParts<Result> | undefined;
-  #reign: SharedReign | undefined;
+  #leaderEpoch: SharedLeaderEpoch | undefined;
   #loop: Promise<void> | undefined;
   #state: State = "new";
   #role: Role = "standby";
@@ -125,7 +125,7 @@ export class SharedJournal<Result> implements Journal<Result> {
         signal: this.#abort.signal,
         members: this.#members,
         onApplied: (...done) => this.#onApplied(...done),
-        isStandby: () => this.#reign === undefined && !this.#wantsToLead,
+        isStandby: () => this.#leaderEpoch === undefined && !this.#wantsToLead,
         onJump: () => this.#onJump(),
         onDiverged: (details) => this.#onDiverged(details),
         onTrouble: (error) => {
@@ -165,7 +165,7 @@ export class SharedJournal<Result> implements Journal<Result> {
   readBarrier(): Promise<void> {
     const refusal = this.#readRefusal();
     if (refusal !== undefined) return Promise.reject(refusal);
-    if (this.#reign === undefined) this.#bell.ring();
+    if (this.#leaderEpoch === undefined) this.#bell.ring();
     else this.#wake();
     return this.#reads.add();
   }
@@ -194,7 +194,7 @@ export class SharedJournal<Result> implements Journal<Result> {
       role: this.#role,
       term: this.#epoch,
       firstIndex: ((parts?.records.before ?? parts?.records.beginning)?.index ?? 0) + 1,
-      lastIndex: Math.max(this.#reign?.writer.lastIndex ?? 0, index),
+      lastIndex: Math.max(this.#leaderEpoch?.writer.lastIndex ?? 0, index),
       commitIndex: Math.max(parts?.follower.cursor.index ?? 0, index),
       appliedIndex: index,
       checkpointIndex: parts?.records.newest?.index ?? 0,
@@ -210,10 +210,10 @@ export class SharedJournal<Result> implements Journal<Result> {
     if (this.#state !== "open" || parts === undefined) return;
     this.#state = "closing";
     const { machine, election } = this.#options;
-    const reign = this.#reign;
-    if (reign !== undefined && this.#failure === undefined) {
+    const leaderEpoch = this.#leaderEpoch;
+    if (leaderEpoch !== undefined && this.#failure === undefined) {
       // What cannot be written in time is of unknown outcome; the next primary looks for the tail then.
-      await reign
+      await leaderEpoch
         .handOver(undefined, () => election.close())
         .catch((error: unknown) => this.#logger.warn("not ended cleanly", { error: String(error) }));
       // What is written is answered when it is applied.
@@ -310,7 +310,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     const parts = this.#open();
     const { objects, follower, marks } = parts;
     const { clock, election, id } = this.#options;
-    const begun = SharedReign.begin(
+    const begun = SharedLeaderEpoch.begin(
       {
         objects,
         follower,
@@ -331,48 +331,48 @@ export class SharedJournal<Result> implements Journal<Result> {
         onNoSpace: (error) => {
           this.#reads.askAgain();
           this.#wake();
-          if (this.#room.refused(error)) this.#reign?.end({ why: "unreachable", message: error.message });
+          if (this.#room.refused(error)) this.#leaderEpoch?.end({ why: "unreachable", message: error.message });
         },
         onFatal: (error) => this.#fail(error),
       },
       () => this.#wantsToLead,
     );
-    let reign: SharedReign | undefined;
+    let leaderEpoch: SharedLeaderEpoch | undefined;
     try {
-      reign = await begun;
+      leaderEpoch = await begun;
     } catch (error) {
       if (signal.aborted || !isHeadpondError(error, "denied")) throw error;
       this.#logger.error("this master may not lead: storage does not let it write", { error: error.message });
       return this.#stepBack("unreachable");
     }
-    if (reign === undefined) return this.#pause();
-    this.#epoch = reign.epoch;
-    this.#reign = reign;
+    if (leaderEpoch === undefined) return this.#pause();
+    this.#epoch = leaderEpoch.epoch;
+    this.#leaderEpoch = leaderEpoch;
     this.#room.clear();
-    this.#logger.info("leads", { epoch: reign.epoch, index: follower.cursor.index });
-    election.announce(reign.epoch);
+    this.#logger.info("leads", { epoch: leaderEpoch.epoch, index: follower.cursor.index });
+    election.announce(leaderEpoch.epoch);
     this.#setRole("leader");
     this.#wake();
-    const end = await reign.ended;
-    this.#reign = undefined;
-    this.#endReign(reign, end);
+    const end = await leaderEpoch.ended;
+    this.#leaderEpoch = undefined;
+    this.#endLeaderEpoch(leaderEpoch, end);
     await parts.applier.drained();
     if (end.why !== "closed") await this.#stepBack(end.why);
   }
 
-  #endReign(reign: SharedReign, end: ReignEnd): void {
+  #endLeaderEpoch(leaderEpoch: SharedLeaderEpoch, end: LeaderEpochEnd): void {
     this.#setRole("standby");
     this.#proposals.refuseQueued(this.#members.notLeader());
     this.#proposals.endAppended(leadershipLost());
     // As a standby's, these reads may yet be answered.
     this.#reads.askAgain();
     this.#bell.ring();
-    this.#logger.info("leads no more", { epoch: reign.epoch, ...end });
+    this.#logger.info("leads no more", { epoch: leaderEpoch.epoch, ...end });
     this.#room.clear();
   }
 
   /** Storage has decided against this master, or it cannot reach storage: let another one try. */
-  async #stepBack(why: ReignEnd["why"]): Promise<void> {
+  async #stepBack(why: LeaderEpochEnd["why"]): Promise<void> {
     this.#pause();
     const { election } = this.#options;
     if (why === "handed-over" || !election.view.shouldLead) return;
@@ -389,18 +389,18 @@ export class SharedJournal<Result> implements Journal<Result> {
   }
 
   async #transfer(id: string | undefined, signal: AbortSignal | undefined): Promise<void> {
-    const reign = this.#reign;
-    if (reign === undefined || this.#role !== "leader") throw this.#members.notLeader();
+    const leaderEpoch = this.#leaderEpoch;
+    if (leaderEpoch === undefined || this.#role !== "leader") throw this.#members.notLeader();
     if (id === this.#options.id) return;
     this.#members.checkSuccessor(id);
     try {
-      await reign.handOver(signal, () => {
+      await leaderEpoch.handOver(signal, () => {
         this.#pause();
         return this.#options.election.yieldTo(id, signal);
       });
     } finally {
       // One that only could not write in time goes on.
-      if (reign.isHandingOver) reign.end({ why: "handed-over" });
+      if (leaderEpoch.isHandingOver) leaderEpoch.end({ why: "handed-over" });
     }
     await this.#members.otherLeads(signal);
   }
@@ -413,10 +413,10 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#options.clock.nextTurn().then(
       () => {
         this.#isAwake = false;
-        const reign = this.#reign;
-        if (reign === undefined || reign.isOver || this.#failure !== undefined) return;
-        reign.writer.pump();
-        this.#reads.answer(reign);
+        const leaderEpoch = this.#leaderEpoch;
+        if (leaderEpoch === undefined || leaderEpoch.isOver || this.#failure !== undefined) return;
+        leaderEpoch.writer.pump();
+        this.#reads.answer(leaderEpoch);
       },
       (error: unknown) => this.#fail(toHeadpondError(error)),
     );
@@ -441,7 +441,7 @@ export class SharedJournal<Result> implements Journal<Result> {
 
   #onDiverged(details: string): void {
     this.#reads.end(new HeadpondError("unavailable", details));
-    this.#reign?.end({ why: "unreachable", message: details });
+    this.#leaderEpoch?.end({ why: "unreachable", message: details });
     this.#options.onDiverged?.(details);
     this.#bell.ring();
   }
@@ -459,8 +459,8 @@ export class SharedJournal<Result> implements Journal<Result> {
     const { maxPayloadBytes, maxQueuedEntries, maxQueuedBytes } = this.#limits;
     const unfit = this.#unfit() ?? wrongSize(payloadBytes, maxPayloadBytes);
     if (unfit !== undefined) return unfit;
-    const reign = this.#reign;
-    if (reign === undefined || reign.isOver || reign.isHandingOver) return this.#members.notLeader();
+    const leaderEpoch = this.#leaderEpoch;
+    if (leaderEpoch === undefined || leaderEpoch.isOver || leaderEpoch.isHandingOver) return this.#members.notLeader();
     if (this.#room.refusal !== undefined) return this.#room.refusal;
     const { count, bytes } = this.#proposals;
     if (count >= maxQueuedEntries || bytes + payloadBytes > maxQueuedBytes) return overloadedProposals(count, bytes);

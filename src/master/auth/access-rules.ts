@@ -12,7 +12,7 @@ import { PathPattern } from "../../base/path-pattern.ts";
 import type { ChangeEvent, MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, Method, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
-import type { Asker } from "./access.ts";
+import type { Requester } from "./access.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
 /** Where things are that requests name by a number. */
@@ -34,14 +34,14 @@ export type View<Answer> = {
 
 export type Rule<Request, Answer> = {
   /** Throws `invalid` for a path that is none. */
-  readonly allows: (asker: Asker, request: Request, where: Whereabouts) => boolean;
+  readonly allows: (requester: Requester, request: Request, where: Whereabouts) => boolean;
   /** For the refusal: "write /a/b". */
   readonly names: (request: Request) => string;
   /** Of who sees a part only: more is asked for, so that enough is left. */
   readonly asks?: (request: Request) => Request;
   /** What he needs of workers to have the bytes that are spoken of. */
   readonly ticketed?: (answer: Answer, ticket: (subject: TicketSubject) => string) => Answer;
-  readonly view?: (asker: Asker, request: Request) => View<Answer>;
+  readonly view?: (requester: Requester, request: Request) => View<Answer>;
 };
 
 type AnswerOf<M> = M extends Method<unknown, unknown> ? ReplyOf<M> : ItemOf<M>;
@@ -65,19 +65,22 @@ const member: Check<unknown> = {
   names: () => "ask anything of this cluster",
 };
 const part: Check<unknown> = { allows: ({ caller }) => caller.isPart, names: () => "do what masters and workers do" };
-const administrator: Check<unknown> = { allows: (asker) => asker.may("admin", rootPath), names: () => "admin /" };
+const administrator: Check<unknown> = {
+  allows: (requester) => requester.may("admin", rootPath),
+  names: () => "admin /",
+};
 
 function to(right: Right): Check<OnPath> {
-  return { allows: (asker, { path }) => asker.may(right, path), names: ({ path }) => `${right} ${path}` };
+  return { allows: (requester, { path }) => requester.may(right, path), names: ({ path }) => `${right} ${path}` };
 }
 
 /** The content that a writer has begun: on the path where it is. What is nowhere any more cannot be changed by its number. */
 const writtenContent: Check<{ readonly inodeId: InodeId }> = {
-  allows: (asker, { inodeId }, { inode }) => asker.may("write", inode(inodeId) ?? rootPath),
+  allows: (requester, { inodeId }, { inode }) => requester.may("write", inode(inodeId) ?? rootPath),
   names: ({ inodeId }) => `write file ${inodeId}`,
 };
 const seen: Check<OnPath> = {
-  allows: (asker, { path }) => asker.sees(path),
+  allows: (requester, { path }) => requester.sees(path),
   names: ({ path }) => `read ${path}`,
 };
 
@@ -107,7 +110,7 @@ export const rules: Rules = {
   mkdir: to("write"),
   remove: to("write"),
   rename: {
-    allows: (asker, request) => asker.may("write", request.from) && asker.may("write", request.to),
+    allows: (requester, request) => requester.may("write", request.from) && requester.may("write", request.to),
     names: (request) => `write ${request.from} and ${request.to}`,
   },
   setAttributes: to("write"),
@@ -123,10 +126,10 @@ export const rules: Rules = {
   list: {
     ...seen,
     asks: ({ limit: _limit, ...request }) => request,
-    view: (asker, { limit = Number.POSITIVE_INFINITY }) => {
+    view: (requester, { limit = Number.POSITIVE_INFINITY }) => {
       let left = limit;
       const show = (page: ItemOf<MasterMethods["list"]>): typeof page => {
-        const entries = page.entries.filter(({ path }) => asker.sees(path)).slice(0, left);
+        const entries = page.entries.filter(({ path }) => requester.sees(path)).slice(0, left);
         left -= entries.length;
         return { ...page, entries };
       };
@@ -135,16 +138,16 @@ export const rules: Rules = {
   },
   mounts: {
     ...member,
-    view: (asker) => ({
-      show: (reply) => ({ ...reply, mounts: reply.mounts.filter(({ path }) => asker.sees(path)) }),
+    view: (requester) => ({
+      show: (reply) => ({ ...reply, mounts: reply.mounts.filter(({ path }) => requester.sees(path)) }),
     }),
   },
   watch: {
     ...seen,
-    view: (asker) => {
+    view: (requester) => {
       let silent = 0;
       const show = ({ events, index }: ItemOf<MasterMethods["watch"]>) => {
-        const shown = events.flatMap((event) => seenChange(event, asker));
+        const shown = events.flatMap((event) => seenChange(event, requester));
         silent = shown.length > 0 || silent >= silentChangesMax ? 0 : silent + events.length;
         return silent > 0 ? undefined : { events: shown, index };
       };
@@ -157,11 +160,13 @@ export const rules: Rules = {
   describe: {
     ...member,
     ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }) }),
-    view: (asker) => ({
+    view: (requester) => ({
       show: (reply) => {
-        const [file, ...places] = [reply.file, ...(reply.places ?? [])].filter(({ path }) => asker.may("read", path));
+        const [file, ...places] = [reply.file, ...(reply.places ?? [])].filter(({ path }) =>
+          requester.may("read", path),
+        );
         if (file === undefined) {
-          throw new HeadpondError("denied", `${asker.caller.name} may not read file version ${reply.file.id}`);
+          throw new HeadpondError("denied", `${requester.caller.name} may not read file version ${reply.file.id}`);
         }
         const { places: _all, ...rest } = reply;
         return { ...rest, file, ...(places.length === 0 ? {} : { places }) };
@@ -182,8 +187,8 @@ export const rules: Rules = {
   jobs: {
     ...member,
     asks: () => ({ limit: listedMax }),
-    view: (asker, { limit }) => ({
-      show: ({ jobs }) => ({ jobs: jobs.filter(({ path }) => asker.may("read", path)).slice(0, limit) }),
+    view: (requester, { limit }) => ({
+      show: ({ jobs }) => ({ jobs: jobs.filter(({ path }) => requester.may("read", path)).slice(0, limit) }),
     }),
   },
   job: onJob("read"),
@@ -195,50 +200,52 @@ export const rules: Rules = {
   models: {
     ...member,
     asks: (request) => ({ ...request, limit: listedMax }),
-    view: (asker, { limit }) => ({
-      show: ({ models }) => ({ models: models.filter(({ path }) => asker.may("read", path)).slice(0, limit) }),
+    view: (requester, { limit }) => ({
+      show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)).slice(0, limit) }),
     }),
   },
 
   aliases: {
     ...member,
-    view: (asker) => ({
-      show: ({ aliases }) => ({ aliases: aliases.filter(({ path }) => asker.may("read", splitAlias(path).series)) }),
+    view: (requester) => ({
+      show: ({ aliases }) => ({
+        aliases: aliases.filter(({ path }) => requester.may("read", splitAlias(path).series)),
+      }),
     }),
   },
   setAlias: {
-    allows: (asker, { path, target }) => administers(asker, path) && asker.may("read", target),
+    allows: (requester, { path, target }) => administers(requester, path) && requester.may("read", target),
     names: ({ path, target }) => `admin ${path} and read ${target}`,
   },
   versions: {
     ...member,
-    view: (asker) => ({
-      show: ({ versions }) => ({ versions: versions.filter(({ path }) => asker.may("read", path)) }),
+    view: (requester) => ({
+      show: ({ versions }) => ({ versions: versions.filter(({ path }) => requester.may("read", path)) }),
     }),
   },
   policies: {
     ...member,
-    view: (asker) => ({
-      show: ({ policies }) => ({ policies: policies.filter((policy) => administersAll(asker, policy)) }),
+    view: (requester) => ({
+      show: ({ policies }) => ({ policies: policies.filter((policy) => administersAll(requester, policy)) }),
     }),
   },
   setPolicy: { allows: administersAll, names: ({ match }) => `admin ${match.join(", ")}` },
   // What the policy was about is looked at in policies/policy-service.ts.
   removePolicy: member,
   planPolicies: {
-    allows: (asker, { policy }) =>
-      policy === undefined ? asker.may("admin", rootPath) : administersAll(asker, policy),
+    allows: (requester, { policy }) =>
+      policy === undefined ? requester.may("admin", rootPath) : administersAll(requester, policy),
     names: ({ policy }) => `admin ${policy?.match.join(", ") ?? "/"}`,
-    view: (asker, { policy: { name } = { name: "" } }) => ({
+    view: (requester, { policy: { name } = { name: "" } }) => ({
       show: ({ steps, models, problems, ...plan }) => ({
         ...plan,
-        steps: steps.filter(({ path }) => asker.may("admin", path)),
+        steps: steps.filter(({ path }) => requester.may("admin", path)),
         models: { [name]: models[name] ?? 0 },
         problems: problems.filter((problem) => problem.startsWith(`${name}: `)),
       }),
     }),
   },
-  removeAlias: { allows: (asker, { path }) => administers(asker, path), names: ({ path }) => `admin ${path}` },
+  removeAlias: { allows: (requester, { path }) => administers(requester, path), names: ({ path }) => `admin ${path}` },
 
   masters: anyone,
   members: member,
@@ -273,17 +280,20 @@ export const rules: Rules = {
   changePrices: administrator,
   egressBudgets: {
     ...member,
-    view: (asker) => ({ show: ({ budgets }) => ({ budgets: budgets.filter(({ path }) => asker.may("read", path)) }) }),
+    view: (requester) => ({
+      show: ({ budgets }) => ({ budgets: budgets.filter(({ path }) => requester.may("read", path)) }),
+    }),
   },
   setEgressBudget: administrator,
   removeEgressBudget: administrator,
   egress: {
-    allows: (asker, { path = rootPath }) => asker.may("read", path),
+    allows: (requester, { path = rootPath }) => requester.may("read", path),
     names: ({ path = rootPath }) => `read ${path}`,
   },
 
   attachWorker: {
-    allows: (asker, request, whereabouts) => knowsCallers(request) && newcomer.allows(asker, request, whereabouts),
+    allows: (requester, request, whereabouts) =>
+      knowsCallers(request) && newcomer.allows(requester, request, whereabouts),
     names: (request) =>
       knowsCallers(request)
         ? newcomer.names(request)
@@ -300,13 +310,13 @@ export const rules: Rules = {
 };
 
 /** Of an alias: the model that it is of. */
-function administers(asker: Asker, alias: string): boolean {
-  return asker.may("admin", splitAlias(parsePath(alias)).series);
+function administers(requester: Requester, alias: string): boolean {
+  return requester.may("admin", splitAlias(parsePath(alias)).series);
 }
 
 /** All places where a policy could match something. */
-function administersAll(asker: Asker, { match }: { readonly match: readonly string[] }): boolean {
-  return match.every((text) => asker.may("admin", PathPattern.parse(text, rootPath).base));
+function administersAll(requester: Requester, { match }: { readonly match: readonly string[] }): boolean {
+  return match.every((text) => requester.may("admin", PathPattern.parse(text, rootPath).base));
 }
 
 /** A part of the cluster, for the worker that is its own. */
@@ -319,16 +329,16 @@ function speaksFor<Request>(workerOf: (request: Request) => WorkerId): Check<Req
 
 function onJob(right: Right): Check<{ readonly id: JobId }> {
   return {
-    allows: (asker, { id }, { job }) => asker.may(right, job(id)),
+    allows: (requester, { id }, { job }) => requester.may(right, job(id)),
     names: ({ id }) => `${right} what job ${id} is about`,
   };
 }
 
 /** Of a move between what he may see and what he may not, he sees that something came or went. */
-function seenChange(event: ChangeEvent, asker: Asker): ChangeEvent[] {
+function seenChange(event: ChangeEvent, requester: Requester): ChangeEvent[] {
   const { to: target, ...rest } = event;
-  const seesFrom = asker.sees(event.path);
-  const seesTarget = target !== undefined && asker.sees(target);
+  const seesFrom = requester.sees(event.path);
+  const seesTarget = target !== undefined && requester.sees(target);
   if (target === undefined || seesFrom === seesTarget) return seesFrom ? [event] : [];
   return [seesFrom ? { ...rest, kind: "removed" } : { ...rest, kind: "created", path: target }];
 }

@@ -15,7 +15,7 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import type { FeatureLevels } from "../state/feature-levels.ts";
-import { type Access, type Asker, accessKeyContext } from "./access.ts";
+import { type Access, accessKeyContext, type Requester } from "./access.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -50,13 +50,15 @@ export class AccessService {
   state(context: RequestContext): Reply<"access"> {
     const { access } = this.#deps;
     const { isOn, version, grants, credentials } = access.policy;
-    const asker = isOn ? access.askerOf(context) : undefined;
-    const shown = [...credentials.values()].filter((credential) => asker === undefined || isFrom(asker, credential));
+    const requester = isOn ? access.requesterOf(context) : undefined;
+    const shown = [...credentials.values()].filter(
+      (credential) => requester === undefined || isFrom(requester, credential),
+    );
     return {
       isOn,
       version,
       grants: grants.filter(
-        (grant) => asker === undefined || asker.may("admin", grant.path) || asker.grants.includes(grant),
+        (grant) => requester === undefined || requester.may("admin", grant.path) || requester.grants.includes(grant),
       ),
       credentials: shown.map((credential) => infoOf(credential, access.usedMs(credential.id))),
     };
@@ -65,14 +67,14 @@ export class AccessService {
   async change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
     const { access, leadership, features } = this.#deps;
     const { proposer } = leadership;
-    const asker = access.policy.isOn ? access.askerOf(context) : undefined;
-    if (asker !== undefined) this.#check(request, asker);
+    const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
+    if (requester !== undefined) this.#check(request, requester);
     else if (request.isOn === true) this.#checkWorkers();
     const { isOn, addCredentials = [], removeCredentials = [], grant = [], revoke = [] } = request;
     const command: ChangeAccess = {
       kind: "change-access",
       ...(isOn === undefined ? {} : { isOn }),
-      addCredentials: addCredentials.map((made) => this.#stored(made, asker?.caller.name ?? "anonymous")),
+      addCredentials: addCredentials.map((made) => this.#stored(made, requester?.caller.name ?? "anonymous")),
       removeCredentials,
       grant: grant.map(({ to, right, path }) => ({ to, right, path: parsePath(path) })),
       revoke: revoke.map(({ to, path }) => ({ to, path: parsePath(path) })),
@@ -116,35 +118,39 @@ export class AccessService {
     );
   }
 
-  #check(request: Request<"changeAccess">, asker: Asker): void {
-    if (asker.may("admin", rootPath)) return;
-    const { name } = asker.caller;
+  #check(request: Request<"changeAccess">, requester: Requester): void {
+    if (requester.may("admin", rootPath)) return;
+    const { name } = requester.caller;
     const refuse = (what: string): never => {
       throw new HeadpondError("denied", `${name} may not ${what}`);
     };
     if (request.isOn !== undefined) refuse("turn access control on or off: that takes `admin` on /");
     for (const { to, path } of [...(request.grant ?? []), ...(request.revoke ?? [])]) {
-      if (!asker.may("admin", path)) refuse(`change what ${to} may on ${path}: that takes \`admin\` there`);
+      if (!requester.may("admin", path)) refuse(`change what ${to} may on ${path}: that takes \`admin\` there`);
     }
     for (const made of request.addCredentials ?? []) {
-      if (!isOwn(made, asker)) refuse(`make token ${made.id}: it would be good for more than the one that is shown`);
+      if (!isOwn(made, requester))
+        refuse(`make token ${made.id}: it would be good for more than the one that is shown`);
     }
     const { credentials } = this.#deps.access.policy;
     for (const id of request.removeCredentials ?? []) {
       const credential = credentials.get(id);
-      if (credential === undefined || !isFrom(asker, credential)) refuse(`take back token ${id}`);
+      if (credential === undefined || !isFrom(requester, credential)) refuse(`take back token ${id}`);
     }
   }
 }
 
 /** Whether a token is one of the caller's own. One that is good for less than he may does not reach the others. */
-function isFrom(asker: Asker, { name, isPart }: StoredCredential): boolean {
-  if (asker.may("admin", rootPath)) return true;
-  return name === asker.caller.name && asker.caller.within === undefined && isPart !== true;
+function isFrom(requester: Requester, { name, isPart }: StoredCredential): boolean {
+  if (requester.may("admin", rootPath)) return true;
+  return name === requester.caller.name && requester.caller.within === undefined && isPart !== true;
 }
 
 /** Whether a new token is for the caller himself, and for no more and no longer than what he shows. */
-function isOwn({ name, groups = [], within, expiresMs, isPart }: NewCredential, { caller, ...shown }: Asker): boolean {
+function isOwn(
+  { name, groups = [], within, expiresMs, isPart }: NewCredential,
+  { caller, ...shown }: Requester,
+): boolean {
   const limits = within?.map(({ right, path }) => ({ right, path: parsePath(path) }));
   return (
     isPart !== true &&

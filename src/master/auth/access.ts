@@ -23,12 +23,12 @@ import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Policy, StoredCredential } from "../../namespace/policy.ts";
-import type { AccessNews } from "../../rpc/access-updates.ts";
+import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { newTicketKey, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
 
 /** A caller as long as nothing changes, with the grants that are for him. */
-export class Asker {
+export class Requester {
   readonly caller: Caller;
   readonly grants: readonly Grant[];
   /** By which he was known. */
@@ -110,9 +110,9 @@ export type AccessDependencies = {
 export class Access {
   readonly #deps: AccessDependencies;
   /** By what a connection has said about itself, which is one object for all of its requests. */
-  readonly #askers = new WeakMap<object, Asker>();
+  readonly #requesters = new WeakMap<object, Requester>();
   #lastPeer: object | undefined;
-  #lastAsker: Asker | undefined;
+  #lastRequester: Requester | undefined;
   readonly #ticketKey = newTicketKey();
   /** When each token or key was used last, as far as this process saw it. */
   readonly #usedMs = new Map<string, number>();
@@ -126,20 +126,20 @@ export class Access {
   }
 
   /** Throws `unauthenticated`: the token is nobody's, has expired or was taken back. */
-  askerOf(context: RequestContext): Asker {
+  requesterOf(context: RequestContext): Requester {
     const { peer } = context;
     // Requests of one connection come in rows.
-    const known = peer === this.#lastPeer ? this.#lastAsker : this.#askers.get(peer);
+    const known = peer === this.#lastPeer ? this.#lastRequester : this.#requesters.get(peer);
     if (known?.policy === this.policy && !this.#isOver(known.expiresMs)) {
       this.#lastPeer = peer;
-      this.#lastAsker = known;
+      this.#lastRequester = known;
       return known;
     }
     const { token } = peer;
-    const asker = token === undefined ? this.#byCertificate(context) : this.#byToken(token);
-    this.#askers.set(peer, asker);
+    const requester = token === undefined ? this.#byCertificate(context) : this.#byToken(token);
+    this.#requesters.set(peer, requester);
     this.#lastPeer = undefined;
-    return asker;
+    return requester;
   }
 
   /** Of a token that somebody else has made, which takes a moment to check: undefined: there is nothing to wait for. Rejects with `unauthenticated`. */
@@ -152,9 +152,10 @@ export class Access {
 
   /** Only parts of the cluster may ask for others; but whoever has a token may know what it is good for. */
   identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
-    if (!this.policy.isOn || isNobody === true) return this.#identification(new Asker(anonymousCaller, this.policy));
+    if (!this.policy.isOn || isNobody === true)
+      return this.#identification(new Requester(anonymousCaller, this.policy));
     if (token !== undefined) return this.#identification(this.#byToken(token));
-    const self = this.askerOf(context);
+    const self = this.requesterOf(context);
     if (accessKeyId === undefined) return this.#identification(self);
     if (!self.caller.isPart) {
       throw new HeadpondError("denied", "only masters and workers may ask whose an access key is");
@@ -165,20 +166,20 @@ export class Access {
   /** Whether whoever asks has shown that he is a master or worker of this cluster. */
   isPart(context: RequestContext): boolean {
     try {
-      return this.askerOf(context).caller.isPart;
+      return this.requesterOf(context).caller.isPart;
     } catch {
       return false;
     }
   }
 
   /** For workers, with each of their heartbeats. */
-  news(): AccessNews {
+  news(): AccessUpdates {
     const { isOn, version } = this.policy;
     return { isOn, version, key: this.#ticketKey };
   }
 
   /** What `asker` shows workers for these bytes. */
-  ticket({ caller }: Asker, subject: TicketSubject): string {
+  ticket({ caller }: Requester, subject: TicketSubject): string {
     return signTicket(this.#ticketKey, subject, caller.name, this.#deps.clock.wallMs() + ticketMs);
   }
 
@@ -186,28 +187,28 @@ export class Access {
     return this.#usedMs.get(id);
   }
 
-  #identification({ caller, grants, policy, expiresMs }: Asker): Identification {
+  #identification({ caller, grants, policy, expiresMs }: Requester): Identification {
     const { isOn, version } = policy;
     return { isOn, caller, grants, version, ...(expiresMs === Number.POSITIVE_INFINITY ? {} : { expiresMs }) };
   }
 
-  #byCertificate({ certificate }: RequestContext): Asker {
-    if (certificate === undefined) return new Asker(anonymousCaller, this.policy);
-    return new Asker({ ...certificate, groups: [] }, this.policy);
+  #byCertificate({ certificate }: RequestContext): Requester {
+    if (certificate === undefined) return new Requester(anonymousCaller, this.policy);
+    return new Requester({ ...certificate, groups: [] }, this.policy);
   }
 
-  #byToken(token: string): Asker {
+  #byToken(token: string): Requester {
     const { partToken } = this.#deps;
     if (partToken !== undefined && equalSecrets(token, partToken)) {
-      return new Asker({ name: "this process", groups: [], isPart: true }, this.policy);
+      return new Requester({ name: "this process", groups: [], isPart: true }, this.policy);
     }
     if (token.startsWith(recoveryPrefix) && this.#isRecovery(token)) {
-      return new Asker({ name: "recovery", groups: [], isPart: true }, this.policy, this.#deps.clock.wallMs());
+      return new Requester({ name: "recovery", groups: [], isPart: true }, this.policy, this.#deps.clock.wallMs());
     }
     const owner = this.#deps.issuers?.known(token);
     if (owner !== undefined) {
       const { name, groups, expiresMs } = owner;
-      return new Asker({ name, groups, isPart: false }, this.policy, expiresMs);
+      return new Requester({ name, groups, isPart: false }, this.policy, expiresMs);
     }
     const [, id = "", secret = ""] = /^hp_([A-Za-z0-9-]+)_([A-Za-z0-9_-]+)$/.exec(token) ?? [];
     const credential = this.policy.credentials.get(id);
@@ -233,17 +234,17 @@ export class Access {
     return { ...this.#identification(this.#used(credential)), secretAccessKey };
   }
 
-  #used(credential: StoredCredential): Asker {
+  #used(credential: StoredCredential): Requester {
     const { id, name, expiresMs = Number.POSITIVE_INFINITY } = credential;
     if (this.#isOver(expiresMs)) {
       throw new HeadpondError("unauthenticated", `${id} of ${name} expired at ${new Date(expiresMs).toISOString()}`);
     }
     this.#usedMs.set(id, this.#deps.clock.wallMs());
-    return new Asker(callerOf(credential), this.policy, expiresMs);
+    return new Requester(callerOf(credential), this.policy, expiresMs);
   }
 
   /** What he has shown is good no more. */
-  isOver({ expiresMs }: Pick<Asker, "expiresMs">): boolean {
+  isOver({ expiresMs }: Pick<Requester, "expiresMs">): boolean {
     return this.#isOver(expiresMs);
   }
 

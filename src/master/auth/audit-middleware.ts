@@ -12,7 +12,7 @@ import type { AnyMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access } from "./access.ts";
 
-export type RecordedDependencies = {
+export type AuditMiddlewareDependencies = {
   readonly access: Access;
   readonly audit: Audit;
   readonly rates: CallerRates | undefined;
@@ -112,7 +112,10 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   workerChanges: "quiet",
 };
 
-export function recorded(handlers: Handlers<MasterMethods>, given: RecordedDependencies): Handlers<MasterMethods> {
+export function recorded(
+  handlers: Handlers<MasterMethods>,
+  given: AuditMiddlewareDependencies,
+): Handlers<MasterMethods> {
   const deps = { ...given, rates: given.rates?.isLimited === true ? given.rates : undefined };
   const methods = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>);
   const entries = methods.map(([key, method]) => {
@@ -127,7 +130,7 @@ export function recorded(handlers: Handlers<MasterMethods>, given: RecordedDepen
 }
 
 /** Without a promise where the handler has none: `stat` is asked very often. */
-function recordUnary(key: string, kind: Kind, handler: Handler, deps: RecordedDependencies): Handler {
+function recordUnary(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
   const { access, rates } = deps;
   return (request, context) => {
     if (!access.policy.isOn) return handler(request, context);
@@ -156,7 +159,7 @@ function recordUnary(key: string, kind: Kind, handler: Handler, deps: RecordedDe
 }
 
 /** Recorded when it ends, or fails. */
-function recordStream(key: string, kind: Kind, handler: Handler, deps: RecordedDependencies): Handler {
+function recordStream(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
   return async function* (request, context) {
     const { access, rates } = deps;
     let outcome: AuditEntry["outcome"] = "ok";
@@ -180,7 +183,7 @@ function record(
   request: unknown,
   context: RequestContext,
   outcome: AuditEntry["outcome"],
-  { access, audit }: RecordedDependencies,
+  { access, audit }: AuditMiddlewareDependencies,
 ): void {
   // Who asks a master that does not lead asks the leader next.
   if ((kind === "quiet" && !isRefusal(outcome)) || outcome === "not-leader") return;
@@ -200,7 +203,7 @@ function record(
 
 function callerOf(access: Access, context: RequestContext): Caller {
   try {
-    return access.askerOf(context).caller;
+    return access.requesterOf(context).caller;
   } catch {
     // What he showed is worth nothing.
     return anonymousCaller;

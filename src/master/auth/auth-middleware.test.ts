@@ -13,7 +13,7 @@ import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod, ItemOf, Method, StreamMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { FakeWorker, TestMaster } from "../master.test-support.ts";
-import { Access, Asker } from "./access.ts";
+import { Access, Requester } from "./access.ts";
 import { rules, type Whereabouts } from "./access-rules.ts";
 import { guarded } from "./auth-middleware.ts";
 
@@ -206,8 +206,8 @@ test("who watches hears of what he may see, and nothing after his right is taken
 });
 
 test("who watches and may see nothing of what happens hears all the same how far the log is", () => {
-  const asker = new Asker(anonymousCaller, { version: 1, isOn: true, grants: [], credentials: new Map() });
-  const view = rules.watch.view?.(asker, { path: "/" });
+  const requester = new Requester(anonymousCaller, { version: 1, isOn: true, grants: [], credentials: new Map() });
+  const view = rules.watch.view?.(requester, { path: "/" });
   const event = { kind: "created", path: "/secret", index: 1, timeMs: 0, inodeId: 1 } as const;
   const events = Array.from({ length: 7 }, () => event) as unknown as Item["events"];
   const heard = Array.from({ length: 200 }, (_, index) => view?.show({ events, index })).filter((item) => item);

@@ -9,12 +9,16 @@ import type { Policy } from "../../namespace/policy.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
-import type { Access, Asker } from "./access.ts";
+import type { Access, Requester } from "./access.ts";
 import { type Rule, rules, type View, type Whereabouts } from "./access-rules.ts";
 
 type AnyRule = Rule<unknown, unknown>;
 /** Whom a stream serves, as long as the policy is the same and what he has shown is good. */
-type Pass = { readonly policy: Policy; readonly asker: Asker | undefined; readonly view: View<unknown> | undefined };
+type Pass = {
+  readonly policy: Policy;
+  readonly requester: Requester | undefined;
+  readonly view: View<unknown> | undefined;
+};
 type Handler = (request: unknown, context: RequestContext) => unknown;
 
 export type GuardDependencies = {
@@ -44,23 +48,23 @@ class Guard {
   /** Without a promise where the handler has none: `stat` is asked very often. */
   unary(rule: AnyRule, handler: Handler): Handler {
     const { access } = this.#deps;
-    const answer = (request: unknown, context: RequestContext, asker: Asker): unknown => {
+    const answer = (request: unknown, context: RequestContext, requester: Requester): unknown => {
       const { asks, ticketed } = rule;
-      const view = asker.seesAll ? undefined : rule.view?.(asker, request);
+      const view = requester.seesAll ? undefined : rule.view?.(requester, request);
       if (view === undefined && ticketed === undefined) return handler(request, context);
       const told = (reply: unknown): unknown => {
         const shown = view === undefined ? reply : view.show(reply);
-        return ticketed === undefined ? shown : ticketed(shown, (subject) => access.ticket(asker, subject));
+        return ticketed === undefined ? shown : ticketed(shown, (subject) => access.ticket(requester, subject));
       };
       const reply = handler(view === undefined ? request : (asks?.(request) ?? request), context);
       return reply instanceof Promise ? reply.then(told) : told(reply);
     };
     return (request, context) => {
       if (!access.policy.isOn) return handler(request, context);
-      const asker = this.#admit(rule, request, context);
-      return asker instanceof Promise
-        ? asker.then((admitted) => answer(request, context, admitted))
-        : answer(request, context, asker);
+      const requester = this.#admit(rule, request, context);
+      return requester instanceof Promise
+        ? requester.then((admitted) => answer(request, context, admitted))
+        : answer(request, context, requester);
     };
   }
 
@@ -69,8 +73,12 @@ class Guard {
     const { access } = this.#deps;
     const admit = async (request: unknown, context: RequestContext): Promise<Pass> => {
       const { policy } = access;
-      const asker = policy.isOn ? await this.#admit(rule, request, context) : undefined;
-      return { policy, asker, view: asker === undefined || asker.seesAll ? undefined : rule.view?.(asker, request) };
+      const requester = policy.isOn ? await this.#admit(rule, request, context) : undefined;
+      return {
+        policy,
+        requester,
+        view: requester === undefined || requester.seesAll ? undefined : rule.view?.(requester, request),
+      };
     };
     const serve = async function* (
       request: unknown,
@@ -80,7 +88,7 @@ class Guard {
       let pass = await admit(request, context);
       const asked = pass.view === undefined ? request : (rule.asks?.(request) ?? request);
       for await (const item of begun ?? (handler(asked, context) as AsyncIterable<unknown>)) {
-        const isOver = pass.asker !== undefined && access.isOver(pass.asker);
+        const isOver = pass.requester !== undefined && access.isOver(pass.requester);
         if (isOver || pass.policy !== access.policy) pass = await admit(request, context);
         const shown = pass.view === undefined ? item : pass.view.show(item);
         if (shown !== undefined) yield shown;
@@ -94,7 +102,7 @@ class Guard {
   }
 
   /** Throws, or rejects with, `denied` or `unauthenticated`. Who is refused is refused by the newest policy: he may just have been given what he asks for. */
-  #admit(rule: AnyRule, request: unknown, context: RequestContext, hasLearnt = false): Asker | Promise<Asker> {
+  #admit(rule: AnyRule, request: unknown, context: RequestContext, hasLearnt = false): Requester | Promise<Requester> {
     try {
       return this.#admitNow(rule, request, context);
     } catch (error) {
@@ -111,14 +119,14 @@ class Guard {
     }
   }
 
-  #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Asker {
-    const asker = this.#deps.access.askerOf(context);
-    if (rule.allows(asker, request, this.#deps.where)) return asker;
-    throw refusal(asker, rule.names(request));
+  #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Requester {
+    const requester = this.#deps.access.requesterOf(context);
+    if (rule.allows(requester, request, this.#deps.where)) return requester;
+    throw refusal(requester, rule.names(request));
   }
 }
 
-function refusal({ caller }: Asker, what: string): HeadpondError {
+function refusal({ caller }: Requester, what: string): HeadpondError {
   if (caller.name === anonymousCaller.name) {
     return new HeadpondError("unauthenticated", `who shows no token may not ${what}: log in, or set HEADPOND_TOKEN`);
   }

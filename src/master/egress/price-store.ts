@@ -9,7 +9,7 @@ export const pricesSetting = "prices";
 /** Thousands of workers ask for news all the time: so long one look at the state is good for all of them. */
 const lookMs = 250;
 
-export class PriceBook implements PriceView {
+export class PriceStore implements PriceView {
   readonly #namespace: Pick<Namespace, "documents">;
   readonly #clock: Pick<Clock, "monotonicMs">;
   #table: PriceTable = defaultTable;

@@ -42,7 +42,7 @@ export type EgressRecorderDependencies = {
 };
 
 /** What a worker tells and asks for. */
-export type MeterNews = {
+export type MeterUpdate = {
   readonly meter: string;
   readonly report?: EgressReport | undefined;
   readonly demands?: readonly BudgetDemand[] | undefined;
@@ -53,7 +53,7 @@ export type RecorderReply = {
   readonly allowances?: BudgetAllowance[];
 };
 type Waiting = {
-  readonly news: MeterNews;
+  readonly news: MeterUpdate;
   readonly resolve: (allowances: readonly BudgetAllowance[]) => void;
   readonly reject: (error: unknown) => void;
 };
@@ -68,7 +68,7 @@ export class EgressRecorder {
   }
 
   /** Resolves when it is in the ledger. Rejects as `Proposer.propose`, or with `overloaded`. */
-  async take(news: MeterNews): Promise<RecorderReply> {
+  async take(news: MeterUpdate): Promise<RecorderReply> {
     const { proposer, workerCount } = this.#deps;
     if (this.#waiting.length >= waitingMax) {
       throw new HeadpondError("overloaded", `${waitingMax} reports of workers wait for the ledger already`);
@@ -116,7 +116,7 @@ export class EgressRecorder {
     return this.#waiting.splice(0, count);
   }
 
-  async #record(all: readonly MeterNews[]): Promise<Settlement["allowances"]> {
+  async #record(all: readonly MeterUpdate[]): Promise<Settlement["allowances"]> {
     const { namespace, proposer, budgets, onRecorded } = this.#deps;
     for (let attempt = 1; ; attempt++) {
       const { ledger } = namespace;

@@ -5,7 +5,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Delivery } from "./delivery.ts";
 import { MadeUpWorld, signingSecret } from "./hooks.test-support.ts";
-import { type Mail, type MailBook, mailOf, type Told } from "./outbox.ts";
+import { type Outbox, type OutboxMessage, outboxMessageOf, type Told } from "./outbox.ts";
 
 const hour = 3600_000;
 
@@ -13,15 +13,15 @@ const hour = 3600_000;
 function deliver() {
   const clock = new ManualClock();
   const world = new MadeUpWorld();
-  const kept = new Map<string, Mail>();
+  const kept = new Map<string, OutboxMessage>();
   let told: Told | undefined;
   const mails = {
     mail: () => [...kept.values()],
     told: () => told,
-    add: async (_hook: string, mail: Mail) => void kept.set(mail.id, mail),
-    remove: async (_hook: string, { id }: Mail) => void kept.delete(id),
+    add: async (_hook: string, mail: OutboxMessage) => void kept.set(mail.id, mail),
+    remove: async (_hook: string, { id }: OutboxMessage) => void kept.delete(id),
     setTold: async (_hook: string, now: Told | undefined) => void (told = now),
-  } as unknown as MailBook;
+  } as unknown as Outbox;
   const delivery = new Delivery({
     name: "alerts",
     hook: { direction: "out", sealed: "", shownUrl: "", on: ["ready"], format: "json" },
@@ -37,7 +37,7 @@ function deliver() {
     signal: new AbortController().signal,
   });
   const add = (commit: string): Promise<void> =>
-    delivery.add(mailOf({ kind: "ready", path: "/m" as never, commit, places: [] }, clock.wallMs()));
+    delivery.add(outboxMessageOf({ kind: "ready", path: "/m" as never, commit, places: [] }, clock.wallMs()));
   const commits = (): string[] =>
     world.sent.map(({ text }) => (JSON.parse(text) as { data: { commit: string } }).data.commit);
   return { clock, world, kept, delivery, add, commits };

@@ -11,7 +11,7 @@ import { webhookHeaders } from "../../io/http/webhook-signature.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { OutgoingHook, Receiver } from "./hook-store.ts";
 import type { Outside } from "./outbound-client.ts";
-import { type Mail, type MailBook, mailMax, type Told } from "./outbox.ts";
+import { type Outbox, type OutboxMessage, outboxMessagesMax, type Told } from "./outbox.ts";
 
 /** How long a message is tried. */
 const triedMs = 24 * 3600_000;
@@ -28,7 +28,7 @@ export type DeliveryDependencies = {
   readonly hook: OutgoingHook;
   /** Throws while its secret cannot be opened. */
   readonly receiver: () => Receiver;
-  readonly mails: MailBook;
+  readonly mails: Outbox;
   readonly outside: Outside;
   /** The cluster's time, and that of most machines: receivers compare signatures with theirs. */
   readonly clusterMs: () => number;
@@ -44,7 +44,7 @@ type Answer = { readonly status: number | undefined; readonly text: string; read
 
 export class Delivery {
   readonly #deps: DeliveryDependencies;
-  #queue: Mail[];
+  #queue: OutboxMessage[];
   #told: Told | undefined;
   #failures = 0;
   #running: Promise<void> | undefined;
@@ -66,12 +66,13 @@ export class Delivery {
   }
 
   /** Journals it first, and resolves then. */
-  async add(mail: Mail): Promise<void> {
+  async add(mail: OutboxMessage): Promise<void> {
     const { mails, name } = this.#deps;
     if (this.#told?.state === "gone") return;
     await mails.add(name, mail);
     this.#queue.push(mail);
-    if (this.#queue.length > mailMax) await this.#giveUp(this.#queue.shift() as Mail, "too many messages wait");
+    if (this.#queue.length > outboxMessagesMax)
+      await this.#giveUp(this.#queue.shift() as OutboxMessage, "too many messages wait");
     this.#go();
   }
 
@@ -81,7 +82,7 @@ export class Delivery {
   }
 
   /** One attempt, whatever became of the others. */
-  send(mail: Mail): Promise<Answer> {
+  send(mail: OutboxMessage): Promise<Answer> {
     return this.#post(mail);
   }
 
@@ -98,7 +99,7 @@ export class Delivery {
     const { signal, clock, random, logger, name } = this.#deps;
     while (!signal.aborted && this.#queue.length > 0) {
       try {
-        const pauseMs = await this.#next(this.#queue[0] as Mail);
+        const pauseMs = await this.#next(this.#queue[0] as OutboxMessage);
         if (pauseMs === undefined) continue;
         await clock.sleep(Math.max(pauseMs, backoffMs(this.#failures++, pauseMinMs, pauseMaxMs, random)), signal);
       } catch (error) {
@@ -110,7 +111,7 @@ export class Delivery {
   }
 
   /** Undefined: go on. Else how long the receiver wants to be left alone, at least. */
-  async #next(mail: Mail): Promise<number | undefined> {
+  async #next(mail: OutboxMessage): Promise<number | undefined> {
     const { clusterMs, name, logger, count } = this.#deps;
     const answer = await this.#post(mail);
     this.#deps.signal.throwIfAborted();
@@ -140,7 +141,7 @@ export class Delivery {
     return answer.retryAfterMs;
   }
 
-  async #post(mail: Mail): Promise<Answer> {
+  async #post(mail: OutboxMessage): Promise<Answer> {
     const { outside, receiver, hook, nowMs, signal } = this.#deps;
     const none = { status: undefined, retryAfterMs: 0 };
     try {
@@ -167,7 +168,7 @@ export class Delivery {
     }
   }
 
-  async #giveUp(mail: Mail, answer: string): Promise<void> {
+  async #giveUp(mail: OutboxMessage, answer: string): Promise<void> {
     const { count, logger, name } = this.#deps;
     count("given-up");
     logger.warn("a message to a webhook is given up", { hook: name, id: mail.id, type: mail.type, answer });
@@ -177,17 +178,17 @@ export class Delivery {
     await this.#drop(mail);
   }
 
-  async #drop(mail: Mail): Promise<void> {
+  async #drop(mail: OutboxMessage): Promise<void> {
     await this.#deps.mails.remove(this.#deps.name, mail);
     this.#queue = this.#queue.filter((each) => each !== mail);
   }
 
-  async #note(state: Told["state"], answer: Pick<Answer, "text">, mail?: Mail): Promise<void> {
+  async #note(state: Told["state"], answer: Pick<Answer, "text">, mail?: OutboxMessage): Promise<void> {
     this.#told = this.#noted(state, answer, mail);
     await this.#deps.mails.setTold(this.#deps.name, this.#told);
   }
 
-  #noted(state: Told["state"], { text }: Pick<Answer, "text">, mail?: Mail): Told {
+  #noted(state: Told["state"], { text }: Pick<Answer, "text">, mail?: OutboxMessage): Told {
     const atMs = this.#deps.clusterMs();
     const { givenUp = 0, recent = [] } = this.#told ?? {};
     const kept = recent.filter(([, timeMs]) => atMs - timeMs < repeatedMs);

@@ -19,8 +19,8 @@ import {
   startHooked,
   tell,
 } from "./hooks.test-support.ts";
-import { LeaderLooks } from "./leader-refresh.ts";
-import type { StoreLooks } from "./store-refresh.ts";
+import { LeaderRefresh } from "./leader-refresh.ts";
+import type { StoreRefresh } from "./store-refresh.ts";
 
 const { methods } = masterService;
 
@@ -67,10 +67,17 @@ test("a standby has the leader look, and says so when there is none", async () =
     leads: false,
     journal,
     requireLeader: () => assert.fail("the leader is known"),
-  } as unknown as ConstructorParameters<typeof LeaderLooks>[0]["leadership"];
+  } as unknown as ConstructorParameters<typeof LeaderRefresh>[0]["leadership"];
   const self = { software: "test", role: "master", name: "m2", token: partToken };
-  const looks = {} as StoreLooks;
-  const standby = new LeaderLooks({ leadership, looks, network: new TcpNetwork(), self, clock, logger: silentLogger });
+  const looks = {} as StoreRefresh;
+  const standby = new LeaderRefresh({
+    leadership,
+    looks,
+    network: new TcpNetwork(),
+    self,
+    clock,
+    logger: silentLogger,
+  });
   try {
     await mountBucket(leader);
     await addHook(leader, "bucket", incomingHook());

@@ -6,18 +6,18 @@ import type { HookStatus, NewHook } from "../../rpc/hook-schemas.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { type Hook, type HookBook, hookPrefix, hooksMax, type IncomingHook, shownUrl } from "./hook-store.ts";
+import { type Hook, type HookStore, hookPrefix, hooksMax, type IncomingHook, shownUrl } from "./hook-store.ts";
 import type { OutgoingHooks } from "./outgoing.ts";
-import type { StoreLooks } from "./store-refresh.ts";
+import type { StoreRefresh } from "./store-refresh.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 export type HookServiceDependencies = {
-  readonly book: HookBook;
+  readonly book: HookStore;
   readonly leadership: Leadership;
   readonly outgoing: OutgoingHooks;
-  readonly looks: StoreLooks;
+  readonly looks: StoreRefresh;
   /** Throws `invalid` for what is no pattern. */
   readonly checkPattern: (text: string) => void;
 };
@@ -124,7 +124,7 @@ export class HookService {
 function incomingHook(
   name: string,
   { path: text, kind, hash, secret, account }: Extract<NewHook, { direction: "in" }>,
-  book: HookBook,
+  book: HookStore,
 ): IncomingHook {
   const path: Path = parsePath(text);
   // Only who signs needs the secret itself on both sides.

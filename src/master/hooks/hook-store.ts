@@ -42,7 +42,7 @@ export type Hook = IncomingHook | OutgoingHook;
 export const hookPrefix = "hook/";
 export const hooksMax = 1000;
 
-export class HookBook {
+export class HookStore {
   readonly #documents: () => Documents;
   readonly #keys: Pick<SecretKeys, "open" | "seal">;
 

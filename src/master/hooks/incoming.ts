@@ -18,8 +18,8 @@ import type { HttpResponse } from "../../io/http/response.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { looksFor } from "./change-notices.ts";
-import type { HookBook } from "./hook-store.ts";
-import { type LeaderLooks, notNow } from "./leader-refresh.ts";
+import type { HookStore } from "./hook-store.ts";
+import { type LeaderRefresh, notNow } from "./leader-refresh.ts";
 import { SeenMessages } from "./seen-messages.ts";
 import { type SenderDependencies, Senders } from "./senders.ts";
 import { isSigned, type Proof, proveBySecret, proveBySignature, shownSecrets } from "./verify.ts";
@@ -36,9 +36,9 @@ const requestsPerSecond = 200;
 const refusalsPerSecond = 10;
 
 export type IncomingDependencies = SenderDependencies & {
-  readonly book: HookBook;
+  readonly book: HookStore;
   readonly leadership: Leadership;
-  readonly looks: LeaderLooks;
+  readonly looks: LeaderRefresh;
   readonly audit: Audit;
   /** Whether refusals are recorded. */
   readonly isAudited: () => boolean;

@@ -12,11 +12,11 @@ import type { PeerInfo } from "../../rpc/hello.ts";
 import type { StoreLook } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import type { StoreLooks } from "./store-refresh.ts";
+import type { StoreRefresh } from "./store-refresh.ts";
 
 export type LeaderLooksDependencies = {
   readonly leadership: Pick<Leadership, "leads" | "journal" | "requireLeader">;
-  readonly looks: StoreLooks;
+  readonly looks: StoreRefresh;
   readonly network: Network;
   /** How this master introduces itself to the leader. */
   readonly self: PeerInfo;
@@ -24,7 +24,7 @@ export type LeaderLooksDependencies = {
   readonly logger: Logger;
 };
 
-export class LeaderLooks {
+export class LeaderRefresh {
   readonly #deps: LeaderLooksDependencies;
   #leader: { readonly address: string; readonly client: RpcClient } | undefined;
 

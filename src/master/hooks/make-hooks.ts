@@ -15,13 +15,13 @@ import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { NewestNotices } from "../state/notices.ts";
 import type { Proposer } from "../state/proposer.ts";
 import { HookService } from "./hook-service.ts";
-import { HookBook } from "./hook-store.ts";
+import { HookStore } from "./hook-store.ts";
 import { IncomingHooks } from "./incoming.ts";
-import { LeaderLooks } from "./leader-refresh.ts";
+import { LeaderRefresh } from "./leader-refresh.ts";
 import type { Outside } from "./outbound-client.ts";
-import { MailBook } from "./outbox.ts";
+import { Outbox } from "./outbox.ts";
 import { OutgoingHooks } from "./outgoing.ts";
-import { type StoreLookLimits, StoreLooks } from "./store-refresh.ts";
+import { type StoreLookLimits, StoreRefresh } from "./store-refresh.ts";
 
 export type HooksDependencies = {
   readonly namespace: Namespace;
@@ -48,18 +48,18 @@ export function makeHooks(given: HooksDependencies) {
   const documents = () => namespace.documents;
   const nowMs = (): number => clocks.nowMs();
   const pattern = (text: string): PathPattern => PathPattern.parse(text, hubRoot);
-  const book = new HookBook({ documents, keys: secretKeys });
-  const looks = new StoreLooks(given);
+  const book = new HookStore({ documents, keys: secretKeys });
+  const looks = new StoreRefresh(given);
   const outgoing = new OutgoingHooks({
     ...given,
     book,
-    mails: new MailBook({ documents, proposer }),
+    mails: new Outbox({ documents, proposer }),
     matches: (text, path) => pattern(text).matches(path),
     clusterMs: () => proposer.nowMs(),
     nowMs,
   });
   given.notices.listen((notice) => outgoing.tell(notice));
-  const leaderLooks = new LeaderLooks({ ...given, looks });
+  const leaderLooks = new LeaderRefresh({ ...given, looks });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {

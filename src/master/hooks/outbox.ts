@@ -8,7 +8,7 @@ import type { Documents } from "../../namespace/documents.ts";
 import type { Notice } from "../state/notices.ts";
 import type { Proposer } from "../state/proposer.ts";
 
-export type Mail = {
+export type OutboxMessage = {
   readonly id: string;
   readonly type: string;
   /** When it happened, by the cluster's time. */
@@ -31,9 +31,9 @@ export type Told = {
 };
 
 /** Of one receiver. What is beyond is not delivered, the oldest first. */
-export const mailMax = 1000;
+export const outboxMessagesMax = 1000;
 
-export class MailBook {
+export class Outbox {
   readonly #documents: () => Documents;
   readonly #proposer: Pick<Proposer, "propose" | "nowMs">;
 
@@ -43,10 +43,10 @@ export class MailBook {
   }
 
   /** The oldest first. */
-  mail(hook: string): Mail[] {
+  mail(hook: string): OutboxMessage[] {
     return this.#documents()
-      .settings(`hook-mail/${hook}/`, mailMax + 1)
-      .map(({ value }) => JSON.parse(value) as Mail);
+      .settings(`hook-mail/${hook}/`, outboxMessagesMax + 1)
+      .map(({ value }) => JSON.parse(value) as OutboxMessage);
   }
 
   told(hook: string): Told | undefined {
@@ -54,11 +54,11 @@ export class MailBook {
     return text === undefined ? undefined : (JSON.parse(text) as Told);
   }
 
-  add(hook: string, mail: Mail): Promise<void> {
+  add(hook: string, mail: OutboxMessage): Promise<void> {
     return this.#set(`hook-mail/${hook}/${mail.id}`, JSON.stringify(mail));
   }
 
-  remove(hook: string, { id }: Pick<Mail, "id">): Promise<void> {
+  remove(hook: string, { id }: Pick<OutboxMessage, "id">): Promise<void> {
     return this.#set(`hook-mail/${hook}/${id}`, null);
   }
 
@@ -72,14 +72,14 @@ export class MailBook {
 }
 
 /** `timeMs`: by the cluster's time. */
-export function mailOf(notice: Notice, timeMs: number): Mail {
+export function outboxMessageOf(notice: Notice, timeMs: number): OutboxMessage {
   const random = Buffer.from(crypto.getRandomValues(new Uint8Array(9))).toString("base64url");
   const id = `msg_${timeMs.toString(36).padStart(9, "0")}${random}`;
   const { kind: _kind, ...data } = notice;
   return { id, timeMs, data, ...described(notice) };
 }
 
-function described(notice: Notice): Pick<Mail, "type" | "about" | "text"> {
+function described(notice: Notice): Pick<OutboxMessage, "type" | "about" | "text"> {
   switch (notice.kind) {
     case "published": {
       const { path, commit } = notice;

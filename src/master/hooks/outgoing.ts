@@ -12,13 +12,13 @@ import type { Metrics } from "../../io/metrics.ts";
 import type { HookTest } from "../../rpc/hook-schemas.ts";
 import type { Notice } from "../state/notices.ts";
 import { Delivery, repeatedMs } from "./delivery.ts";
-import type { HookBook, OutgoingHook } from "./hook-store.ts";
+import type { HookStore, OutgoingHook } from "./hook-store.ts";
 import type { Outside } from "./outbound-client.ts";
-import { type MailBook, mailOf } from "./outbox.ts";
+import { type Outbox, outboxMessageOf } from "./outbox.ts";
 
 export type OutgoingDependencies = {
-  readonly book: HookBook;
-  readonly mails: MailBook;
+  readonly book: HookStore;
+  readonly mails: Outbox;
   /** Undefined: nothing can be sent from here. */
   readonly outside: Outside | undefined;
   readonly matches: (pattern: string, path: Path) => boolean;
@@ -111,7 +111,7 @@ export class OutgoingHooks {
   async test(name: string, hook: OutgoingHook): Promise<HookTest> {
     const delivery = this.#deliveryTo(name, hook);
     if (delivery === undefined) throw new HeadpondError("unavailable", "this master sends nothing");
-    const { id } = mailOf({ kind: "published", path: "/" as Path, commit: "" }, this.#deps.clusterMs());
+    const { id } = outboxMessageOf({ kind: "published", path: "/" as Path, commit: "" }, this.#deps.clusterMs());
     const text = `webhook ${name} works`;
     const mail = { id, type: "hook.test", timeMs: this.#deps.clusterMs(), data: { hook: name }, text, about: "" };
     const answer = await delivery.send(mail);
@@ -121,7 +121,7 @@ export class OutgoingHooks {
 
   async #add(notice: Notice): Promise<void> {
     const { book, matches, clusterMs } = this.#deps;
-    const mail = mailOf(notice, clusterMs());
+    const mail = outboxMessageOf(notice, clusterMs());
     for (const [name, hook] of book.all()) {
       if (hook.direction !== "out" || !hook.on.includes(notice.kind)) continue;
       if (hook.match !== undefined && !("path" in notice && matches(hook.match, notice.path))) continue;

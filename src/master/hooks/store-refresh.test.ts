@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { StoreLooks, type StoreLooksDependencies } from "./store-refresh.ts";
+import { type StoreLooksDependencies, StoreRefresh } from "./store-refresh.ts";
 
 /** A leader whose store answers when `answer` resolves. */
 function looksOver(answer: () => Promise<void>) {
@@ -26,7 +26,7 @@ function looksOver(answer: () => Promise<void>) {
       },
     },
   } as unknown as StoreLooksDependencies["leadership"];
-  const looks = new StoreLooks({ leadership, clock, logger: silentLogger });
+  const looks = new StoreRefresh({ leadership, clock, logger: silentLogger });
   const many = (from: number, count: number) =>
     Array.from({ length: count }, (_, n) => looks.look([{ path: `/m/d/${from + n}`, isTree: false }]));
   return { clock, looks, asked, many };

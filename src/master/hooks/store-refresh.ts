@@ -45,7 +45,7 @@ export type StoreLooksDependencies = {
   readonly limits?: Partial<StoreLookLimits>;
 };
 
-export class StoreLooks {
+export class StoreRefresh {
   readonly #deps: StoreLooksDependencies;
   readonly #limits: StoreLookLimits;
   /** By what is looked at. */

@@ -8,7 +8,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { digestHex, equalSecrets, hmacSha256 } from "../../io/hash/hash.ts";
 import { readSigned } from "../../io/http/webhook-signature.ts";
-import type { HookBook, IncomingHook } from "./hook-store.ts";
+import type { HookStore, IncomingHook } from "./hook-store.ts";
 
 export type ShownHeaders = Readonly<Record<string, string | undefined>>;
 
@@ -38,7 +38,7 @@ export function isSigned(headers: ShownHeaders): boolean {
   return headers["webhook-signature"] !== undefined || headers["x-hub-signature-256"] !== undefined;
 }
 
-export function proveBySecret(book: HookBook, name: string, shown: readonly string[]): Proof | undefined {
+export function proveBySecret(book: HookStore, name: string, shown: readonly string[]): Proof | undefined {
   const hook = incoming(book, name);
   const hash = hook?.hash ?? nobodysHash;
   const secret = hook === undefined ? nobodysSecret : secretOf(book, name, hook);
@@ -53,7 +53,7 @@ export function proveBySecret(book: HookBook, name: string, shown: readonly stri
 
 /** Throws `invalid` for a good signature that is too old, or of a time that is still to come. */
 export function proveBySignature(
-  book: HookBook,
+  book: HookStore,
   name: string,
   request: { readonly headers: ShownHeaders; readonly body: Uint8Array; readonly nowMs: number },
 ): Proof | undefined {
@@ -90,11 +90,11 @@ function signedAsByGitHub(
   return { id: wanted, timestampSeconds: text === undefined ? Number(seconds) : Date.parse(text) / 1000 };
 }
 
-function incoming(book: HookBook, name: string): IncomingHook | undefined {
+function incoming(book: HookStore, name: string): IncomingHook | undefined {
   const hook = book.get(name);
   return hook?.direction === "in" ? hook : undefined;
 }
 
-function secretOf(book: HookBook, name: string, { sealed }: IncomingHook): string {
+function secretOf(book: HookStore, name: string, { sealed }: IncomingHook): string {
   return sealed === undefined ? nobodysSecret : book.open(name, { sealed });
 }

@@ -23,7 +23,7 @@ export type StatusPageData = {
 };
 
 const refreshSeconds = 2;
-const dearestShown = 5;
+const costliestShown = 5;
 
 /** Every colour of the page, for light and for dark rooms. */
 const palettes = `:root{color-scheme:light dark;--page:#ffffff;--line:#d7dee5;--text:#1b2733;--quiet:#5a6b7b;--link:#0b57a4;--good:#12733a;--bad:#b3261e;--some:#8a5a00}
@@ -161,7 +161,7 @@ function egressPanel({ egress, budgets = [] }: StatusPageData): string {
           `Moved between places this month: ${formatBytes(shown.total.bytes)}, ${formatDollars(shown.total.dollars)}`,
           ["dearest models", "version", "moved", "cost", "saved"],
           shown.rows
-            .slice(0, dearestShown)
+            .slice(0, costliestShown)
             .map(({ model = "", version = "", bytes: moved, dollars, savedDollars }) => [
               text(model),
               text(version.slice(0, 12)),

@@ -8,7 +8,7 @@
 import { blockCount } from "../../base/blocks.ts";
 import type { LoadPlan } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
-import { defaultTable, ownNetwork, Prices, type Spot } from "../../base/egress/prices.ts";
+import { defaultTable, ownNetwork, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -104,12 +104,12 @@ export class LoadPlanner {
       const bytes = coverageBytes(coverage, sizeBytes, blockSizeBytes);
       this.#held.set(id, (this.#held.get(id) ?? 0) + bytes);
     });
-    const missing = new Map<Spot, number>();
+    const missing = new Map<PriceLocation, number>();
     for (const [spot, domain] of this.#domains) {
       const union = held ? this.#blockMap.union(inodeId, contentVersion, domain.workers) : undefined;
       const bytes = union === undefined ? 0 : coverageBytes(union, sizeBytes, blockSizeBytes);
       domain.heldBytes += bytes;
-      missing.set(spot as Spot, sizeBytes - bytes);
+      missing.set(spot as PriceLocation, sizeBytes - bytes);
     }
     this.#price.add(file, missing);
   }
@@ -135,13 +135,13 @@ export class LoadPlanner {
       this.#obstacle ??= "no-space";
       problems.push(lack);
     }
-    const domains = [...new Set(chosen.map(({ place }) => egressDomain(place)))] as Spot[];
+    const domains = [...new Set(chosen.map(({ place }) => egressDomain(place)))] as PriceLocation[];
     const originMax = Math.max(
       0,
       ...domains.map((domain) => this.#bytes - (this.#domains.get(domain)?.heldBytes ?? 0)),
     );
     const copies = chosen.map((worker) => ({
-      domain: egressDomain(worker.place) as Spot,
+      domain: egressDomain(worker.place) as PriceLocation,
       missingBytes: this.#bytes - this.#heldBy(worker),
     }));
     const { originBytes, slowest, egress, moved } = this.#price.of(domains, copies);

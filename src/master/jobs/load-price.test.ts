@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { defaultTable, type LinkPrice, Prices, type Spot } from "../../base/egress/prices.ts";
+import { defaultTable, type LinkPrice, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -46,7 +46,7 @@ function plan(given: {
     to: "all",
     live,
     blockMap,
-    prices: { prices, storeOf: () => store as Spot },
+    prices: { prices, storeOf: () => store as PriceLocation },
   });
   planner.add(file);
   return planner.finish();

@@ -5,20 +5,24 @@
 
 import type { LoadPlan } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
-import { microDollars, type PriceView, type Spot } from "../../base/egress/prices.ts";
+import { microDollars, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
 
 export type LoadPrices = {
   readonly prices: PriceView["current"];
   /** Where the under store of a mount is. */
-  readonly storeOf: (mountId: number) => Spot;
+  readonly storeOf: (mountId: number) => PriceLocation;
   /** Absent: there are none. */
   readonly budgets?: readonly BudgetStatus[];
 };
 
 /** What is alike for prices: files of one store that the same regions hold whole. */
-type Batch = { readonly store: Spot; readonly holders: readonly Spot[]; readonly missing: Map<Spot, number> };
+type Batch = {
+  readonly store: PriceLocation;
+  readonly holders: readonly PriceLocation[];
+  readonly missing: Map<PriceLocation, number>;
+};
 
 /** More sorts of files than this are taken together as if no region held them whole: their price is then the upper end. */
 const batchesMax = 64;
@@ -32,7 +36,7 @@ export type PricedLoad = {
   readonly slowest?: { readonly name: string; readonly seconds: number };
 };
 
-type Link = { readonly from: Spot; readonly to: Spot; readonly store: boolean; bytes: number };
+type Link = { readonly from: PriceLocation; readonly to: PriceLocation; readonly store: boolean; bytes: number };
 
 export class LoadPrice {
   readonly #given: LoadPrices;
@@ -43,7 +47,10 @@ export class LoadPrice {
   }
 
   /** `missingBytes`: what each region lacks of the file. */
-  add(file: { readonly mountId: number; readonly sizeBytes: number }, missingBytes: ReadonlyMap<Spot, number>): void {
+  add(
+    file: { readonly mountId: number; readonly sizeBytes: number },
+    missingBytes: ReadonlyMap<PriceLocation, number>,
+  ): void {
     const store = this.#given.storeOf(file.mountId);
     const holders =
       this.#batches.size < batchesMax ? [...missingBytes].flatMap(([spot, bytes]) => (bytes === 0 ? [spot] : [])) : [];
@@ -58,8 +65,8 @@ export class LoadPrice {
 
   /** `copies`: what each worker lacks, by region; each would have to be read from the under store if workers did not help each other. */
   of(
-    domains: readonly Spot[],
-    copies: readonly { readonly domain: Spot; readonly missingBytes: number }[],
+    domains: readonly PriceLocation[],
+    copies: readonly { readonly domain: PriceLocation; readonly missingBytes: number }[],
   ): PricedLoad {
     const links = new Map<string, Link>();
     for (const batch of this.#batches.values()) this.#route(batch, domains, links);
@@ -95,7 +102,7 @@ export class LoadPrice {
     };
   }
 
-  #route({ store, holders, missing }: Batch, domains: readonly Spot[], links: Map<string, Link>): void {
+  #route({ store, holders, missing }: Batch, domains: readonly PriceLocation[], links: Map<string, Link>): void {
     const { prices } = this.#given;
     for (const to of domains) {
       const bytes = missing.get(to) ?? 0;
@@ -116,7 +123,7 @@ export class LoadPrice {
   }
 
   /** As if all were read from the store that most of it is in. */
-  #copies(copies: readonly { readonly domain: Spot; readonly missingBytes: number }[]): number {
+  #copies(copies: readonly { readonly domain: PriceLocation; readonly missingBytes: number }[]): number {
     const bytesOf = ({ missing }: Batch): number => [...missing.values()].reduce((sum, bytes) => sum + bytes, 0);
     const main = [...this.#batches.values()].sort((a, b) => bytesOf(b) - bytesOf(a))[0];
     if (main === undefined) return 0;

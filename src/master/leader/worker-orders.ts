@@ -7,20 +7,20 @@
 import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { EgressBudgets } from "../egress/budgets.ts";
-import { originBudget, spotOfMount, storeOptions } from "../state/mount-options.ts";
+import { locationOfMount, originBudget, storeOptions } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import { PushQueue } from "../state/push-queue.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { MasterLists } from "../workers/master-lists.ts";
-import { ToldWorkers } from "../workers/worker-list.ts";
+import { PublishedWorkers } from "../workers/worker-list.ts";
 import type { Welcome, WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Leadership } from "./leadership.ts";
 
@@ -59,7 +59,7 @@ export type WorkerOrdersDependencies = {
 export class WorkerOrders {
   readonly #deps: WorkerOrdersDependencies;
   #lookTimer: Timer | undefined;
-  readonly #told = new ToldWorkers();
+  readonly #told = new PublishedWorkers();
   #toldMs = Number.NEGATIVE_INFINITY;
   #isSettled = false;
   #settling = Promise.resolve();
@@ -98,7 +98,7 @@ export class WorkerOrders {
   }
 
   /** Of lists of workers, since the start. */
-  get listCounts(): ToldWorkers["counts"] {
+  get listCounts(): PublishedWorkers["counts"] {
     return this.#told.counts;
   }
 
@@ -224,12 +224,12 @@ export class WorkerOrders {
   /** Whoever takes a pin away means that of people and policies: a copy of a file that is nowhere else stays pinned until `letGo`. */
   pin(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>, pinned: boolean): void {
     const { leadership, blockMap } = this.#deps;
-    if (pinned || !leadership.mounts().some(isKeptMount)) return this.#pushPins(byWorker, pinned);
+    if (pinned || !leadership.mounts().some(isWorkerStorage)) return this.#pushPins(byWorker, pinned);
     const isKept = (worker: WorkerId, id: FileVersionId): boolean => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
       if (!blockMap.isPinned(worker, inodeId, contentVersion)) return false;
       const file = leadership.namespace.current(id);
-      return file !== undefined && isKeptMount(leadership.mountById(file.mountId));
+      return file !== undefined && isWorkerStorage(leadership.mountById(file.mountId));
     };
     const free = Array.from(byWorker, ([worker, ids]) => [worker, ids.filter((id) => !isKept(worker, id))] as const);
     this.#pushPins(new Map(free), pinned);
@@ -289,7 +289,7 @@ export class WorkerOrders {
         readOnly,
         options: storeOptions(options),
         ...(budgeted ? { budgeted } : {}),
-        spot: spotOfMount(mount),
+        spot: locationOfMount(mount),
       };
     });
     const budgets = this.#deps.egress.all().filter(({ hard }) => hard);

@@ -5,7 +5,7 @@
 
 import type { FileVersionId } from "../../base/ids.ts";
 
-export class HeldContents {
+export class CachedContents {
   #ids: ReadonlySet<FileVersionId> = new Set();
   #isKnown = false;
 

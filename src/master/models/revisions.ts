@@ -16,7 +16,7 @@ import { revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { EventLog } from "../state/events.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import type { HeldContents } from "./cached-contents.ts";
+import type { CachedContents } from "./cached-contents.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 type KeptRevision = ReturnType<Leadership["namespace"]["revisions"]>[number];
@@ -54,7 +54,7 @@ export class Revisions {
   readonly #cache = new Map<Path, Snapshot>();
   readonly #taking = new Map<Path, Promise<Snapshot>>();
   readonly #closing: AbortSignal;
-  readonly #held: Pick<HeldContents, "has">;
+  readonly #held: Pick<CachedContents, "has">;
 
   constructor(dependencies: {
     readonly leadership: Leadership;
@@ -63,7 +63,7 @@ export class Revisions {
     readonly blockMap: BlockMap;
     readonly blockSizeBytes: number;
     readonly events: EventLog;
-    readonly held: Pick<HeldContents, "has">;
+    readonly held: Pick<CachedContents, "has">;
     /** Fires when the master closes. */
     readonly closing: AbortSignal;
   }) {

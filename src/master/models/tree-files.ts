@@ -5,12 +5,12 @@ import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId } from "../../base/ids.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { type Path, relativePath } from "../../base/path.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { SharedContents } from "../sync/shared-contents.ts";
-import type { HeldContents } from "./cached-contents.ts";
+import type { CachedContents } from "./cached-contents.ts";
 
 const pageRows = 500;
 
@@ -31,10 +31,10 @@ export class TreeFiles implements JobFiles {
   readonly #slices: TimeSlices;
 
   readonly #contents: Pick<SharedContents, "join">;
-  readonly #held: Pick<HeldContents, "has">;
+  readonly #held: Pick<CachedContents, "has">;
 
   constructor(dependencies: {
-    readonly held: Pick<HeldContents, "has">;
+    readonly held: Pick<CachedContents, "has">;
     readonly leadership: Leadership;
     readonly slices: TimeSlices;
     readonly contents: Pick<SharedContents, "join">;
@@ -153,9 +153,9 @@ export class TreeFiles implements JobFiles {
     await this.#slices.forEach(rows(), visit, signal);
   }
 
-  /** Whether a file is nowhere but on workers: they are told by `KeptCopies` alone whether they may let go of it. */
+  /** Whether a file is nowhere but on workers: they are told by `WorkerStorageReplicas` alone whether they may let go of it. */
   isKept({ mountId }: Pick<FileDescriptor, "mountId">): boolean {
-    return isKeptMount(this.#leadership.mountById(mountId));
+    return isWorkerStorage(this.#leadership.mountById(mountId));
   }
 
   /** Whether a policy or an alias holds on to a content. */

@@ -3,7 +3,7 @@ import { after, test } from "node:test";
 import type { MountId, WorkerId } from "../../base/ids.ts";
 import { type OriginDemand, type OriginLease, type OriginRates, originRateNames } from "../../base/origin-lease.ts";
 import { Random } from "../../base/random.ts";
-import { OriginBudget } from "./rate-limit.ts";
+import { OriginRateLimit } from "./rate-limit.ts";
 
 const seed = Number(process.env["SEED"] ?? 8);
 after(() => console.log(`origin-budget: seed ${seed}`));
@@ -38,7 +38,7 @@ for (const count of [40, 700]) {
   test(`the leases of ${count} workers, some of whose answers are lost, never add up to more than the budget`, () => {
     const random = new Random(seed + count);
     const options = { configured, grantor: "g", nowMs: -1e6, workerCount: count };
-    const budget = new OriginBudget(options);
+    const budget = new OriginRateLimit(options);
     const members = Array.from({ length: count }, (_, i): Member => {
       return { id: `w${i}` as WorkerId, lease: undefined, sentMs: 0, wants: random.chance(0.5), active: 0 };
     });

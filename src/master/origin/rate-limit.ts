@@ -86,7 +86,7 @@ type Division = {
   >;
 };
 
-export class OriginBudget {
+export class OriginRateLimit {
   readonly #limits: OriginBudgetLimits;
   readonly #configured: OriginRates;
   readonly #throttle: OriginThrottle;

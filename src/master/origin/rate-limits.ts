@@ -10,7 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { originBudget } from "../state/mount-options.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
-import { OriginBudget, type OriginBudgetLimits } from "./rate-limit.ts";
+import { type OriginBudgetLimits, OriginRateLimit } from "./rate-limit.ts";
 
 export type OriginBudgetsDependencies = {
   readonly leadership: Pick<Leadership, "requireLeader" | "barrier" | "journal" | "mountById">;
@@ -27,9 +27,9 @@ export type OriginState = {
   readonly episodes: number;
 };
 
-type Known = { readonly configured: string; readonly budget: OriginBudget };
+type Known = { readonly configured: string; readonly budget: OriginRateLimit };
 
-export class OriginBudgets {
+export class OriginRateLimits {
   readonly #deps: OriginBudgetsDependencies;
   readonly #budgets = new Map<MountId, Known>();
   /** When this leadership began, monotonic; leases of the one before may last from then on. */
@@ -74,7 +74,7 @@ export class OriginBudgets {
     });
   }
 
-  #budgetOf(mountId: MountId, workerCount: number): OriginBudget | undefined {
+  #budgetOf(mountId: MountId, workerCount: number): OriginRateLimit | undefined {
     const mount = this.#deps.leadership.mountById(mountId);
     if (mount === undefined) {
       this.#budgets.delete(mountId);
@@ -86,7 +86,7 @@ export class OriginBudgets {
     if (known?.configured === fingerprint) return known.budget;
     const nowMs = known === undefined ? this.#beganMs : this.#deps.clock.monotonicMs();
     const { limits = {} } = this.#deps;
-    const budget = new OriginBudget({ configured, grantor: this.#grantor, nowMs, workerCount, limits });
+    const budget = new OriginRateLimit({ configured, grantor: this.#grantor, nowMs, workerCount, limits });
     this.#budgets.set(mountId, { configured: fingerprint, budget });
     return budget;
   }

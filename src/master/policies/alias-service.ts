@@ -10,7 +10,7 @@ import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Revisions } from "../models/revisions.ts";
-import { type AliasBook, absent } from "./alias-store.ts";
+import { type AliasStore, absent } from "./alias-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -18,12 +18,12 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 const commitPattern = /^[0-9a-f]{7,40}$/;
 
 export type AliasServiceDependencies = {
-  readonly aliases: AliasBook;
+  readonly aliases: AliasStore;
   readonly leadership: Leadership;
   readonly revisions: Pick<Revisions, "find" | "isReadable">;
   /** Resolves when workers have told what they hold. */
   readonly settled: () => Promise<void>;
-  readonly access: Pick<Access, "policy" | "askerOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf">;
   /** What a policy would lead to now: it leaves an alias alone that somebody has switched, until there is something newer. */
   readonly newestFor: (alias: Path, signal: AbortSignal) => Promise<ModelVersion | undefined>;
 };
@@ -124,13 +124,13 @@ export class AliasService {
   #requireRight({ path }: ModelVersion, context: RequestContext): void {
     const { access } = this.#deps;
     if (!access.policy.isOn) return;
-    const asker = access.askerOf(context);
-    if (asker.may("read", path)) return;
-    throw new HeadpondError("denied", `${asker.caller.name} may not read ${path}, where the alias would lead`);
+    const requester = access.requesterOf(context);
+    if (requester.may("read", path)) return;
+    throw new HeadpondError("denied", `${requester.caller.name} may not read ${path}, where the alias would lead`);
   }
 
   #nameOf(context: RequestContext): string {
     const { access } = this.#deps;
-    return access.policy.isOn ? access.askerOf(context).caller.name : context.peer.name;
+    return access.policy.isOn ? access.requesterOf(context).caller.name : context.peer.name;
   }
 }

@@ -28,7 +28,7 @@ export type Followed = {
   readonly path: Path;
 };
 
-export class AliasBook {
+export class AliasStore {
   readonly #stored: StoredDocuments<Alias>;
   #tag: string | undefined;
 

@@ -22,13 +22,13 @@ import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
-import type { AliasBook } from "./alias-store.ts";
+import type { AliasStore } from "./alias-store.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
 import { compareVersions, type ModelLines } from "./model-lines.ts";
-import type { PolicyBook, Rule } from "./policy-store.ts";
+import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
-import { Holding, type HoldingDependencies } from "./retention.ts";
-import type { VersionBook } from "./version-store.ts";
+import { type HoldingDependencies, Retention } from "./retention.ts";
+import type { VersionStore } from "./version-store.ts";
 
 const priorityDefault = 5;
 const remembersMax = 100_000;
@@ -38,9 +38,9 @@ const decisionsPerSlice = 2000;
 export type AutomationDependencies = HoldingDependencies & {
   readonly namespace: Pick<Namespace, "applied">;
   readonly events: Pick<EventLog, "isUnchanged">;
-  readonly policies: PolicyBook;
-  readonly aliases: AliasBook;
-  readonly versions: VersionBook;
+  readonly policies: PolicyStore;
+  readonly aliases: AliasStore;
+  readonly versions: VersionStore;
   readonly lines: ModelLines;
   readonly publishing: Publishing;
   readonly revisions: Pick<Revisions, "renew">;
@@ -61,7 +61,7 @@ type Rest = {
 
 export class Automation implements Wishes {
   readonly #deps: AutomationDependencies;
-  readonly #holding: Holding;
+  readonly #holding: Retention;
   /** Fires when this master leads no more, or leads anew. */
   #term = new AbortController();
   #looking: Promise<Wished> | undefined;
@@ -86,7 +86,7 @@ export class Automation implements Wishes {
 
   constructor(dependencies: AutomationDependencies) {
     this.#deps = dependencies;
-    this.#holding = new Holding(dependencies);
+    this.#holding = new Retention(dependencies);
     dependencies.blockMap.onChange(({ version, before, after }) => {
       if (before.complete === after.complete) return;
       const isLost = before.complete && dependencies.held.has(version.id);
@@ -109,7 +109,7 @@ export class Automation implements Wishes {
     return { published: this.#deps.publishing.publishedCount, ...this.#counts };
   }
 
-  get policies(): PolicyBook {
+  get policies(): PolicyStore {
     return this.#deps.policies;
   }
 

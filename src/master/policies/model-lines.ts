@@ -19,8 +19,8 @@ import type { EventLog } from "../state/events.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { Line, Version } from "./decisions.ts";
 import { type Governing, governing, type Rule } from "./policy-store.ts";
-import type { KeptTrees } from "./revision-trees.ts";
-import type { PublishedVersion, VersionBook } from "./version-store.ts";
+import type { RevisionTrees } from "./revision-trees.ts";
+import type { PublishedVersion, VersionStore } from "./version-store.ts";
 
 /** What lies at one path now. */
 export type Model = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };
@@ -57,8 +57,8 @@ export type ModelLinesDependencies = {
   readonly leadership: Pick<Leadership, "mountById" | "mounts">;
   readonly namespace: Pick<Namespace, "applied" | "find" | "children">;
   readonly events: Pick<EventLog, "isUnchanged">;
-  readonly trees: KeptTrees;
-  readonly versions: VersionBook;
+  readonly trees: RevisionTrees;
+  readonly versions: VersionStore;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly hubRoot?: Path | undefined;
 };

@@ -14,8 +14,8 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { CopyTask } from "../replication/copies.ts";
-import type { Upkeep } from "../replication/replication-manager.ts";
-import type { AliasBook } from "./alias-store.ts";
+import type { ReplicationManager } from "../replication/replication-manager.ts";
+import type { AliasStore } from "./alias-store.ts";
 import { type Automation, nameOf } from "./automation.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
 import { governing } from "./policy-store.ts";
@@ -28,13 +28,13 @@ const pricedMax = 20;
 const stepsMax = 5000;
 
 export type PolicyServiceDependencies = {
-  readonly aliases: AliasBook;
+  readonly aliases: AliasStore;
   readonly automation: Automation;
-  readonly upkeep: Pick<Upkeep, "planWishes">;
+  readonly upkeep: Pick<ReplicationManager, "planWishes">;
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
   readonly leadership: Leadership;
-  readonly access: Pick<Access, "policy" | "askerOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf">;
 };
 
 export class PolicyService {
@@ -265,13 +265,13 @@ export class PolicyService {
   #mayNot(policy: StoredPolicy, context: RequestContext): Path | undefined {
     const { access, automation } = this.#deps;
     if (!access.policy.isOn) return undefined;
-    const asker = access.askerOf(context);
-    return automation.policies.ruleOf(policy).patterns.find(({ base }) => !asker.may("admin", base))?.base;
+    const requester = access.requesterOf(context);
+    return automation.policies.ruleOf(policy).patterns.find(({ base }) => !requester.may("admin", base))?.base;
   }
 
   #nameOf(context: RequestContext): string {
     const { access } = this.#deps;
-    return access.policy.isOn ? access.askerOf(context).caller.name : context.peer.name;
+    return access.policy.isOn ? access.requesterOf(context).caller.name : context.peer.name;
   }
 }
 

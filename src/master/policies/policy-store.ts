@@ -23,7 +23,7 @@ export type Governing = {
   readonly rivals: readonly string[];
 };
 
-export class PolicyBook {
+export class PolicyStore {
   readonly #stored: StoredDocuments<StoredPolicy>;
   readonly #rules = new WeakMap<StoredPolicy, Rule>();
 

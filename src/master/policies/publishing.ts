@@ -18,9 +18,9 @@ import type { Notices } from "../state/notices.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { Model } from "./model-lines.ts";
 import type { Rule } from "./policy-store.ts";
-import type { KeptTrees } from "./revision-trees.ts";
+import type { RevisionTrees } from "./revision-trees.ts";
 import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
-import type { VersionBook } from "./version-store.ts";
+import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
   /** After the last change its store is looked at once more. */
@@ -58,8 +58,8 @@ export type PublishingDependencies = {
   readonly stores: Pick<UnderStores, "of">;
   readonly leadership: Pick<Leadership, "mountById">;
   readonly revisions: Pick<Revisions, "find">;
-  readonly trees: KeptTrees;
-  readonly versions: VersionBook;
+  readonly trees: RevisionTrees;
+  readonly versions: VersionStore;
   readonly notices: Notices;
   readonly clock: Clock;
   readonly logger: Logger;

@@ -12,7 +12,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import type { HeldContents } from "../models/cached-contents.ts";
+import type { CachedContents } from "../models/cached-contents.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { Decision } from "./decisions.ts";
@@ -24,7 +24,7 @@ const remembersMax = 100_000;
 const placesMax = 20;
 
 export type HoldingDependencies = {
-  readonly held: HeldContents;
+  readonly held: CachedContents;
   readonly namespace: Pick<Namespace, "places" | "current" | "find">;
   readonly files: Pick<TreeFiles, "isKept">;
   readonly blockMap: Pick<BlockMap, "holders">;
@@ -34,7 +34,7 @@ export type HoldingDependencies = {
   readonly logger: Logger;
 };
 
-export class Holding {
+export class Retention {
   readonly #deps: HoldingDependencies;
   /** Monotonic times when workers were told. */
   readonly #freedMs = new Map<FileVersionId, number>();

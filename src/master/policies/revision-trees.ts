@@ -21,7 +21,7 @@ type Tree = {
   readonly children: ReadonlyMap<string, readonly string[]>;
 };
 
-export class KeptTrees {
+export class RevisionTrees {
   readonly #namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
   readonly #blockMap: Pick<BlockMap, "cachedBytes">;
   readonly #trees = new Map<string, Tree>();

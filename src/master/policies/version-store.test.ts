@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../../base/path.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
-import { VersionBook } from "./version-store.ts";
+import { VersionStore } from "./version-store.ts";
 
 test("when there is no room for another model, those that are gone are forgotten", async () => {
   const settings = new Map<string, string>();
@@ -26,7 +26,7 @@ test("when there is no room for another model, those that are gone are forgotten
     },
   } as unknown as StoredDocumentsParts;
   const there = new Set(["/m/a", "/m/b", "/m/c"]);
-  const book = new VersionBook({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
+  const book = new VersionStore({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
   const publish = (path: string): Promise<void> => book.published(path as Path, path as Path, "1");
   for (const path of there) await publish(path);
   await assert.rejects(publish("/m/d"), /there are 3 of versions already/);

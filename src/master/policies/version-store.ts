@@ -28,7 +28,7 @@ const searchMs = 60_000;
 /** Of one model; the oldest are forgotten. */
 const versionsMax = 200;
 
-export class VersionBook {
+export class VersionStore {
   readonly #stored: StoredDocuments<Series>;
 
   readonly #isThere: (path: Path) => boolean;

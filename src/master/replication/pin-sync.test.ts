@@ -5,7 +5,7 @@ import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { TimeSlices } from "../state/time-slices.ts";
 import type { MappedVersion } from "../workers/block-map.ts";
-import { PinNews } from "./pin-sync.ts";
+import { PinSync } from "./pin-sync.ts";
 
 class Stage {
   readonly clock = new ManualClock();
@@ -14,13 +14,13 @@ class Stage {
   looks = 0;
   /** While a file is looked at. */
   onLook: () => void = () => {};
-  readonly news: PinNews;
+  readonly news: PinSync;
 
   constructor() {
     const held = [1, 2, 3].map((inodeId): MappedVersion => {
       return { id: `${inodeId}-1` as FileVersionId, inodeId: inodeId as InodeId, contentVersion: 1, blockCount: 1 };
     });
-    this.news = new PinNews({
+    this.news = new PinSync({
       blockMap: { heldBy: () => held },
       files: {
         current: (inodeId) => {

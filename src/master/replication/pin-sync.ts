@@ -6,7 +6,7 @@
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import type { HeldContents } from "../models/cached-contents.ts";
+import type { CachedContents } from "../models/cached-contents.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
@@ -15,17 +15,17 @@ import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
 const knownForMs = 1000;
 const knownMax = 1_000_000;
 
-export type PinNewsDependencies = {
+export type PinSyncDependencies = {
   readonly blockMap: Pick<BlockMap, "heldBy">;
   readonly files: Pick<TreeFiles, "current">;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly orders: Pick<WorkerOrders, "pin">;
-  readonly held?: Pick<HeldContents, "has" | "isKnown">;
+  readonly held?: Pick<CachedContents, "has" | "isKnown">;
   readonly clock: Clock;
 };
 
-export class PinNews {
-  readonly #deps: PinNewsDependencies;
+export class PinSync {
+  readonly #deps: PinSyncDependencies;
   readonly #waiting = new Set<WorkerId>();
   /** Undefined: no file has this content now. */
   readonly #pinned = new Map<FileVersionId, boolean | undefined>();
@@ -34,7 +34,7 @@ export class PinNews {
   #changes = 0;
   #isTelling = false;
 
-  constructor(dependencies: PinNewsDependencies) {
+  constructor(dependencies: PinSyncDependencies) {
     this.#deps = dependencies;
   }
 

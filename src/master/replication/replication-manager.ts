@@ -21,7 +21,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import type { HeldContents } from "../models/cached-contents.ts";
+import type { CachedContents } from "../models/cached-contents.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -30,10 +30,10 @@ import type { Copiers } from "./copiers.ts";
 import { type CopyInput, type CopyTask, planCopies, planWishes, surplusCopies, type Wanted } from "./copies.ts";
 import type { Wish, Wishes } from "./demand.ts";
 import type { Drains } from "./drain.ts";
-import { PinNews } from "./pin-sync.ts";
-import type { KeptCopies, Lacking } from "./worker-storage-replicas.ts";
+import { PinSync } from "./pin-sync.ts";
+import type { Lacking, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 
-export type UpkeepLimits = {
+export type ReplicationLimits = {
   /** Between two looks, if something has changed. */
   readonly intervalMs: number;
   /** What is lost heals by itself when its worker comes back soon. */
@@ -46,7 +46,7 @@ export type UpkeepLimits = {
   readonly retryAfterMs: number;
 };
 
-export const upkeepLimits: UpkeepLimits = {
+export const replicationLimits: ReplicationLimits = {
   intervalMs: 250,
   healAfterMs: 30_000,
   loadsMax: 8,
@@ -67,7 +67,7 @@ const drainPriority = 7;
 const healPriority = 3;
 const retriesRememberedMax = 10_000;
 
-export type UpkeepDependencies = {
+export type ReplicationManagerDependencies = {
   readonly drains: Drains;
   readonly jobs: Jobs;
   readonly copiers: Pick<Copiers, "brings" | "isWaiting" | "forgetLate">;
@@ -79,13 +79,13 @@ export type UpkeepDependencies = {
   readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
   readonly wishes: Wishes;
   /** Files that are nowhere else. */
-  readonly kept: Pick<KeptCopies, "look" | "forget" | "isWaiting">;
-  readonly held: Pick<HeldContents, "has" | "isKnown">;
+  readonly kept: Pick<WorkerStorageReplicas, "look" | "forget" | "isWaiting">;
+  readonly held: Pick<CachedContents, "has" | "isKnown">;
   readonly clock: Clock;
   readonly logger: Logger;
   /** Where the repositories of the Hub are; the usual place, if absent. */
   readonly hubRoot?: Path | undefined;
-  readonly limits?: Partial<UpkeepLimits>;
+  readonly limits?: Partial<ReplicationLimits>;
 };
 
 type OnlyThere = {
@@ -97,12 +97,12 @@ type OnlyThere = {
 };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
 
-export class Upkeep {
-  readonly #deps: UpkeepDependencies;
-  readonly #limits: UpkeepLimits;
+export class ReplicationManager {
+  readonly #deps: ReplicationManagerDependencies;
+  readonly #limits: ReplicationLimits;
   #stopping: AbortController | undefined;
   /** Of this term. */
-  #pins: PinNews;
+  #pins: PinSync;
   #loop: Promise<void> = Promise.resolve();
   /** Of what the last look saw: the versions that are whole on a drained worker only, in this life of it. */
   #onlyThere = new Map<WorkerId, OnlyThere>();
@@ -123,10 +123,10 @@ export class Upkeep {
   /** Monotonic times before which a task is not tried again, by its name. */
   readonly #retryMs = new Map<string, number>();
 
-  constructor(dependencies: UpkeepDependencies) {
+  constructor(dependencies: ReplicationManagerDependencies) {
     this.#deps = dependencies;
-    this.#limits = { ...upkeepLimits, ...dependencies.limits };
-    this.#pins = new PinNews(dependencies);
+    this.#limits = { ...replicationLimits, ...dependencies.limits };
+    this.#pins = new PinSync(dependencies);
     dependencies.blockMap.onChange(() => void this.#changes++);
   }
 
@@ -135,7 +135,7 @@ export class Upkeep {
     // Workers that were lost with the masters have as much time to come back as others.
     this.#lostMs = clock.monotonicMs();
     this.#stopping = new AbortController();
-    this.#pins = new PinNews(this.#deps);
+    this.#pins = new PinSync(this.#deps);
     this.#jobs.clear();
     this.#retryMs.clear();
     this.#targetsVersion = -1;

@@ -9,7 +9,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
 import { formatBytes } from "../../base/units.ts";
-import { copiesOf, isKeptMount } from "../../base/worker-storage.ts";
+import { copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
@@ -49,7 +49,7 @@ type Look = {
   readonly letGo: Map<WorkerId, FileVersionId[]>;
 };
 
-export class KeptCopies {
+export class WorkerStorageReplicas {
   readonly #deps: KeptCopiesDependencies;
   #lost: LostFiles = nothingLost();
   #lacking: readonly Lacking[] = [];
@@ -104,7 +104,7 @@ export class KeptCopies {
     if (this.#isWaiting) return this.#lacking;
     const look: Look = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
     for (const mount of leadership.mounts()) {
-      if (!isKeptMount(mount)) continue;
+      if (!isWorkerStorage(mount)) continue;
       const copies = copiesOf(mount);
       await files.forEach(mount.path, (status) => this.#lookAt(status, copies, isSteady, look), signal);
     }

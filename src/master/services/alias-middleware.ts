@@ -16,9 +16,9 @@ import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Models } from "../models/models.ts";
-import type { AliasBook, Followed } from "../policies/alias-store.ts";
+import type { AliasStore, Followed } from "../policies/alias-store.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
-import type { KeptTrees } from "../policies/revision-trees.ts";
+import type { RevisionTrees } from "../policies/revision-trees.ts";
 import type { DataService } from "./data.ts";
 
 type Key = keyof MasterMethods;
@@ -37,12 +37,12 @@ type Pinned = { readonly [pinned]?: { readonly root: Path; readonly commit: stri
 const entriesPerPage = 500;
 const notElsewhere = "its bytes are on the workers that have them, and cannot be loaded onto others";
 
-export type AliasedDependencies = {
-  readonly aliases: AliasBook;
+export type AliasMiddlewareDependencies = {
+  readonly aliases: AliasStore;
   readonly leadership: Pick<Leadership, "barrier" | "namespace">;
 };
 
-export function aliased(handlers: Handlers<MasterMethods>, deps: AliasedDependencies): Handlers<MasterMethods> {
+export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddlewareDependencies): Handlers<MasterMethods> {
   const { aliases, leadership } = deps;
   const find = (path: string): Followed | undefined =>
     mayHaveAlias(path) ? aliases.follow(parsePath(path)) : undefined;
@@ -146,7 +146,7 @@ async function revision(
   request: RequestOf<MasterMethods["revision"]>,
   context: RequestContext,
   handlers: Handlers<MasterMethods>,
-  { aliases, leadership }: AliasedDependencies,
+  { aliases, leadership }: AliasMiddlewareDependencies,
 ): Promise<ReplyOf<MasterMethods["revision"]>> {
   await leadership.barrier({});
   const path = parsePath(request.path);
@@ -177,7 +177,7 @@ async function revision(
 }
 
 export type PinnedDependencies = {
-  readonly trees: KeptTrees;
+  readonly trees: RevisionTrees;
   readonly leadership: Pick<Leadership, "readInfo" | "requireLeader">;
   readonly data: Pick<DataService, "opened" | "located">;
   readonly models: Pick<Models, "statusOf">;

@@ -3,7 +3,7 @@
 import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import { periodAt, periodStartMs } from "../../base/egress/periods.ts";
-import { parseSpotPattern } from "../../base/egress/price-input.ts";
+import { parseLocationPattern } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -127,6 +127,6 @@ export class EgressService {
         `budget ${budget.name}: ${path} is a part of the model ${model}: take that path`,
       );
     }
-    return { ...budget, path, from: parseSpotPattern(budget.from), to: parseSpotPattern(budget.to) };
+    return { ...budget, path, from: parseLocationPattern(budget.from), to: parseLocationPattern(budget.to) };
   }
 }

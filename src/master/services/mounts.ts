@@ -5,14 +5,14 @@ import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-ch
 import { HeadpondError } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { isKeptMount, workersUri } from "../../base/worker-storage.ts";
+import { isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { isClusterUri } from "../../under-store/cluster/uri.ts";
-import { spotOfStore } from "../../under-store/location.ts";
+import { locationOfStore } from "../../under-store/location.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import type { FeatureLevels } from "../state/feature-levels.ts";
 import { originBudget, storeOptions, syncPolicy } from "../state/mount-options.ts";
@@ -74,8 +74,8 @@ export class MountService {
     syncPolicy(options);
     originBudget(options);
     const uri = this.#names.normalise(request.uri);
-    if (isKeptMount({ uri })) refuseStoreOptions(options);
-    spotOfStore({ uri, options });
+    if (isWorkerStorage({ uri })) refuseStoreOptions(options);
+    locationOfStore({ uri, options });
     const redacted = this.#names.redact(uri, storeOptions(options));
     const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
     // Refuses a sealed text before the store is asked.
@@ -168,7 +168,7 @@ export class MountService {
   /** The namespace refuses it, too: here it is said what would be lost. */
   #refuseLoss(path: Path): void {
     const mount = this.#leadership.mountOf(path);
-    if (mount?.path !== path || !isKeptMount(mount)) return;
+    if (mount?.path !== path || !isWorkerStorage(mount)) return;
     let [files, bytes, rows] = [0, 0, 0];
     for (const page of this.#leadership.namespace.walk(path, countedAtOnce)) {
       for (const { kind, sizeBytes } of page) if (kind === "file") [files, bytes] = [files + 1, bytes + sizeBytes];

@@ -8,13 +8,13 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { CommandResults, Create, InodeDone, Origin } from "../../namespace/command.ts";
 import type { InodeRef, MasterMethods, ReadOptions } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { spotOfMount } from "../state/mount-options.ts";
+import { locationOfMount } from "../state/mount-options.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -294,7 +294,7 @@ export class NamespaceService {
   async mounts(request: Request<"mounts">): Promise<Reply<"mounts">> {
     await this.#leadership.barrier(request);
     const read = this.#leadership.readInfo(request);
-    const mounts = this.#leadership.namespace.mounts().map((mount) => ({ ...mount, spot: spotOfMount(mount) }));
+    const mounts = this.#leadership.namespace.mounts().map((mount) => ({ ...mount, spot: locationOfMount(mount) }));
     return { mounts, ...(read === undefined ? {} : { read }) };
   }
 
@@ -371,7 +371,7 @@ export class NamespaceService {
     const { mountId, key, intentId } = done;
     if (intentId === undefined || mountId === undefined || key === undefined || request.forWriting === true) {
       const reply = createdReply(done);
-      const hasNoStore = mountId !== undefined && isKeptMount(leadership.mountById(mountId));
+      const hasNoStore = mountId !== undefined && isWorkerStorage(leadership.mountById(mountId));
       return hasNoStore && reply.target !== undefined ? { ...reply, target: { ...reply.target, hasNoStore } } : reply;
     }
     // An empty file under a mount: nobody else will write it.

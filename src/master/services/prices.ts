@@ -3,15 +3,15 @@
  * who set different links at once keep both.
  */
 
-import { checkDollarsPerGb, parseSpotPattern } from "../../base/egress/price-input.ts";
-import { type LinkPrice, type PriceTable, spotOfPlace } from "../../base/egress/prices.ts";
+import { checkDollarsPerGb, parseLocationPattern } from "../../base/egress/price-input.ts";
+import { type LinkPrice, locationOfPlace, type PriceTable } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { type PriceChange, priceLinksMax } from "../../rpc/price-schemas.ts";
-import { type PriceBook, pricesSetting } from "../egress/price-store.ts";
+import { type PriceStore, pricesSetting } from "../egress/price-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { spotOfMount } from "../state/mount-options.ts";
+import { locationOfMount } from "../state/mount-options.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -20,7 +20,7 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 export type PriceServiceDependencies = {
   readonly leadership: Pick<Leadership, "barrier" | "mounts" | "proposer">;
   readonly registry: Pick<WorkerRegistry, "all">;
-  readonly book: PriceBook;
+  readonly book: PriceStore;
 };
 
 export class PriceService {
@@ -66,8 +66,8 @@ export class PriceService {
   #state(): Reply<"prices"> {
     const { leadership, registry, book } = this.#deps;
     const places = new Set<string>([
-      ...[...registry.all()].map(({ address }) => spotOfPlace(address.place)),
-      ...leadership.mounts().map(spotOfMount),
+      ...[...registry.all()].map(({ address }) => locationOfPlace(address.place)),
+      ...leadership.mounts().map(locationOfMount),
     ]);
     const { version, links } = book.table();
     return { version, links: [...links], places: [...places].sort() };
@@ -87,13 +87,13 @@ function checked({
         throw new HeadpondError("invalid", `${from} > ${to}: ${bytesPerSecond} bytes per second carry nothing`);
       }
       return {
-        from: parseSpotPattern(from),
-        to: parseSpotPattern(to),
+        from: parseLocationPattern(from),
+        to: parseLocationPattern(to),
         dollarsPerGb: checkDollarsPerGb(dollarsPerGb),
         ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
       };
     }),
-    remove: remove.map(({ from, to }) => ({ from: parseSpotPattern(from), to: parseSpotPattern(to) })),
+    remove: remove.map(({ from, to }) => ({ from: parseLocationPattern(from), to: parseLocationPattern(to) })),
     ...(reset === undefined ? {} : { reset }),
     ...(ifVersion === undefined ? {} : { ifVersion }),
   };

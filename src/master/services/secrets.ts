@@ -9,7 +9,7 @@ import { newSecretKey, parseSecretKeys, type SecretKey, type SecretKeys, secretK
 import { pack, Receiver } from "../../io/crypto/wrapped-key.ts";
 import type { SecretKeysReport, SecretKeysRequest } from "../../rpc/master-service.ts";
 import { accessKeyContext } from "../auth/access.ts";
-import type { HookBook } from "../hooks/hook-store.ts";
+import type { HookStore } from "../hooks/hook-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { FeatureLevels } from "../state/feature-levels.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
@@ -20,7 +20,7 @@ const accessKeysAtOnce = 500;
 export type SecretServiceDependencies = {
   readonly keys: SecretKeys;
   readonly secrets: MountSecrets;
-  readonly hooks: Pick<HookBook, "sealed">;
+  readonly hooks: Pick<HookStore, "sealed">;
   readonly leadership: Leadership;
   readonly features: Pick<FeatureLevels, "allow">;
 };

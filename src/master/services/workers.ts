@@ -6,12 +6,12 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { WorkerOwners } from "../auth/worker-owners.ts";
-import type { PriceBook } from "../egress/price-store.ts";
+import type { PriceStore } from "../egress/price-store.ts";
 import type { EgressRecorder } from "../egress/recorder.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import type { OriginBudgets } from "../origin/rate-limits.ts";
-import type { AliasBook } from "../policies/alias-store.ts";
+import type { OriginRateLimits } from "../origin/rate-limits.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
 import type { Copiers } from "../replication/copiers.ts";
 import type { Keepers } from "../replication/keepers.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
@@ -26,13 +26,13 @@ export type WorkerServiceDependencies = {
   readonly jobs: Jobs;
   readonly copiers: Copiers;
   readonly keepers: Keepers;
-  readonly budgets: OriginBudgets;
+  readonly budgets: OriginRateLimits;
   readonly clocks: Pick<MachineClocks, "heard">;
   readonly access: Pick<Access, "news" | "policy">;
   readonly owners: Pick<WorkerOwners, "heard">;
   readonly egress: Pick<EgressRecorder, "take">;
-  readonly prices: Pick<PriceBook, "newsFor">;
-  readonly aliases: Pick<AliasBook, "tag">;
+  readonly prices: Pick<PriceStore, "newsFor">;
+  readonly aliases: Pick<AliasStore, "tag">;
 };
 
 export class WorkerService {

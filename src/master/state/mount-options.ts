@@ -3,11 +3,11 @@
  * store is opened or a worker is told of the mount.
  */
 
-import { internet, type Spot } from "../../base/egress/prices.ts";
+import { internet, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { OriginRates } from "../../base/origin-lease.ts";
 import { parseDurationMs, parseSizeBytes } from "../../base/units.ts";
-import { spotOfStore } from "../../under-store/location.ts";
+import { locationOfStore } from "../../under-store/location.ts";
 
 /** How soon changes that others make in the under store are seen. */
 export type SyncPolicy =
@@ -81,9 +81,12 @@ function countOf(name: string, text: string): number {
 }
 
 /** Where the under store of a mount is: `place=aws/us-east-1`, else as its address says. */
-export function spotOfMount(mount: { readonly uri: string; readonly options: Readonly<Record<string, string>> }): Spot {
+export function locationOfMount(mount: {
+  readonly uri: string;
+  readonly options: Readonly<Record<string, string>>;
+}): PriceLocation {
   try {
-    return spotOfStore(mount);
+    return locationOfStore(mount);
   } catch {
     // A place was refused when it was mounted; an option that has been changed by hand stops no load.
     return internet;

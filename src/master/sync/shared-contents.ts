@@ -9,7 +9,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
@@ -97,7 +97,7 @@ export class SharedContents {
 
   #twinOf(file: FileDescriptor): Twin | undefined {
     // What is nowhere but on workers goes by its own id, which they are told to keep.
-    const isKept = (id: MountId): boolean => isKeptMount(this.#deps.mountOf(id));
+    const isKept = (id: MountId): boolean => isWorkerStorage(this.#deps.mountOf(id));
     if (isKept(file.mountId)) return undefined;
     const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !isKept(mountId));
     if (known.every(({ id }) => id === file.id)) return undefined;

@@ -2,7 +2,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { SyncProgress } from "../../rpc/master-service.ts";
 import { noCounts } from "./directory-sync.ts";
 import { RootedSync, type RootedSyncDependencies } from "./rooted-sync.ts";
@@ -12,7 +12,7 @@ import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
 
 type Inode = Pick<SyncedInode, "kind" | "complete">;
 
-export class KeptMountsSync extends RootedSync {
+export class WorkerStorageSync extends RootedSync {
   readonly #view: SyncView;
 
   constructor(dependencies: RootedSyncDependencies) {
@@ -21,19 +21,19 @@ export class KeptMountsSync extends RootedSync {
   }
 
   override beforeRead(path: Path, mount: SyncedMount, inode?: Inode): Promise<void> | undefined {
-    return isKeptMount(mount) ? undefined : super.beforeRead(path, mount, inode);
+    return isWorkerStorage(mount) ? undefined : super.beforeRead(path, mount, inode);
   }
 
   override isFresh(path: Path, mount: SyncedMount, inode: Inode | undefined): boolean {
-    return isKeptMount(mount) || super.isFresh(path, mount, inode);
+    return isWorkerStorage(mount) || super.isFresh(path, mount, inode);
   }
 
   override isListingFresh(path: Path, mount: SyncedMount): boolean {
-    return isKeptMount(mount) || super.isListingFresh(path, mount);
+    return isWorkerStorage(mount) || super.isListingFresh(path, mount);
   }
 
   override async beforeList(path: Path, mount: SyncedMount, signal?: AbortSignal): Promise<void> {
-    if (!isKeptMount(mount)) await super.beforeList(path, mount, signal);
+    if (!isWorkerStorage(mount)) await super.beforeList(path, mount, signal);
   }
 
   override async *sync(
@@ -43,7 +43,7 @@ export class KeptMountsSync extends RootedSync {
     signal: AbortSignal,
     choice: Pick<Tree, "isWanted"> = {},
   ): AsyncGenerator<SyncProgress> {
-    if (!isKeptMount(mount)) {
+    if (!isWorkerStorage(mount)) {
       yield* super.sync(path, mount, recursive, signal, choice);
       return;
     }
@@ -57,7 +57,7 @@ export class KeptMountsSync extends RootedSync {
     signal: AbortSignal,
     age: { readonly sinceMs?: number } & Pick<Tree, "isWanted"> = {},
   ): Promise<number> {
-    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.ensureTree(path, mount, signal, age);
+    return isWorkerStorage(mount) ? Number.POSITIVE_INFINITY : super.ensureTree(path, mount, signal, age);
   }
 
   override async followTree(
@@ -66,18 +66,18 @@ export class KeptMountsSync extends RootedSync {
     signal: AbortSignal,
     age: TreeAge = {},
   ): Promise<number | undefined> {
-    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.followTree(path, mount, signal, age);
+    return isWorkerStorage(mount) ? Number.POSITIVE_INFINITY : super.followTree(path, mount, signal, age);
   }
 
   override maxAgeMs(mount: SyncedMount): number {
-    return isKeptMount(mount) ? Number.POSITIVE_INFINITY : super.maxAgeMs(mount);
+    return isWorkerStorage(mount) ? Number.POSITIVE_INFINITY : super.maxAgeMs(mount);
   }
 
   override async lookAgain(path: Path, mount: SyncedMount): Promise<void> {
-    if (!isKeptMount(mount)) await super.lookAgain(path, mount);
+    if (!isWorkerStorage(mount)) await super.lookAgain(path, mount);
   }
 
   override refreshLater(path: Path, mount: SyncedMount): void {
-    if (!isKeptMount(mount)) super.refreshLater(path, mount);
+    if (!isWorkerStorage(mount)) super.refreshLater(path, mount);
   }
 }

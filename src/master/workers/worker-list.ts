@@ -13,7 +13,7 @@ import { pack } from "../../rpc/packed.ts";
 /** Answers that are kept: after a change of leader thousands lack the same. */
 const answersMax = 64;
 
-export class ToldWorkers {
+export class PublishedWorkers {
   #list: WorkerList | undefined;
   #told = ListedWorkers.none;
   /** By the parts that were asked for. */

@@ -3,7 +3,7 @@
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
-import { copiesOf, isKeptMount } from "../../base/worker-storage.ts";
+import { copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
 import { fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
 import type { Inode } from "../inode.ts";
@@ -67,7 +67,7 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
 function changeMount(tree: Tree, mount: MountRow, command: CommandOf<"mount">): ResultOf<"mount"> {
   const { options, readOnly, uri } = command;
   const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount);
-  if (!isKeptMount(mount) || uri !== mount.uri || isSame) {
+  if (!isWorkerStorage(mount) || uri !== mount.uri || isSame) {
     return fail("already-exists", `${quote(mount.path)} is a mount already`);
   }
   tree.registry.setMount({ ...mount, options, readOnly });
@@ -94,7 +94,7 @@ export function applyUnmount(
     );
   }
   const point = state.inodes.get(mount.inodeId) as Inode;
-  if (isKeptMount(mount) && point.childCount > 0 && !force) {
+  if (isWorkerStorage(mount) && point.childCount > 0 && !force) {
     return fail(
       "not-empty",
       `what is in ${quote(path)} is nowhere else: remove it, or force the unmounting to lose it`,

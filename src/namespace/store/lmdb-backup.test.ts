@@ -7,7 +7,7 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { PacedCopier } from "../../io/disk/rate-limited-copy.ts";
+import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { encodeCommand } from "../command-codec.ts";
 import { Namespace } from "../namespace.ts";
@@ -24,8 +24,8 @@ async function temporaryDirectory(t: TestContext): Promise<string> {
   return directory;
 }
 
-function copier(bytesPerSecond: number): PacedCopier {
-  return new PacedCopier({ disk, clock: new NodeClock(), limits: { pieceBytes: 64 * KiB, bytesPerSecond } });
+function copier(bytesPerSecond: number): RateLimitedCopier {
+  return new RateLimitedCopier({ disk, clock: new NodeClock(), limits: { pieceBytes: 64 * KiB, bytesPerSecond } });
 }
 
 function summary(value: Buffer): string {
@@ -148,8 +148,12 @@ test("a state takes the place of another at the copier's pace, and is continued"
   await first.commit(batch);
   await first.backup(path);
   let copies = 0;
-  const counted = { copy: (request: Parameters<PacedCopier["copy"]>[0]) => ++copies && paced.copy(request) };
-  const second = await LmdbStore.open({ directory: await temporaryDirectory(t), disk, copier: counted as PacedCopier });
+  const counted = { copy: (request: Parameters<RateLimitedCopier["copy"]>[0]) => ++copies && paced.copy(request) };
+  const second = await LmdbStore.open({
+    directory: await temporaryDirectory(t),
+    disk,
+    copier: counted as RateLimitedCopier,
+  });
   await second.replace(path);
   assert.equal(copies, 1);
   assert.deepEqual(rowsOf(second, namesTable), rowsOf(first, namesTable));

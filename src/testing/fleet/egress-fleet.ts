@@ -4,7 +4,7 @@
  */
 
 import type { EgressBudget } from "../../base/egress/budget.ts";
-import { Prices, type Spot } from "../../base/egress/prices.ts";
+import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -14,19 +14,19 @@ import { silentLogger } from "../../io/logger.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { budgetPrefix, EgressBudgets } from "../../master/egress/budgets.ts";
-import { EgressRecorder, type MeterNews, type RecorderReply } from "../../master/egress/recorder.ts";
+import { EgressRecorder, type MeterUpdate, type RecorderReply } from "../../master/egress/recorder.ts";
 import type { Command, CommandResult, CommandResults } from "../../namespace/command.ts";
 import { Allowances, allowanceLimits } from "../../worker/egress/allowances.ts";
-import { EgressBook } from "../../worker/egress/book.ts";
+import { EgressStore } from "../../worker/egress/book.ts";
 import { EgressMeter } from "../../worker/egress/meter.ts";
 import { EgressReporter, reporterLimits } from "../../worker/egress/reporter.ts";
-import { loadUrgency } from "../../worker/slots.ts";
+import { loadPriority } from "../../worker/slots.ts";
 import { type MortalDisk, mortalDisk } from "../memory/mortal-disk.ts";
 import { RunningClock } from "../memory/running-clock.ts";
 import { NamespaceHarness } from "../namespace-harness.ts";
 
-export const store = "aws/us-east-1" as Spot;
-const self = "gcp/us-central1" as Spot;
+export const store = "aws/us-east-1" as PriceLocation;
+const self = "gcp/us-central1" as PriceLocation;
 export const prices = new Prices({ version: 1, links: [{ from: "aws/*", to: "*", dollarsPerGb: 0.09 }] }, []);
 type Leader = { readonly recorder: EgressRecorder; readonly budgets: EgressBudgets; isDeposed: boolean };
 type Life = { readonly disk: MortalDisk; readonly meter: EgressMeter; isOver: boolean };
@@ -84,7 +84,7 @@ export class EgressFleet {
     this.#leader = this.#elect();
   }
 
-  async tell(news: MeterNews): Promise<RecorderReply> {
+  async tell(news: MeterUpdate): Promise<RecorderReply> {
     await this.clock.sleep(this.random.between(1, 20));
     if (this.random.chance(this.faults)) throw new HeadpondError("unavailable", "the report was lost");
     const reply = await this.#leader.recorder.take(news);
@@ -168,7 +168,7 @@ export class FleetReader {
     const disk = mortalDisk(this.#disk);
     const slow = new FaultyDisk({ disk: disk.disk, clock });
     slow.inject({ operation: "write", effect: { kind: "slow", delayMs: this.#fleet.random.between(1, 20) } });
-    const book = await EgressBook.open(slow, "/egress", silentLogger);
+    const book = await EgressStore.open(slow, "/egress", silentLogger);
     const stores = { spot: () => store, mount: () => ({ path: "/m", uri: "s3://weights" }) };
     const view = { current: prices };
     const allowances: Allowances = new Allowances({
@@ -216,7 +216,7 @@ export class FleetReader {
       if (life.isOver || !this.isReading) continue;
       const file = { mountId: 1 as MountId, path: `/m/model-${random.between(0, 3)}/weights` as Path };
       const movement = { file, from: store, store: true, bytes: blockBytes, read: {} };
-      const entry = { ...movement, urgency: () => loadUrgency(5), signal };
+      const entry = { ...movement, priority: () => loadPriority(5), signal };
       let leave: (() => void) | undefined;
       try {
         leave = await allowances.enter(entry);

@@ -9,7 +9,7 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerList } from "../../base/cluster.ts";
-import { Prices, type Spot } from "../../base/egress/prices.ts";
+import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.ts";
@@ -132,8 +132,8 @@ export class FleetSimulator implements FleetNetwork {
   #crossRegionBytes = 0;
   readonly #intoRegionBytes: number[];
   readonly #cutUntilMs: number[];
-  readonly origin = "store/outside" as Spot;
-  readonly domains: readonly Spot[];
+  readonly origin = "store/outside" as PriceLocation;
+  readonly domains: readonly PriceLocation[];
   readonly #prices: Prices;
   #movedMs = 0;
   #stillMs = 0;
@@ -145,7 +145,7 @@ export class FleetSimulator implements FleetNetwork {
     const { regions = 1, dollarsPerGb = 0 } = fleet;
     this.#intoRegionBytes = new Array<number>(regions).fill(0);
     this.#cutUntilMs = new Array<number>(regions).fill(0);
-    this.domains = this.#intoRegionBytes.map((_, region) => `sim/r${region}` as Spot);
+    this.domains = this.#intoRegionBytes.map((_, region) => `sim/r${region}` as PriceLocation);
     this.#prices = new Prices({ version: 1, links: [{ from: "*", to: "*", dollarsPerGb }] }, []);
     this.#random = new Random(fleet.seed);
     this.blockCount = Math.ceil(fleet.fileBytes / fleet.blockBytes);
@@ -304,15 +304,15 @@ export class FleetSimulator implements FleetNetwork {
     return Math.max(this.#cutUntilMs[one.region] ?? 0, this.#cutUntilMs[other.region] ?? 0);
   }
 
-  holders(asker: FleetWorker, isElsewhere = false): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
+  holders(requester: FleetWorker, isElsewhere = false): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
     const { promise, resolve } = Promise.withResolvers<ReadonlyMap<WorkerId, BlockBitmap>>();
-    asker.clock.timer(this.#case.roundTripMs, () => {
+    requester.clock.timer(this.#case.roundTripMs, () => {
       const others = this.#workers.filter(
         (worker) =>
-          worker !== asker &&
+          worker !== requester &&
           worker.alive &&
-          (worker.region === asker.region) !== isElsewhere &&
-          this.#healedMs(asker, worker) <= this.#time.nowMs &&
+          (worker.region === requester.region) !== isElsewhere &&
+          this.#healedMs(requester, worker) <= this.#time.nowMs &&
           !worker.clock.isPaused &&
           !this.#vanished.has(worker.id) &&
           worker.have.count > 0,

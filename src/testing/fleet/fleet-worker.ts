@@ -5,7 +5,7 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerList } from "../../base/cluster.ts";
-import type { Prices, Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
@@ -16,16 +16,16 @@ import { ClaimSession, type ClaimSessionLimits } from "../../worker/claims/sessi
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
 import { type ClaimedFill, type ClaimedReception, fetchClaimed } from "../../worker/fetch/claimed-fetch.ts";
 import { fetchFromOutside, type OutsideFill } from "../../worker/fetch/cross-region-fetch.ts";
-import { OutsideSources } from "../../worker/fetch/cross-region-sources.ts";
+import { CrossRegionSources } from "../../worker/fetch/cross-region-sources.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
 import type { PeerQuestion } from "../../worker/fetch/peer-request.ts";
 import { loadRunnerLimits } from "../../worker/loads/load-runner.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
-import { type Life, SignsOfLife, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
+import { type Life, Liveness, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
 import { Members } from "../../worker/peers/members.ts";
 import { SourcePace } from "../../worker/peers/source-pace.ts";
-import { loadUrgency, Slots } from "../../worker/slots.ts";
+import { loadPriority, Slots } from "../../worker/slots.ts";
 import type { ProcessClock } from "./fleet-time.ts";
 
 const { peerReadsMax, originReadsMax } = fetcherLimits;
@@ -34,7 +34,7 @@ const retryMs = 500;
 const quietMs = 1500;
 const claimAnswerMs = 1000;
 const originSilenceMs = 4000;
-const urgency = loadUrgency(5);
+const priority = loadPriority(5);
 
 export type FleetWorkerLimits = { readonly service: ClaimServiceLimits; readonly session: ClaimSessionLimits };
 
@@ -55,10 +55,10 @@ export type FleetNetwork = {
   /** Whether the system of a worker's host takes a connection for it. */
   connect(from: FleetWorker, to: WorkerId): Promise<Exclude<Life, "answers">>;
   /** Of the asker's region, or of the others. */
-  holders(asker: FleetWorker, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
+  holders(requester: FleetWorker, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
   /** Where the origin is, and the regions that load together. */
-  readonly origin: Spot;
-  readonly domains: readonly Spot[];
+  readonly origin: PriceLocation;
+  readonly domains: readonly PriceLocation[];
   pricesOf(worker: number): Prices;
   onReport(coordinator: FleetWorker, request: ClaimRequest, reply: ClaimReply): void;
   onDone(worker: FleetWorker): void;
@@ -67,7 +67,7 @@ export type FleetNetwork = {
 export class FleetFill implements ClaimedFill {
   readonly file: ClaimedFill["file"] & OutsideFill["file"];
   readonly waits = new DomainWaits();
-  readonly urgency = urgency;
+  readonly priority = priority;
   readonly block: BlockIndex;
   phase: ClaimedFill["phase"] = "filling";
   filledBytes = 0;
@@ -122,7 +122,7 @@ class FleetReception implements ClaimedReception {
 
   async take(slots: Slots): Promise<void> {
     if (this.#slots.has(slots)) return;
-    this.#slots.set(slots, await slots.take(() => urgency, this.#signal));
+    this.#slots.set(slots, await slots.take(() => priority, this.#signal));
   }
 
   giveUp(): void {
@@ -151,9 +151,9 @@ export class FleetWorker {
     fromPeer: (reception: FleetReception, question: PeerQuestion) => this.#fromPeer(reception, question),
     fromOutside: (reception: FleetReception, signal?: AbortSignal) => this.#fromOutside(reception, signal),
   };
-  readonly #outside: OutsideSources;
+  readonly #outside: CrossRegionSources;
   readonly #outsidePace = new SourcePace();
-  readonly #signs: SignsOfLife;
+  readonly #signs: Liveness;
   readonly #probes = new Map<WorkerId, Promise<boolean>>();
   #sessions = 0;
 
@@ -175,7 +175,7 @@ export class FleetWorker {
     this.#network = options.network;
     this.members = new Members({ self: options.id, place: options.place, clock: options.clock });
     const { network, number } = options;
-    this.#outside = new OutsideSources({
+    this.#outside = new CrossRegionSources({
       hasStore: () => true,
       members: this.members,
       prices: {
@@ -187,7 +187,7 @@ export class FleetWorker {
       loading: { of: () => network.domains, hear: () => {} },
       heldElsewhere: () => network.holders(this, true),
     });
-    this.#signs = new SignsOfLife({
+    this.#signs = new Liveness({
       clock: options.clock,
       limits: signsOfLifeLimits,
       probe: async (worker) => {

@@ -9,9 +9,9 @@ import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-l
 import type { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { OriginBudget, originBudgetLimits } from "../../master/origin/rate-limit.ts";
+import { OriginRateLimit, originBudgetLimits } from "../../master/origin/rate-limit.ts";
 import { OriginShares } from "../../worker/origin/shares.ts";
-import { readerUrgency } from "../../worker/slots.ts";
+import { readerPriority } from "../../worker/slots.ts";
 
 const mountId = 1 as MountId;
 export const chunkBytes = 64 * 1024;
@@ -43,7 +43,7 @@ export class OriginFleet {
   readonly workers: FleetWorker[] = [];
   readonly #options: FleetOptions;
   /** Undefined: nobody leads. */
-  #leader: OriginBudget | undefined;
+  #leader: OriginRateLimit | undefined;
   #term = 0;
   readonly #stop = new AbortController();
   /** Bytes and requests that came sooner than the rates allow, as in a bucket that leaks. */
@@ -66,7 +66,7 @@ export class OriginFleet {
     this.lead();
   }
 
-  get leader(): OriginBudget | undefined {
+  get leader(): OriginRateLimit | undefined {
     return this.#leader;
   }
 
@@ -80,7 +80,7 @@ export class OriginFleet {
 
   /** A new leader, which knows nothing. */
   lead(): void {
-    this.#leader = new OriginBudget({
+    this.#leader = new OriginRateLimit({
       configured: this.#options.budget,
       grantor: `leader-${++this.#term}`,
       nowMs: this.clock.monotonicMs(),
@@ -172,11 +172,11 @@ export class OriginFleet {
       const share = worker.shares.of(mountId);
       share.want();
       await share.slots.run(
-        () => readerUrgency,
+        () => readerPriority,
         signal,
         async () => {
           const { readBytes, readRate } = this.#options;
-          const budget = share.budget(() => readerUrgency, signal);
+          const budget = share.budget(() => readerPriority, signal);
           await budget.beforeRequest(signal);
           this.#count("requests", 1);
           this.requestsAtMs.push(this.clock.monotonicMs());

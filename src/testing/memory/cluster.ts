@@ -73,11 +73,11 @@ export class MemoryCluster {
       const memory = new MemoryUnderStore({ clock, name: path.slice(1), ...options.stores?.[path] });
       stores.set(memory.uri, { memory, store: new FaultyUnderStore({ inner: memory, clock }) });
     }
-    const doors = { environment: {}, disk: options.disk ?? new MemoryDisk(), clock, logger: silentLogger };
+    const runtime = { environment: {}, disk: options.disk ?? new MemoryDisk(), clock, logger: silentLogger };
     const open: OpenUnderStore = async (uri, told) =>
       uri.startsWith("memory:")
         ? storeIn(stores, uri).store
-        : openUnderStore(uri, told, { ...doors, metrics: new Metrics() });
+        : openUnderStore(uri, told, { ...runtime, metrics: new Metrics() });
     const master = await TestMaster.start({ limits, clusterId, openUnderStore: open });
     const cluster = new MemoryCluster(master, stores, open);
     for (const path of mounts) {

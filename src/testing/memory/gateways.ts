@@ -3,7 +3,7 @@
 import { GiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { FilesGateway } from "../../gateway/files.ts";
-import { DoorCallers } from "../../gateway/gateway-callers.ts";
+import { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { HuggingFaceGateway, type HuggingFaceLimits } from "../../gateway/hub/hugging-face.ts";
 import type { HubOriginSettings } from "../../gateway/hub/origin.ts";
 import { clusterS3Keys, fixedS3Keys, type S3AnonymousAccess } from "../../gateway/s3/keys.ts";
@@ -50,7 +50,7 @@ export async function startMemoryGateways(
   const cluster = await MemoryCluster.start({ workers: [{}, {}], mounts: ["/models", "/datasets"], ...options });
   const client = connect({ masters: cluster.masters, staleOnUnavailable: true });
   if (options.policy !== undefined) client.identify = options.policy.identify;
-  const callers = new DoorCallers({ client, clock });
+  const callers = new GatewayCallers({ client, clock });
   const servers: HttpServer[] = [];
   const serve = async (handler: HttpHandler): Promise<string> => {
     const server = new HttpServer({ handler, clock, logger: silentLogger });

@@ -59,7 +59,7 @@ export const sharedMutations: readonly SharedMutation[] = [
         "if (records.mayBeGone(at) && at.epoch < 0)",
       ),
       // The read before the seal would look.
-      edit("journal/shared/reign", "const atEnd = await follower.step(signal);", "const atEnd = true;"),
+      edit("journal/shared/leader-epoch", "const atEnd = await follower.step(signal);", "const atEnd = true;"),
     ],
     profile: collected,
   },

@@ -16,7 +16,7 @@ import { contentCoding, httpDateMs } from "../requests/http-headers.ts";
 import { readRange } from "../requests/range-reader.ts";
 import { CallerError, handOver, type ReadOptions, unwrapCaller } from "../under-store.ts";
 import type { HubCall, HubClient } from "./client.ts";
-import { type Answer, HubAnswers } from "./responses.ts";
+import { type Answer, HubResponses } from "./responses.ts";
 import { commitPattern, type HubRepository, resolvePath } from "./uri.ts";
 
 export type HubFile = { readonly repository: HubRepository; readonly commit: string; readonly path: string };
@@ -52,11 +52,11 @@ const wholeBodyBytesMax = 16 * MiB;
 
 export class HubContents {
   readonly #deps: HubContentsDependencies;
-  readonly #places: HubAnswers<Place>;
+  readonly #places: HubResponses<Place>;
 
   constructor(dependencies: HubContentsDependencies) {
     this.#deps = dependencies;
-    this.#places = new HubAnswers(dependencies.clock, placesMax);
+    this.#places = new HubResponses(dependencies.clock, placesMax);
   }
 
   async read(file: HubFile, options: ReadOptions): Promise<void> {

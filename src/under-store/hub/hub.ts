@@ -29,8 +29,8 @@ import {
 import { HubApi } from "./api.ts";
 import type { HubClient } from "./client.ts";
 import { HubContents } from "./contents.ts";
-import { HubRights } from "./permissions.ts";
-import { HubAnswers } from "./responses.ts";
+import { HubPermissions } from "./permissions.ts";
+import { HubResponses } from "./responses.ts";
 import { type HubTree, HubTreeBuilder, type TreeEntry, treeEntryAt, treePage } from "./tree.ts";
 import { commitPattern, formatHubUri, type HubRepository, type HubUri, repositoryOfDirectory } from "./uri.ts";
 
@@ -75,12 +75,12 @@ export class HubUnderStore implements UnderStore {
   readonly #own: HubRepository | undefined;
   readonly #client: HubClient;
   readonly #api: HubApi;
-  readonly #rights: HubRights;
+  readonly #rights: HubPermissions;
   readonly #contents: HubContents;
   readonly #metrics: UnderStoreMetrics;
-  readonly #commits: HubAnswers<string | undefined>;
-  readonly #refs: HubAnswers<HubTree>;
-  readonly #trees: HubAnswers<CommitTree>;
+  readonly #commits: HubResponses<string | undefined>;
+  readonly #refs: HubResponses<HubTree>;
+  readonly #trees: HubResponses<CommitTree>;
   #isReached = false;
 
   constructor({ place, client, clock, metrics, requestTimeoutMs }: HubUnderStoreDependencies) {
@@ -90,11 +90,11 @@ export class HubUnderStore implements UnderStore {
     if (repository !== undefined) this.currentRoot = (signal) => this.#rootAt(repository, revision, signal);
     this.#client = client;
     this.#api = new HubApi(client);
-    this.#rights = new HubRights(this.#api, clock);
+    this.#rights = new HubPermissions(this.#api, clock);
     this.#metrics = metrics;
-    this.#commits = new HubAnswers(clock, rememberedMax);
-    this.#refs = new HubAnswers(clock, treesBytesMax);
-    this.#trees = new HubAnswers(clock, treesBytesMax);
+    this.#commits = new HubResponses(clock, rememberedMax);
+    this.#refs = new HubResponses(clock, treesBytesMax);
+    this.#trees = new HubResponses(clock, treesBytesMax);
     this.#contents = new HubContents({
       client,
       clock,

@@ -11,7 +11,7 @@ import { compareCodePoints } from "../under-store.ts";
 import { nextPage } from "./client.ts";
 import { lifetimeMs } from "./contents.ts";
 import { rateLimitPauseMs } from "./errors.ts";
-import { HubAnswers } from "./responses.ts";
+import { HubResponses } from "./responses.ts";
 import { HubTreeBuilder, treeEntryAt, treePage } from "./tree.ts";
 import { formatHubUri, parseHubUri, repositoryOfDirectory } from "./uri.ts";
 
@@ -197,7 +197,7 @@ test("hub headers: pauses, next pages and lives of addresses are read, and nonse
 });
 
 test("hub answers: one question at a time, kept as long as said, and within the weight that they may have", async () => {
-  const answers = new HubAnswers<string>(new NodeClock(), 10);
+  const answers = new HubResponses<string>(new NodeClock(), 10);
   let asked = 0;
   const ask = (value: string, keptMs: number, weight: number) => async () => {
     asked++;
@@ -221,7 +221,7 @@ test("hub answers: one question at a time, kept as long as said, and within the 
 });
 
 test("hub answers: who leaves does not take the answer from others, and the last one ends the question", async () => {
-  const answers = new HubAnswers<string>(new NodeClock(), 10);
+  const answers = new HubResponses<string>(new NodeClock(), 10);
   const { promise, resolve } = Promise.withResolvers<string>();
   let ended: AbortSignal | undefined;
   const ask = async (signal: AbortSignal): Promise<{ value: string; keptMs: number }> => {

@@ -11,7 +11,7 @@ import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessNotes, AccessRequest } from "../under-store.ts";
 import type { HubApi, RepositoryFacts } from "./api.ts";
-import { type Answer, HubAnswers } from "./responses.ts";
+import { type Answer, HubResponses } from "./responses.ts";
 import type { HubRepository } from "./uri.ts";
 
 /** What everybody may know; or why nobody may without a token. */
@@ -26,16 +26,16 @@ const refusedMs = minuteMs;
 const awayMsMax = 24 * 60 * minuteMs;
 const rememberedMax = 10_000;
 
-export class HubRights {
+export class HubPermissions {
   readonly #api: HubApi;
-  readonly #publicity: HubAnswers<Publicity>;
+  readonly #publicity: HubResponses<Publicity>;
   /** By repository and a digest of the token: tokens of callers are not kept. */
-  readonly #verdicts: HubAnswers<Verdict>;
+  readonly #verdicts: HubResponses<Verdict>;
 
   constructor(api: HubApi, clock: Clock) {
     this.#api = api;
-    this.#publicity = new HubAnswers(clock, rememberedMax);
-    this.#verdicts = new HubAnswers(clock, rememberedMax);
+    this.#publicity = new HubResponses(clock, rememberedMax);
+    this.#verdicts = new HubResponses(clock, rememberedMax);
   }
 
   /** Throws what the Hub says to this caller. */

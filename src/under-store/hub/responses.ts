@@ -18,7 +18,7 @@ type Known<Value> = {
 };
 type Flight<Value> = { readonly answer: Promise<Value>; readonly controller: AbortController; waiters: number };
 
-export class HubAnswers<Value> {
+export class HubResponses<Value> {
   readonly #clock: Clock;
   readonly #weightMax: number;
   /** Least lately wanted first. Those whose time is over stay, for `last`, until others need the room. */

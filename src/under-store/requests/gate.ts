@@ -10,8 +10,8 @@ import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import type { ReadBudget } from "../under-store.ts";
-import { OpenAnswers } from "./open-responses.ts";
-import { RequestTurns, type TurnLimits } from "./queue.ts";
+import { OpenResponses } from "./open-responses.ts";
+import { RequestQueue, type TurnLimits } from "./queue.ts";
 
 export type RequestLimits = TurnLimits & {
   /** Tries of one request, the first included. */
@@ -42,20 +42,20 @@ export type RequestGateDependencies = {
 
 export class RequestGate {
   /** Answers of this store that have more than was asked for so far. */
-  readonly answers: OpenAnswers;
+  readonly answers: OpenResponses;
   readonly #random: Random;
   readonly #metrics: UnderStoreMetrics;
   readonly #store: string;
   readonly #limits: RequestLimits;
-  readonly #turns: RequestTurns;
+  readonly #turns: RequestQueue;
 
   constructor({ clock, random, metrics, store, limits, place }: RequestGateDependencies) {
     this.#random = random;
     this.#metrics = metrics;
     this.#store = store;
-    this.answers = new OpenAnswers(clock);
+    this.answers = new OpenResponses(clock);
     this.#limits = { ...requestLimitsDefault, ...limits };
-    this.#turns = RequestTurns.of(clock, place);
+    this.#turns = RequestQueue.of(clock, place);
     this.#turns.join(this, this.#limits);
   }
 

@@ -17,7 +17,7 @@ export type OpenAnswer = {
 /** The next read begins as soon as the one before it has ended, unless there is no room for it: the store waits meanwhile. */
 const patienceMs = 5000;
 
-export class OpenAnswers {
+export class OpenResponses {
   readonly #clock: Clock;
   readonly #waiting = new Map<string, { readonly answer: OpenAnswer; readonly timer: Timer }>();
 

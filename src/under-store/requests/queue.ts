@@ -18,9 +18,9 @@ export type TurnLimits = {
 type Waiting = { readonly admit: () => void };
 
 /** A process has one clock; what tests simulate has others. */
-const known = new WeakMap<Clock, Map<string, RequestTurns>>();
+const known = new WeakMap<Clock, Map<string, RequestQueue>>();
 
-export class RequestTurns {
+export class RequestQueue {
   readonly #clock: Clock;
   readonly #forget: () => void;
   /** Who asks the place, with their limits; the turns end with the last of them. */
@@ -39,11 +39,11 @@ export class RequestTurns {
   }
 
   /** Those of a place; without one, turns that nobody else takes. */
-  static of(clock: Clock, place: string | undefined): RequestTurns {
-    if (place === undefined) return new RequestTurns(clock, () => {});
-    const places = known.get(clock) ?? new Map<string, RequestTurns>();
+  static of(clock: Clock, place: string | undefined): RequestQueue {
+    if (place === undefined) return new RequestQueue(clock, () => {});
+    const places = known.get(clock) ?? new Map<string, RequestQueue>();
     known.set(clock, places);
-    const turns = places.get(place) ?? new RequestTurns(clock, () => void places.delete(place));
+    const turns = places.get(place) ?? new RequestQueue(clock, () => void places.delete(place));
     places.set(place, turns);
     return turns;
   }

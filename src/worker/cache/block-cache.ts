@@ -7,7 +7,7 @@
  */
 
 import { present } from "../../base/assert.ts";
-import { areKin } from "../../base/cluster-lineage.ts";
+import { shareLineage } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -521,7 +521,7 @@ export class BlockCache {
   refusal(clusterId: string): string | undefined {
     const foreign = [...this.#unclaimed].flatMap((directory) => {
       const { clusterId: former } = directory.identity;
-      const mayFollow = former !== undefined && areKin(former, clusterId) && !this.hasLeft(clusterId);
+      const mayFollow = former !== undefined && shareLineage(former, clusterId) && !this.hasLeft(clusterId);
       if (directory.state === "failed" || mayFollow) return [];
       const files = [...this.#files.values()].filter((file) => file.directory === directory);
       if (files.length === 0) return [];

@@ -6,7 +6,7 @@ import type { WorkerOrder } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
-import { scrubUrgency } from "../verify/background-scrub.ts";
+import { scrubPriority } from "../verify/background-scrub.ts";
 
 const [first, second] = [1 as JobId, 2 as JobId];
 const slow = { operation: "read", fault: { kind: "delay", durationMs: 20 } } as const;
@@ -80,11 +80,11 @@ test("of all that waits for an under store a reader goes first, then urgent load
     };
     // One read holds the only slot until all others wait.
     const holder = await worker.cache.open(add());
-    const held = worker.fetcher.start(holder, 0 as BlockIndex, { urgency: 0 });
+    const held = worker.fetcher.start(holder, 0 as BlockIndex, { priority: 0 });
     await cluster.until("the slot is taken", () => order.length === 1);
     const damaged = await worker.cache.open(scrubbed);
     const repairs = Array.from({ length: blocks }, (_, block) =>
-      worker.fetcher.start(damaged, block as BlockIndex, { urgency: scrubUrgency }),
+      worker.fetcher.start(damaged, block as BlockIndex, { priority: scrubPriority }),
     );
     cluster.master.push({ kind: "load", jobId: first, priority: 2, files: [load] });
     await cluster.until("the load waits", () => worker.fetcher.activeFills === 1 + 2 * blocks);

@@ -7,7 +7,7 @@
  * a fixed time, so where a block takes long it is one block.
  */
 
-import { Climb } from "../../base/adaptive-concurrency.ts";
+import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
 import { ClaimLead } from "./lead.ts";
 import type { Participant } from "./participant.ts";
 
@@ -32,13 +32,13 @@ const unevenness = 1.25;
 export class ClaimPace {
   readonly #limits: PaceLimits;
   readonly #lead = new ClaimLead();
-  readonly #climb: Climb;
+  readonly #climb: AdaptiveConcurrency;
   #workers = 1;
   #runBlocks = 1;
 
   constructor(limits: PaceLimits) {
     this.#limits = limits;
-    this.#climb = new Climb(limits.claimsMax, limits.claimsMax);
+    this.#climb = new AdaptiveConcurrency(limits.claimsMax, limits.claimsMax);
   }
 
   /** Blocks that may be claimed at once, if a claim has so many. */

@@ -37,7 +37,7 @@ export type ClaimReport = {
 };
 
 /** What has changed since the version that the asker knew. */
-export type ClaimNews = {
+export type ClaimUpdate = {
   /** Of everything. */
   readonly version: number;
   /** Of the claims alone: what the asker says next time. */

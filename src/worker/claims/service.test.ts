@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import type { SignsOfLife } from "../peers/liveness.ts";
+import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { ClaimService, claimServiceLimits } from "./service.ts";
 import { claimLimits } from "./table.ts";
@@ -31,7 +31,7 @@ test("news wakes all who wait for it but the one who is answered at once, whose 
   } as unknown as Members;
   const clock = new ManualClock();
   const limits = { ...claimServiceLimits, table: claimLimits };
-  const service = new ClaimService({ clock, members, limits, incarnation: "1", signs: {} as SignsOfLife });
+  const service = new ClaimService({ clock, members, limits, incarnation: "1", signs: {} as Liveness });
   const { signal } = new AbortController();
   const ask = (asked: ClaimRequest): Promise<ClaimReply> => service.report(file, asked, signal);
   await ask(question(a, {}, {}));

@@ -10,7 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { hashText } from "../../base/rendezvous.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { SignsOfLife } from "../peers/liveness.ts";
+import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type ClaimLimits, ClaimTable } from "./table.ts";
@@ -60,7 +60,7 @@ export class ClaimService {
   readonly #members: Members;
   readonly #limits: ClaimServiceLimits;
   readonly #incarnation: string;
-  readonly #signs: SignsOfLife;
+  readonly #signs: Liveness;
   readonly #looks = new Set<Promise<void>>();
   readonly #looking = new Set<WorkerId>();
   readonly #tables = new Map<FileVersionId, Entry>();
@@ -73,7 +73,7 @@ export class ClaimService {
     readonly members: Members;
     readonly limits: ClaimServiceLimits;
     readonly incarnation: string;
-    readonly signs: SignsOfLife;
+    readonly signs: Liveness;
   }) {
     this.#clock = options.clock;
     this.#members = options.members;

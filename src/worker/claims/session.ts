@@ -10,7 +10,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import type { SignsOfLife } from "../peers/liveness.ts";
+import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { coordinatorBlock } from "./service.ts";
 import { ClaimView } from "./view.ts";
@@ -60,7 +60,7 @@ export type ClaimSessionDependencies = {
   readonly isStarted: (block: BlockIndex) => boolean;
   /** Asks a coordinator, this worker included. */
   readonly ask: (worker: WorkerId, request: ClaimRequest, signal: AbortSignal) => Promise<ClaimReply>;
-  readonly signs: SignsOfLife;
+  readonly signs: Liveness;
   /** It takes no part, and only asks who brings in what; over as soon as nobody loads the file. */
   readonly asks?: boolean;
   /** Workers that hold some of the file, and what. */

@@ -15,7 +15,7 @@ import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ClaimLateness } from "./lateness.ts";
 import { ClaimPace, type PaceLimits } from "./pace.ts";
 import { newParticipant, noteProgress, type Participant } from "./participant.ts";
-import type { ClaimNews, ClaimReport } from "./report.ts";
+import type { ClaimReport, ClaimUpdate } from "./report.ts";
 import { judge, type LagLimits, leaveLateOnesApart, ringOf } from "./ring.ts";
 import type { RingPlan } from "./route.ts";
 import { ClaimWaits } from "./waits.ts";
@@ -235,7 +235,7 @@ export class ClaimTable {
   }
 
   /** What was claimed after the asker's version of the claims; 0: everything. */
-  news(since: number): ClaimNews {
+  news(since: number): ClaimUpdate {
     const runs: [number, number, WorkerId][] = [];
     const seen = new Set<number>();
     for (let at = since; at < this.#log.length; at++) {
@@ -378,11 +378,11 @@ export class ClaimTable {
     }
   }
 
-  #lost(block: number, claimant: WorkerId, asker: Participant, nowMs: number): void {
+  #lost(block: number, claimant: WorkerId, requester: Participant, nowMs: number): void {
     if (block >= this.blockCount || this.#owners[block] !== claimant) return;
     const owner = this.#participants.get(claimant);
     if (owner === undefined) return;
-    if (owner === asker) return this.#giveBack(block, owner);
+    if (owner === requester) return this.#giveBack(block, owner);
     // Of the silent it is known, and the others report, so they live. For a while that may be an accident.
     const sinceMs = this.#complaints.get(block) ?? nowMs;
     this.#complaints.set(block, sinceMs);
@@ -391,7 +391,7 @@ export class ClaimTable {
     owner.have.delete(block as BlockIndex);
     const holder = this.#holder(block);
     if (holder !== undefined) this.#setOwner(block, holder.worker);
-    else this.#claim(block, asker, nowMs, isClaimed ? owner : undefined);
+    else this.#claim(block, requester, nowMs, isClaimed ? owner : undefined);
   }
 
   #holder(block: number): Participant | undefined {

@@ -1,7 +1,7 @@
 /** What one worker knows of the claims on a file version that it loads; pure. May be behind its coordinator at any time. */
 
 import type { WorkerId } from "../../base/ids.ts";
-import type { ClaimNews } from "./report.ts";
+import type { ClaimUpdate } from "./report.ts";
 import { claimRoute, type RingPlan } from "./route.ts";
 
 export class ClaimView {
@@ -92,7 +92,7 @@ export class ClaimView {
   }
 
   /** `table`: which one the news are of; those of another one than before take the place of all that was known. */
-  learn(table: string, news: ClaimNews): void {
+  learn(table: string, news: ClaimUpdate): void {
     if (this.#table !== table) {
       this.#table = table;
       this.#claimsVersion = 0;

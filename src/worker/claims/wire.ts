@@ -5,7 +5,7 @@ import { Compile } from "typebox/schema";
 import { BlockBitmap } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Count, Type, WorkerIdSchema } from "../../base/schema.ts";
-import type { ClaimNews, ClaimReport } from "./report.ts";
+import type { ClaimReport, ClaimUpdate } from "./report.ts";
 
 /** Blocks named in one report. */
 const listedMax = 1024;
@@ -110,7 +110,7 @@ export function reportOf(asked: ClaimRequest, table: string, blockCount: number)
   };
 }
 
-export function replyOf(table: string, news: ClaimNews, gapMs: number): ClaimReply {
+export function replyOf(table: string, news: ClaimUpdate, gapMs: number): ClaimReply {
   const workers = [...new Set(news.claims.map(([, , claimant]) => claimant))];
   return {
     table,
@@ -128,7 +128,7 @@ export function replyOf(table: string, news: ClaimNews, gapMs: number): ClaimRep
   };
 }
 
-export function newsOf(reply: ClaimReply): ClaimNews {
+export function newsOf(reply: ClaimReply): ClaimUpdate {
   const { version, claimsVersion, claims, workers, waits, ring, rings, feeders, outside, run } = reply;
   return {
     version,

@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { EgressBudget } from "../../base/egress/budget.ts";
-import { defaultTable, Prices, type Spot } from "../../base/egress/prices.ts";
+import { defaultTable, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { loadUrgency } from "../slots.ts";
+import { loadPriority } from "../slots.ts";
 import { Allowances, allowanceLimits } from "./allowances.ts";
 
-const [store, self] = ["aws/us-east-1", "gcp/us-central1"] as unknown as readonly [Spot, Spot];
+const [store, self] = ["aws/us-east-1", "gcp/us-central1"] as unknown as readonly [PriceLocation, PriceLocation];
 const budget: EgressBudget = {
   ...{ name: "all", path: "/" as Path, from: "*", to: "*", per: "month", unit: "bytes", limit: 1e9 },
   ...{ hard: true, readers: "refuse" },
@@ -25,7 +25,7 @@ function begin(): { readonly clock: ManualClock; readonly allowances: Allowances
 
 function enter(allowances: Allowances, read: object, bytes: number): Promise<() => void> {
   const { signal } = new AbortController();
-  const entering = allowances.enter({ file, from: store, bytes, read, urgency: () => loadUrgency(5), signal });
+  const entering = allowances.enter({ file, from: store, bytes, read, priority: () => loadPriority(5), signal });
   return entering ?? assert.fail("the budget concerns all");
 }
 

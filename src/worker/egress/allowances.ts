@@ -10,12 +10,12 @@ import {
   countsFor,
   type EgressBudget,
 } from "../../base/egress/budget.ts";
-import type { PriceView, Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation, PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
-import { readerUrgency, type Urgency } from "../slots.ts";
+import { type Priority, readerPriority } from "../slots.ts";
 
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
@@ -40,7 +40,7 @@ export const allowanceLimits: AllowanceLimits = {
 export type AllowancesDependencies = {
   readonly clock: Clock;
   readonly prices: PriceView;
-  readonly self: Spot;
+  readonly self: PriceLocation;
   readonly mountPath: (id: CountedFile["mountId"]) => string;
   readonly limits: AllowanceLimits;
   /** The masters are to be asked soon. */
@@ -72,18 +72,18 @@ type Account = {
 /** Which of all accounts a movement counts for. */
 type Found = {
   readonly all: readonly Account[];
-  readonly from: Spot;
-  readonly to: Spot;
+  readonly from: PriceLocation;
+  readonly to: PriceLocation;
   readonly accounts: readonly Account[];
 };
 
 export type Entry = {
   readonly file: CountedFile;
-  readonly from: Spot;
+  readonly from: PriceLocation;
   readonly bytes: number;
   /** What `moved` names the read by. */
   readonly read: object;
-  readonly urgency: () => Urgency;
+  readonly priority: () => Priority;
   readonly signal: AbortSignal;
 };
 
@@ -117,7 +117,7 @@ export class Allowances {
   }
 
   /** Whether reads of the file from there count for a hard budget. */
-  concerns(file: CountedFile, from: Spot): boolean {
+  concerns(file: CountedFile, from: PriceLocation): boolean {
     return this.#accounts.length > 0 && this.#of(file, from, this.#deps.self).length > 0;
   }
 
@@ -130,7 +130,7 @@ export class Allowances {
   }
 
   /** Bytes have moved; `read`: of a read that has entered. */
-  moved(file: CountedFile, from: Spot, to: Spot, bytes: number, read?: object): void {
+  moved(file: CountedFile, from: PriceLocation, to: PriceLocation, bytes: number, read?: object): void {
     if (this.#accounts.length === 0) return;
     for (const account of this.#of(file, from, to)) {
       const amount = this.#amount(account, from, to, bytes);
@@ -192,14 +192,14 @@ export class Allowances {
     this.#wake();
   }
 
-  async #enter({ file, from, bytes, read, urgency, signal }: Entry): Promise<() => void> {
+  async #enter({ file, from, bytes, read, priority, signal }: Entry): Promise<() => void> {
     const { clock, limits, self, onDemand } = this.#deps;
     const deadlineMs = clock.monotonicMs() + limits.patienceMs;
     for (;;) {
       const accounts = this.#of(file, from, self);
       const nowMs = clock.monotonicMs();
       const short = accounts.filter((account) => this.#freeOf(account) < this.#amount(account, from, self, bytes));
-      const goesOn = urgency() === readerUrgency && short.every(({ budget }) => budget.readers === "continue");
+      const goesOn = priority() === readerPriority && short.every(({ budget }) => budget.readers === "continue");
       if (short.length === 0 || goesOn) return this.#reserve(accounts, read, from, bytes);
       for (const { budget, refusal } of short) {
         if (refusal !== undefined && nowMs - refusal.atMs < limits.refusedMs)
@@ -223,7 +223,7 @@ export class Allowances {
     }
   }
 
-  #reserve(accounts: readonly Account[], key: object, from: Spot, bytes: number): () => void {
+  #reserve(accounts: readonly Account[], key: object, from: PriceLocation, bytes: number): () => void {
     const reads = accounts.map((account) => {
       const read: Read = { left: this.#amount(account, from, this.#deps.self, bytes) };
       account.reads.set(key, read);
@@ -245,7 +245,7 @@ export class Allowances {
   }
 
   /** Asked for each piece that comes. */
-  #of(file: CountedFile, from: Spot, to: Spot): readonly Account[] {
+  #of(file: CountedFile, from: PriceLocation, to: PriceLocation): readonly Account[] {
     const last = this.#last.get(file);
     if (last?.all === this.#accounts && last.from === from && last.to === to) return last.accounts;
     const accounts = this.#find(file, from, to);
@@ -253,13 +253,13 @@ export class Allowances {
     return accounts;
   }
 
-  #find({ mountId, path }: CountedFile, from: Spot, to: Spot): readonly Account[] {
+  #find({ mountId, path }: CountedFile, from: PriceLocation, to: PriceLocation): readonly Account[] {
     const directory = path.slice(0, Math.max(1, path.lastIndexOf("/")));
     const moved = { directory, mount: this.#deps.mountPath(mountId), from, to };
     return this.#accounts.filter(({ budget }) => countsFor(budget, moved));
   }
 
-  #amount({ budget }: Account, from: Spot, to: Spot, bytes: number): number {
+  #amount({ budget }: Account, from: PriceLocation, to: PriceLocation, bytes: number): number {
     const { current } = this.#deps.prices;
     return amountOf(budget, { bytes, microDollars: (bytes / 1000) * current.dollarsPerGb(from, to) });
   }

@@ -16,7 +16,7 @@ const headerBytes = 18;
 const checkedFrom = 12;
 const magic = 0x48504547;
 
-export class EgressBook {
+export class EgressStore {
   readonly #file: DiskFile | undefined;
   readonly #logger: Logger;
   readonly #onFailed: (error: unknown) => void;
@@ -44,7 +44,7 @@ export class EgressBook {
     path: string,
     logger: Logger,
     onFailed?: (error: unknown) => void,
-  ): Promise<EgressBook> {
+  ): Promise<EgressStore> {
     try {
       const file = await disk.open(path, "open-or-create");
       const { sizeBytes } = await file.stat();
@@ -53,13 +53,13 @@ export class EgressBook {
         await disk.syncDirectory(path.slice(0, Math.max(1, path.lastIndexOf("/"))));
       }
       const copies = [await readCopy(file, 0), await readCopy(file, 1)].filter((copy) => copy !== undefined);
-      return new EgressBook(file, copies.sort((a, b) => b.number - a.number)[0], logger, onFailed);
+      return new EgressStore(file, copies.sort((a, b) => b.number - a.number)[0], logger, onFailed);
     } catch (error) {
       logger.error("what comes from elsewhere is counted in memory only: the count would not outlive a crash", {
         path,
         code: errnoOf(error),
       });
-      return new EgressBook(undefined, undefined, logger);
+      return new EgressStore(undefined, undefined, logger);
     }
   }
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { EgressReport } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
-import { Prices, type Spot } from "../../base/egress/prices.ts";
+import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
@@ -15,20 +15,20 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
-import { EgressBook } from "./book.ts";
+import { EgressStore } from "./book.ts";
 import { EgressMeter, meterLimits } from "./meter.ts";
 
-const self = "gcp/us-central1" as Spot;
-const store = "aws/us-east-1" as Spot;
+const self = "gcp/us-central1" as PriceLocation;
+const store = "aws/us-east-1" as PriceLocation;
 const prices = new Prices({ version: 1, links: [{ from: "aws/*", to: "*", dollarsPerGb: 0.09 }] }, []);
 
 class Life {
-  readonly book: EgressBook;
+  readonly book: EgressStore;
   readonly meter: EgressMeter;
   readonly clock = new ManualClock();
   static wallMs = Date.UTC(2027, 0, 31, 23, 59);
 
-  private constructor(book: EgressBook, name: string) {
+  private constructor(book: EgressStore, name: string) {
     this.book = book;
     const timer: Clock["timer"] = (durationMs, callback) => this.clock.timer(durationMs, callback);
     const clock = { wallMs: () => Life.wallMs, timer } as Clock;
@@ -38,7 +38,7 @@ class Life {
   }
 
   static async begin(disk: Disk, name = "life", onFailed?: (error: unknown) => void): Promise<Life> {
-    return new Life(await EgressBook.open(disk, "/egress", silentLogger, onFailed), name);
+    return new Life(await EgressStore.open(disk, "/egress", silentLogger, onFailed), name);
   }
 
   read(path: string, bytes: number): void {
@@ -62,7 +62,7 @@ test("a report says what moved where, by the price of the time, and is the same 
   const file = fileAt("/m/model/a.safetensors");
   for (let i = 0; i < 1000; i++) meter.moved({ file, from: store, store: true, bytes: 1_000_000 });
   meter.copied(file, 2_000_000_000);
-  meter.moved({ file, from: "gcp/europe-west4" as Spot, store: false, bytes: 5 });
+  meter.moved({ file, from: "gcp/europe-west4" as PriceLocation, store: false, bytes: 5 });
   await meter.uploaded(file, 7);
   const report = await meter.report();
   const about = { hourMs: Date.UTC(2027, 0, 31, 23), mount: "/m", store: "s3://b", directory: "/m/model" };

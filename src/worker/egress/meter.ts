@@ -10,21 +10,21 @@
 
 import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
-import { microDollars, type PriceView, type Spot } from "../../base/egress/prices.ts";
+import { microDollars, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Allowances } from "./allowances.ts";
-import type { EgressBook } from "./book.ts";
+import type { EgressStore } from "./book.ts";
 
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
 export type Movement = {
   readonly file: CountedFile;
   /** An egress domain (`aws/us-east-1`), or the place of a store. */
-  readonly from: Spot;
+  readonly from: PriceLocation;
   /** Whether it came from the under store of the file's mount, and not from a worker elsewhere. */
   readonly store: boolean;
   readonly bytes: number;
@@ -55,13 +55,13 @@ export const meterLimits: MeterLimits = {
 const nameLengthMax = 300;
 
 export type MeterDependencies = {
-  readonly book: EgressBook;
+  readonly book: EgressStore;
   readonly clock: Clock;
   readonly prices: PriceView;
   /** The egress domain of this worker. */
-  readonly self: Spot;
+  readonly self: PriceLocation;
   readonly stores: {
-    spot(id: MountId): Spot;
+    spot(id: MountId): PriceLocation;
     /** Undefined: no master has told of it. */
     mount(id: MountId): { readonly path: string; readonly uri: string } | undefined;
   };
@@ -78,8 +78,8 @@ type Subject = {
   readonly mount: string;
   readonly store: string;
   readonly directory: string;
-  readonly from: Spot;
-  readonly to: Spot;
+  readonly from: PriceLocation;
+  readonly to: PriceLocation;
   readonly way: EgressWay;
   readonly dollarsPerGb: number;
 };
@@ -109,7 +109,7 @@ type Kept = {
 type OpenRead = { readonly row: Row; leftBytes: number };
 
 /** The row that a file's bytes went to last. */
-type Last = { readonly epoch: number; readonly from: Spot; readonly way: EgressWay; readonly row: Row };
+type Last = { readonly epoch: number; readonly from: PriceLocation; readonly way: EgressWay; readonly row: Row };
 
 export class EgressMeter {
   readonly #deps: MeterDependencies;
@@ -311,7 +311,7 @@ export class EgressMeter {
     if (!book.isBroken) for (const row of this.#rows.values()) row.keptBytes = row.writtenBytes;
   }
 
-  #row(file: CountedFile, other: Spot, way: EgressWay): Row {
+  #row(file: CountedFile, other: PriceLocation, way: EgressWay): Row {
     const { clock, prices } = this.#deps;
     const nowMs = clock.wallMs() + this.#aheadMs;
     if (nowMs < this.#hourMs || nowMs >= this.#hourMs + hourMs || prices.current.version !== this.#pricesVersion) {
@@ -326,7 +326,7 @@ export class EgressMeter {
     return row;
   }
 
-  #find({ mountId, path }: CountedFile, other: Spot, way: EgressWay): Row {
+  #find({ mountId, path }: CountedFile, other: PriceLocation, way: EgressWay): Row {
     const { stores, self, prices } = this.#deps;
     const [from, to] = way === "upload" ? [self, other] : [other, self];
     const mount = stores.mount(mountId);

@@ -1,6 +1,6 @@
 /** The sources of a block, one attempt each: a peer, somebody who holds it, the under store. What a failure means is decided by who asked. */
 
-import type { Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId, WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -11,20 +11,20 @@ import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Reception, ReceptionRoom } from "../fill/resources.ts";
-import { OtherPlaces } from "../origin/alternate-paths.ts";
+import type { FillCapacity, FillResources } from "../fill/resources.ts";
+import { AlternatePaths } from "../origin/alternate-paths.ts";
 import { absentBlock, type CutOffDependencies, type Whereabouts, watchCutOff } from "../origin/cut-off.ts";
 import type { OriginShare } from "../origin/share.ts";
 import { changedContent, type OriginDependencies, readOrigin, silentAttemptsMax } from "../origin/source.ts";
-import { QuietFiles, StoodAside } from "../origin/stalled-files.ts";
-import { LateReads } from "../origin/straggler-reads.ts";
+import { StalledFiles, StoodAside } from "../origin/stalled-files.ts";
+import { StragglerReads } from "../origin/straggler-reads.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { SourcePace } from "../peers/source-pace.ts";
-import type { Slots, Urgency } from "../slots.ts";
+import type { Priority, Slots } from "../slots.ts";
 import { fetchFromOutside } from "./cross-region-fetch.ts";
-import type { OutsideSources } from "./cross-region-sources.ts";
+import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
@@ -39,7 +39,7 @@ const receiveBytesMax = 6 * MiB;
 export type SourceEvents = {
   readonly onOriginBlock: (fill: Fill) => void;
   /** `domain`: the other egress domain that it came from. */
-  readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: Spot) => void;
+  readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
   /** A peer's bytes did not match its checksum. */
   readonly onLie: (fill: Fill, worker: WorkerId) => void;
 };
@@ -51,24 +51,24 @@ export type SourceDependencies = {
   readonly peers: PeerClient;
   readonly pace: Pace;
   readonly origin: OriginDependencies;
-  readonly outside: Pick<OutsideSources, "of" | "together">;
+  readonly outside: Pick<CrossRegionSources, "of" | "together">;
   readonly holders: Pick<Holders, "find" | "areSilent">;
   /** Whether the file has no store, so that only other workers can give it. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
   readonly egress: Pick<EgressMeter, "begin" | "moved">;
   readonly allowances: Pick<Allowances, "enter">;
   /** Where the under store of a mount is. */
-  readonly placeOf: (mountId: MountId) => Spot;
-  readonly room: ReceptionRoom;
+  readonly placeOf: (mountId: MountId) => PriceLocation;
+  readonly room: FillCapacity;
   readonly events: SourceEvents;
 };
 
 export class BlockSources {
   readonly #deps: SourceDependencies;
-  readonly #quiet = new QuietFiles();
-  readonly #lateReads = new Map<MountId, LateReads>();
+  readonly #quiet = new StalledFiles();
+  readonly #lateReads = new Map<MountId, StragglerReads>();
   readonly #stuckUntilMs = new Map<WorkerId, number>();
-  readonly #otherPlaces: OtherPlaces;
+  readonly #otherPlaces: AlternatePaths;
   readonly #outsidePace = new SourcePace();
   readonly #cutOff: CutOffDependencies;
   #heardMs = 0;
@@ -86,11 +86,11 @@ export class BlockSources {
       heardMs: () => this.#heardMs,
       cutOffMs: origin.limits.cutOffMs,
     };
-    this.#otherPlaces = new OtherPlaces(dependencies.origin.places ?? (() => Promise.resolve([])));
+    this.#otherPlaces = new AlternatePaths(dependencies.origin.places ?? (() => Promise.resolve([])));
   }
 
   /** Takes the block, or what is missing of it, from a peer. */
-  async fromPeer(reception: Reception, question: PeerQuestion): Promise<void> {
+  async fromPeer(reception: FillResources, question: PeerQuestion): Promise<void> {
     const { members, events, peers } = this.#deps;
     const { fill } = reception;
     const { worker } = question;
@@ -121,9 +121,9 @@ export class BlockSources {
 
   /** Takes claimed blocks that follow each other from a peer. `onBlock` is told of each that is whole and right, and when it is stored. Rejects if not all came. */
   async runFromPeer(
-    receptions: readonly Reception[],
+    receptions: readonly FillResources[],
     question: PeerQuestion,
-    onBlock: (reception: Reception, stored: Promise<void>) => void,
+    onBlock: (reception: FillResources, stored: Promise<void>) => void,
   ): Promise<void> {
     const { members, peers, events } = this.#deps;
     const { worker } = question;
@@ -133,9 +133,9 @@ export class BlockSources {
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
     await this.#ask(fills, address, question, (request, signal) =>
       peers.readRun(request, fills, signal, {
-        onComing: (at) => this.#makeRoom(receptions[at] as Reception, this.#deps.room.peerReads, address),
+        onComing: (at) => this.#makeRoom(receptions[at] as FillResources, this.#deps.room.peerReads, address),
         onBlock: (at, claimed) => {
-          const reception = receptions[at] as Reception;
+          const reception = receptions[at] as FillResources;
           const { fill } = reception;
           const stored = reception.store(this.#checked(fill, worker, claimed));
           fill.asking = undefined;
@@ -149,7 +149,7 @@ export class BlockSources {
   }
 
   /** For bytes from `address`, which is `host:port`. */
-  async #makeRoom(reception: Reception, slots: Slots, address: string): Promise<void> {
+  async #makeRoom(reception: FillResources, slots: Slots, address: string): Promise<void> {
     const { fill } = reception;
     fill.awaitsRoom = true;
     try {
@@ -164,7 +164,7 @@ export class BlockSources {
    * Brings the block into this domain: from its under store, or from another domain where that is cheaper. `signal`: ends this attempt; what has come
    * stays.
    */
-  async fromOutside(reception: Reception, signal?: AbortSignal): Promise<void> {
+  async fromOutside(reception: FillResources, signal?: AbortSignal): Promise<void> {
     const { fill } = reception;
     const { signal: end } = this.#deps.room;
     const attempt = new AbortController();
@@ -182,7 +182,7 @@ export class BlockSources {
     }
   }
 
-  async #fromSources(reception: Reception, signal: AbortSignal): Promise<void> {
+  async #fromSources(reception: FillResources, signal: AbortSignal): Promise<void> {
     const { fill } = reception;
     if (this.#deps.isNowhereElse(fill.file) && (await this.#fromBusyHolder(reception, signal))) return;
     const sources = await this.#deps.outside.of(fill.file, fill.block);
@@ -206,7 +206,7 @@ export class BlockSources {
    * Who holds the block and did not give it, or any answer, may have had too much to do: where no store gives it instead, that is waited for. False: nobody here
    * holds the file as far as masters know, or all of them failed for too long.
    */
-  async #fromBusyHolder(reception: Reception, signal: AbortSignal): Promise<boolean> {
+  async #fromBusyHolder(reception: FillResources, signal: AbortSignal): Promise<boolean> {
     const { clock, holders } = this.#deps;
     const { fill } = reception;
     for (const endMs = clock.monotonicMs() + busyPatienceMs; clock.monotonicMs() < endMs; ) {
@@ -232,7 +232,7 @@ export class BlockSources {
     return { domain: members.domain, away, hasMaster: origin.hasMaster(), store };
   }
 
-  async #fromOrigin(reception: Reception, signal: AbortSignal): Promise<void> {
+  async #fromOrigin(reception: FillResources, signal: AbortSignal): Promise<void> {
     const { file } = reception.fill;
     for (;;) {
       const place = file.descriptor;
@@ -246,7 +246,7 @@ export class BlockSources {
     }
   }
 
-  async #fromPlace(reception: Reception, both: AbortSignal): Promise<void> {
+  async #fromPlace(reception: FillResources, both: AbortSignal): Promise<void> {
     const { fill } = reception;
     // By mount: an under store that hangs keeps its own slots only.
     const share = this.#deps.origin.shares.of(fill.file.descriptor.mountId);
@@ -264,15 +264,15 @@ export class BlockSources {
   }
 
   /** Undefined, or what to call when the read is over. Rejects when a budget does not let it begin. */
-  #enter(fill: Fill, from: Spot, signal: AbortSignal): Promise<() => void> | undefined {
+  #enter(fill: Fill, from: PriceLocation, signal: AbortSignal): Promise<() => void> | undefined {
     const { file, filledBytes, length } = fill;
     const bytes = length - filledBytes;
-    const urgency = (): Urgency => fill.urgency;
-    return this.#deps.allowances.enter({ file: file.descriptor, from, bytes, read: fill, urgency, signal });
+    const priority = (): Priority => fill.priority;
+    return this.#deps.allowances.enter({ file: file.descriptor, from, bytes, read: fill, priority, signal });
   }
 
   /** What is missing of the block is about to come. Resolves when it may, with what to call when the read is over. */
-  async #beginCount(fill: Fill, from: Spot, store: boolean): Promise<() => void> {
+  async #beginCount(fill: Fill, from: PriceLocation, store: boolean): Promise<() => void> {
     const { file, filledBytes, length, aheadBytes } = fill;
     // What comes behind it by the same request may be on this machine before it is read.
     const bytes = length - filledBytes + (store ? Math.min(aheadBytes, receiveBytesMax) : 0);
@@ -285,7 +285,7 @@ export class BlockSources {
   }
 
   /** False: nothing came, and the read made room for others. */
-  async #fromStore(reception: Reception, share: OriginShare, both: AbortSignal): Promise<boolean> {
+  async #fromStore(reception: FillResources, share: OriginShare, both: AbortSignal): Promise<boolean> {
     const { fill } = reception;
     share.want();
     await reception.takeSlot(share.slots);
@@ -296,7 +296,7 @@ export class BlockSources {
   }
 
   /** How long the file's under store may give nothing before it is given up, all attempts together. */
-  async silenceMs({ fill }: Reception): Promise<number> {
+  async silenceMs({ fill }: FillResources): Promise<number> {
     const { underStore, limits } = this.#deps.origin;
     // Whoever cannot open it learns so when it reads there.
     const store = await underStore(fill.file.descriptor.mountId).catch(() => undefined);
@@ -304,10 +304,10 @@ export class BlockSources {
   }
 
   /** False: nothing came, and the read made room for others. */
-  async #readOrigin(reception: Reception, signal: AbortSignal): Promise<boolean> {
+  async #readOrigin(reception: FillResources, signal: AbortSignal): Promise<boolean> {
     const { fill } = reception;
     const { mountId } = fill.file.descriptor;
-    const late = this.#lateReads.get(mountId) ?? new LateReads();
+    const late = this.#lateReads.get(mountId) ?? new StragglerReads();
     this.#lateReads.set(mountId, late);
     const patience = {
       late,

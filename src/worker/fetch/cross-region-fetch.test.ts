@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
@@ -9,10 +9,10 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
 import { Members } from "../peers/members.ts";
 import { SourcePace } from "../peers/source-pace.ts";
-import { loadUrgency } from "../slots.ts";
+import { loadPriority } from "../slots.ts";
 import { fetchFromOutside } from "./cross-region-fetch.ts";
 
-const east = "aws/east" as Spot;
+const east = "aws/east" as PriceLocation;
 const holders = ["h1", "h2"] as unknown as readonly WorkerId[];
 const file = {
   ...{ id: "1-1" as FileVersionId, blockCount: 1, blockLength: () => 10 },
@@ -30,7 +30,7 @@ async function fetched(answer: (source: WorkerId | "origin", times: number) => H
   };
   const fill = {
     ...({ file, block: 0 as BlockIndex, phase: "filling", filledBytes: 0, awaitsRoom: false } as const),
-    ...{ urgency: loadUrgency(5), waits: new DomainWaits() },
+    ...{ priority: loadPriority(5), waits: new DomainWaits() },
   };
   const fetching = fetchFromOutside(
     { fill, isCrowding: false, giveUp: () => {} },

@@ -6,17 +6,17 @@
  * other, and never in a circle: see `peers/domain-waits.ts`. Whoever waits takes up no slot and no buffer.
  */
 
-import type { Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Fill } from "../fill/fill.ts";
-import { giverOf } from "../peers/block-chains.ts";
+import { upstreamOf } from "../peers/block-chains.ts";
 import type { DomainWaits } from "../peers/domain-waits.ts";
 import type { Members } from "../peers/members.ts";
 import type { SourcePace } from "../peers/source-pace.ts";
-import { readerUrgency } from "../slots.ts";
+import { readerPriority } from "../slots.ts";
 import type { OutsideFile, OutsideSource } from "./cross-region-sources.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
@@ -51,7 +51,7 @@ const askAgain = new HeadpondError("cancelled", "another domain gave nothing for
 const slow = new HeadpondError("cancelled", "others give blocks much faster than this domain");
 
 /** What is needed of a fill and its reception: simulations have others than the worker. */
-export type OutsideFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "urgency"> & {
+export type OutsideFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "priority"> & {
   readonly file: OutsideFile;
   readonly waits: DomainWaits;
 };
@@ -83,7 +83,7 @@ export async function fetchFromOutside(reception: OutsideReception, given: Outsi
     if (fill.filledBytes > filledBytes) hopefulMs = clock.monotonicMs();
     // All may be away because this region is. A reader is told; for a load what has come is worth the wait.
     const isHopeful = error.retryable && clock.monotonicMs() - hopefulMs < loadPatienceMs;
-    if (fill.urgency === readerUrgency || !isHopeful) throw error;
+    if (fill.priority === readerPriority || !isHopeful) throw error;
     makeRoom(reception);
     await clock.sleep(roundMs, signal);
   }
@@ -141,7 +141,7 @@ function isFinal(error: HeadpondError): boolean {
   return error.details?.["gone"] === true || !error.retryable;
 }
 
-type Domain = { readonly from: Spot; readonly holders: readonly WorkerId[] };
+type Domain = { readonly from: PriceLocation; readonly holders: readonly WorkerId[] };
 
 async function fromDomain(
   reception: OutsideReception,
@@ -152,7 +152,7 @@ async function fromDomain(
   const { file, block } = fill;
   const { workersMax, patienceMs } = outsideFetchLimits;
   const failed = new Set<WorkerId>();
-  let giver: WorkerId | undefined;
+  let upstream: WorkerId | undefined;
   let lastError: HeadpondError | undefined;
   let hopefulMs = clock.monotonicMs();
   // Others may find out first that the domain is away.
@@ -160,7 +160,7 @@ async function fromDomain(
   for (let nowMs = hopefulMs; failed.size < workersMax && nowMs - hopefulMs < patienceMs; nowMs = clock.monotonicMs()) {
     if (!wasAway && pace.isPassedOver(from, nowMs)) break;
     const known = holders.length > 0 ? holders : members.orderIn(from, file.id, block);
-    const sentTo = giver;
+    const sentTo = upstream;
     const worker = sentTo ?? known.find((one) => !failed.has(one) && !members.isSuspected(one));
     if (worker === undefined) break;
     const { filledBytes } = fill;
@@ -179,7 +179,7 @@ async function fromDomain(
       return;
     } catch (thrown) {
       if (signal.aborted || fill.phase !== "filling" || thrown === circle) throw thrown;
-      giver = undefined;
+      upstream = undefined;
       if (fill.filledBytes !== filledBytes) hopefulMs = clock.monotonicMs();
       if (thrown === askAgain) {
         // Only who brings the block in there can tell whom he waits for: he may have been cut off for a moment.
@@ -188,9 +188,9 @@ async function fromDomain(
         continue;
       }
       const error = toHeadpondError(thrown);
-      const next = giverOf(error);
+      const next = upstreamOf(error);
       const retryAfterMs = error.details?.["retryAfterMs"];
-      if (next !== undefined && !failed.has(next)) giver = next;
+      if (next !== undefined && !failed.has(next)) upstream = next;
       else if (typeof retryAfterMs === "number") await clock.sleep(Math.min(retryAfterMs, 1000), signal);
       else if (sentTo !== undefined || holders.length > 0 || workerCodes.has(error.code)) failed.add(worker);
       else throw error;

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { BlockBitmap } from "../../base/blocks.ts";
-import { type LinkPrice, Prices, type Spot } from "../../base/egress/prices.ts";
+import { type LinkPrice, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Members } from "../peers/members.ts";
-import { type OutsideFile, OutsideSources } from "./cross-region-sources.ts";
+import { CrossRegionSources, type OutsideFile } from "./cross-region-sources.ts";
 
 const file: OutsideFile = {
   id: "1-1" as FileVersionId,
@@ -30,12 +30,12 @@ function sources(
   const blocks = new BlockBitmap(8);
   for (const block of [0, 1, 2, 3] as BlockIndex[]) blocks.add(block);
   let questions = 0;
-  const outside = new OutsideSources({
+  const outside = new CrossRegionSources({
     hasStore: () => true,
     members,
     prices: { current: new Prices({ version: 1, links }, []) },
-    placeOf: () => "store/s" as Spot,
-    loading: { of: () => loading as readonly Spot[], hear: () => {} },
+    placeOf: () => "store/s" as PriceLocation,
+    loading: { of: () => loading as readonly PriceLocation[], hear: () => {} },
     heldElsewhere: async () => {
       questions++;
       return new Map(holders.map((holder) => [holder as WorkerId, blocks]));

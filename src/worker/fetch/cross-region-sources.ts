@@ -4,7 +4,7 @@
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
-import type { Prices, Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { sourcesOfBlock } from "../../base/egress/routes.ts";
 import type { BlockIndex, MountId, WorkerId } from "../../base/ids.ts";
 import { hashText } from "../../base/rendezvous.ts";
@@ -13,7 +13,7 @@ import type { LoadingDomains } from "../peers/loading-domains.ts";
 import type { Members } from "../peers/members.ts";
 
 export type OutsideSource = {
-  readonly from: Spot | "origin";
+  readonly from: PriceLocation | "origin";
   /** Workers there that hold the block; empty: it is brought in there, too. */
   readonly holders: readonly WorkerId[];
 };
@@ -26,7 +26,7 @@ export type OutsideSourcesDependencies = {
   readonly members: Members;
   readonly prices: { readonly current: Prices };
   /** Where the under store of a mount is. */
-  readonly placeOf: (mountId: MountId) => Spot;
+  readonly placeOf: (mountId: MountId) => PriceLocation;
   /** Whether there is one. */
   readonly hasStore: (mountId: MountId) => boolean;
   readonly loading: Pick<LoadingDomains, "of" | "hear">;
@@ -37,7 +37,7 @@ export type OutsideSourcesDependencies = {
 export const origin: OutsideSource = { from: "origin", holders: [] };
 const onlyOrigin = [origin];
 
-export class OutsideSources {
+export class CrossRegionSources {
   readonly #deps: OutsideSourcesDependencies;
 
   constructor(dependencies: OutsideSourcesDependencies) {
@@ -71,7 +71,7 @@ export class OutsideSources {
     const tree =
       domains.length > 1 ? sourcesOfBlock({ to, domains, origin: store, block, prices: current }) : ["origin" as const];
     const holders = await this.#holders(file, block);
-    const cost = (from: Spot | "origin"): number => current.dollarsPerGb(from === "origin" ? store : from, to);
+    const cost = (from: PriceLocation | "origin"): number => current.dollarsPerGb(from === "origin" ? store : from, to);
     const [first = "origin"] = tree;
     // What is held need not be waited for, and costs nobody else anything.
     const held = [...holders.keys()].filter((from) => cost(from) <= cost("origin"));
@@ -90,7 +90,7 @@ export class OutsideSources {
    * The domain that reads a small file from its under store for all that load it together, and gives it to them: ours, unless it comes cheaper from another one. All who
    * have heard the same say the same.
    */
-  readerOf(file: OutsideFile): Spot {
+  readerOf(file: OutsideFile): PriceLocation {
     const { members, prices, placeOf, loading } = this.#deps;
     const { domain: to } = members;
     const domains = loading.of(file.id);
@@ -108,16 +108,16 @@ export class OutsideSources {
   }
 
   /** Whether the file comes from that domain for no more than from its under store, which costs something. */
-  isCheap(file: OutsideFile, from: Spot): boolean {
+  isCheap(file: OutsideFile, from: PriceLocation): boolean {
     const { members, prices, placeOf } = this.#deps;
     const { current } = prices;
     const originCost = current.dollarsPerGb(placeOf(file.descriptor.mountId), members.domain);
     return originCost > 0 && current.dollarsPerGb(from, members.domain) <= originCost;
   }
 
-  async #holders(file: OutsideFile, block: BlockIndex): Promise<ReadonlyMap<Spot, readonly WorkerId[]>> {
+  async #holders(file: OutsideFile, block: BlockIndex): Promise<ReadonlyMap<PriceLocation, readonly WorkerId[]>> {
     const { members, heldElsewhere } = this.#deps;
-    const byDomain = new Map<Spot, WorkerId[]>();
+    const byDomain = new Map<PriceLocation, WorkerId[]>();
     for (const [worker, blocks] of await heldElsewhere(file)) {
       const domain = members.domainOf(worker);
       if (domain === undefined || !blocks.has(block)) continue;

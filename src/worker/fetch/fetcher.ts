@@ -16,21 +16,21 @@ import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import { type FillBuffers, warmKey } from "../fill/buffers.ts";
 import { Fill } from "../fill/fill.ts";
-import { Reception, type ReceptionLimits, ReceptionRoom } from "../fill/resources.ts";
+import { FillCapacity, type FillLimits, FillResources } from "../fill/resources.ts";
 import { changedContent, type OriginDependencies } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
-import { readerUrgency, type Urgency } from "../slots.ts";
+import { type Priority, readerPriority } from "../slots.ts";
 import { BlockSources, type SourceDependencies, type SourceEvents } from "./block-sources.ts";
 import { fetchClaimed, fetchRun } from "./claimed-fetch.ts";
-import type { OutsideSources } from "./cross-region-sources.ts";
+import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
 import { OwnedFetch } from "./owned-fetch.ts";
 import type { PeerClient } from "./peer-client.ts";
 
-export type FetcherLimits = ReceptionLimits & {
+export type FetcherLimits = FillLimits & {
   /** Sources tried for one block before it counts as not to be had now. */
   readonly sourcesMax: number;
   /** How long a worker waits for a list of workers that a peer has and it has not. */
@@ -99,7 +99,7 @@ export type FetcherDependencies = {
   readonly claims: FileClaims;
   readonly peers: PeerClient;
   readonly origin: OriginDependencies;
-  readonly outside: OutsideSources;
+  readonly outside: CrossRegionSources;
   readonly egress: SourceDependencies["egress"];
   readonly allowances: Pick<Allowances, "enter" | "concerns">;
   readonly placeOf: SourceDependencies["placeOf"];
@@ -112,7 +112,7 @@ export type FetcherDependencies = {
 };
 
 export type FetchOptions = {
-  readonly urgency: Urgency;
+  readonly priority: Priority;
   /** Workers that the asker found dead. */
   readonly after?: ReadonlySet<WorkerId>;
   /** Other egress domains that wait for the block. */
@@ -121,7 +121,7 @@ export type FetchOptions = {
 
 /** How a block of a run comes: it has come with others, and is being stored; or by itself, and then not from this neighbour first. */
 type Way = { readonly stored?: Promise<void>; readonly passOver?: WorkerId | undefined };
-type Turn = PromiseWithResolvers<Way> & { readonly reception: Reception };
+type Turn = PromiseWithResolvers<Way> & { readonly reception: FillResources };
 
 export class Fetcher {
   /** Who gets blocks from here through whom. */
@@ -134,7 +134,7 @@ export class Fetcher {
   readonly #askOwners = new Map<Fill, { readonly attempt: AbortController; readonly sinceMs: number }>();
   readonly #running = new Set<Promise<void>>();
   readonly #closing = new AbortController();
-  readonly #room: ReceptionRoom;
+  readonly #room: FillCapacity;
   readonly #sources: BlockSources;
   readonly #owned: OwnedFetch;
   readonly #groups: GroupFetch;
@@ -147,7 +147,7 @@ export class Fetcher {
   constructor(dependencies: FetcherDependencies) {
     this.#deps = dependencies;
     const { buffers, limits } = dependencies;
-    this.#room = new ReceptionRoom(buffers, limits, this.#closing.signal);
+    this.#room = new FillCapacity(buffers, limits, this.#closing.signal);
     this.#sources = new BlockSources({ ...dependencies, room: this.#room });
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
     this.#owned = new OwnedFetch({
@@ -223,7 +223,7 @@ export class Fetcher {
    */
   start(file: CachedFile, block: BlockIndex, options: FetchOptions): Fill {
     return this.#begin(file, block, options, (fill) =>
-      this.#run(fill, () => this.#receive(new Reception(fill, this.#room))),
+      this.#run(fill, () => this.#receive(new FillResources(fill, this.#room))),
     );
   }
 
@@ -236,7 +236,7 @@ export class Fetcher {
     const run: Turn[] = [];
     const fills = blocks.map((block) =>
       this.#begin(file, block, options, (fill) => {
-        const turn = { reception: new Reception(fill, this.#room), ...Promise.withResolvers<Way>() };
+        const turn = { reception: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
         run.push(turn);
         return this.#run(fill, () => this.#receiveInTurn(turn));
       }),
@@ -251,17 +251,17 @@ export class Fetcher {
     const running = this.#fills.get(key);
     if (running !== undefined && running.file === file) {
       running.waits.add(options.waiting ?? [], this.#deps.members.domain);
-      if (options.urgency < running.urgency) {
-        running.urgency = options.urgency;
+      if (options.priority < running.priority) {
+        running.priority = options.priority;
         // Only a reader does not wait: a load wants them one after the other, too.
-        if (options.urgency === readerUrgency) this.#waiting.get(running)?.();
+        if (options.priority === readerPriority) this.#waiting.get(running)?.();
       }
       return running;
     }
     const fill = new Fill({
       file,
       block,
-      urgency: options.urgency,
+      priority: options.priority,
       ...(options.after ? { after: options.after } : {}),
     });
     fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
@@ -355,7 +355,7 @@ export class Fetcher {
    * Who of this domain a worker of another one is to ask for the block: whoever brings it in for a load, or holds it. Undefined: nobody that is known, or one of those
    * that the asker did not reach.
    */
-  async giverElsewhere(
+  async upstreamElsewhere(
     file: CachedFile,
     block: BlockIndex,
     skipped: ReadonlySet<WorkerId>,
@@ -431,7 +431,7 @@ export class Fetcher {
     }
   }
 
-  async #receive(reception: Reception, passOver?: WorkerId): Promise<void> {
+  async #receive(reception: FillResources, passOver?: WorkerId): Promise<void> {
     const { fill } = reception;
     await this.#groups.underWay(fill.file);
     try {
@@ -500,7 +500,7 @@ export class Fetcher {
   }
 
   /** False: it was damaged, and is no longer present. */
-  async #fromDisk(reception: Reception): Promise<boolean> {
+  async #fromDisk(reception: FillResources): Promise<boolean> {
     const { file, block } = reception.fill;
     await reception.takeSlot(this.#room.diskReads);
     const buffer = await reception.takeBuffer();
@@ -516,7 +516,7 @@ export class Fetcher {
   }
 
   /** False: the block has become our claim. */
-  async #fromOwners(reception: Reception): Promise<boolean> {
+  async #fromOwners(reception: FillResources): Promise<boolean> {
     const { fill } = reception;
     const attempt = new AbortController();
     this.#askOwners.set(fill, { attempt, sinceMs: this.#deps.clock.monotonicMs() });
@@ -532,7 +532,7 @@ export class Fetcher {
     }
   }
 
-  async #fromSources(reception: Reception, passOver?: WorkerId): Promise<void> {
+  async #fromSources(reception: FillResources, passOver?: WorkerId): Promise<void> {
     const { members, limits, logger, clock, claims } = this.#deps;
     const { fill } = reception;
     const { signal } = this.#closing;

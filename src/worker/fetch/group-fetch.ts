@@ -6,7 +6,7 @@
  * finds out why.
  */
 
-import type { Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -19,7 +19,7 @@ import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { OriginShares } from "../origin/shares.ts";
 import type { Members } from "../peers/members.ts";
-import type { OutsideSources } from "./cross-region-sources.ts";
+import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { GroupRequest } from "./peer-client.ts";
 
 export type GroupFetchDependencies = {
@@ -38,10 +38,10 @@ export type GroupFetchDependencies = {
     ids: readonly FileVersionId[],
   ) => Promise<ReadonlyMap<FileVersionId, readonly WorkerId[]> | undefined>;
   /** Whether the file has to come by itself, or does already. */
-  readonly outside: Pick<OutsideSources, "isCheap" | "readerOf">;
+  readonly outside: Pick<CrossRegionSources, "isCheap" | "readerOf">;
   readonly egress: Pick<EgressMeter, "begin" | "moved">;
   readonly allowances: Pick<Allowances, "concerns">;
-  readonly placeOf: (mountId: MountId) => Spot;
+  readonly placeOf: (mountId: MountId) => PriceLocation;
   readonly comesAlone: (file: CachedFile) => boolean;
   readonly onBlock: (source: "origin" | "peer" | "region", file: CachedFile) => void;
   /** Ends everything. */
@@ -146,9 +146,9 @@ export class GroupFetch {
       const all = held.get(file.id) ?? [];
       const others = all.filter((id) => id !== members.self && members.isInDomain(id));
       const holder = others.find((id) => !members.isSuspected(id));
-      const giver = others.length > 0 || isElsewhere ? undefined : this.#giverElsewhere(file, all);
+      const upstream = others.length > 0 || isElsewhere ? undefined : this.#upstreamElsewhere(file, all);
       if (holder !== undefined) addTo(fromHolders, holder, file);
-      else if (giver !== undefined) addTo(fromElsewhere, giver, file);
+      else if (upstream !== undefined) addTo(fromElsewhere, upstream, file);
       else if (others.length === 0) addTo(fromMounts, file.descriptor.mountId, file);
     }
     for (const [worker, theirs] of fromElsewhere) this.#beginElsewhere(worker, theirs);
@@ -159,7 +159,7 @@ export class GroupFetch {
   }
 
   /** Who holds the file in another domain, or is to bring it in there for all; undefined: it comes from its under store. */
-  #giverElsewhere(file: CachedFile, holders: readonly WorkerId[]): WorkerId | undefined {
+  #upstreamElsewhere(file: CachedFile, holders: readonly WorkerId[]): WorkerId | undefined {
     const { members, outside } = this.#deps;
     const isReachable = (worker: WorkerId): boolean => !members.isSuspected(worker);
     const holder = holders.find((worker) => {
@@ -234,7 +234,7 @@ export class GroupFetch {
   }
 
   /** The files are about to come. Resolves when they may, with what to call when the read is over. */
-  #beginCount(files: readonly CachedFile[], from: Spot, store: boolean): Promise<() => void> {
+  #beginCount(files: readonly CachedFile[], from: PriceLocation, store: boolean): Promise<() => void> {
     const [{ descriptor: file }] = files as readonly [CachedFile];
     const bytes = files.reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
     return this.#deps.egress.begin({ file, from, store, bytes, read: files });

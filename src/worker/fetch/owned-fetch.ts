@@ -10,9 +10,9 @@ import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Reception } from "../fill/resources.ts";
+import type { FillResources } from "../fill/resources.ts";
 import { isStoreSilent } from "../origin/source.ts";
-import { type BlockChains, giverOf } from "../peers/block-chains.ts";
+import { type BlockChains, upstreamOf } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
@@ -51,7 +51,7 @@ export class OwnedFetch {
   }
 
   /** `signal`: ends the wait for an owner; what we bring in ourselves goes on. */
-  async fetch(reception: Reception, signal: AbortSignal): Promise<void> {
+  async fetch(reception: FillResources, signal: AbortSignal): Promise<void> {
     const { members, limits, originOnly, pace, chains } = this.#deps;
     const { fill } = reception;
     const { file, block } = fill;
@@ -73,7 +73,7 @@ export class OwnedFetch {
       }
       const { worker, skipped } = choice;
       try {
-        await this.#fromOwnerOrGiver(reception, { worker, skipped, heldOnly: false, signal });
+        await this.#fromOwnerOrUpstream(reception, { worker, skipped, heldOnly: false, signal });
         return;
       } catch (error) {
         if (signal.aborted) throw error;
@@ -84,7 +84,7 @@ export class OwnedFetch {
   }
 
   /** The block's owner, or who stands in for it: from the under store, unless somebody has the block or is about to get it. */
-  async #bringIn(reception: Reception, failed: Set<WorkerId>, urgent: boolean): Promise<void> {
+  async #bringIn(reception: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<void> {
     const { file } = reception.fill;
     if (!this.#deps.originOnly(file)) {
       if (await this.#fromHolder(reception, failed, urgent)) return;
@@ -97,27 +97,27 @@ export class OwnedFetch {
    * An owner that gives the block to others already names one who passes it on. If that one fails us, or has become slow, the owner gives it itself. A slow
    * owner names us: then we bring the block in, and it gets it from here.
    */
-  async #fromOwnerOrGiver(reception: Reception, owner: PeerQuestion): Promise<void> {
+  async #fromOwnerOrUpstream(reception: FillResources, owner: PeerQuestion): Promise<void> {
     const { sources, signal, members } = this.#deps;
     const { fill } = reception;
     // Nobody could get from us what we do not keep.
     const turns = fill.file.isPassing ? 0 : turnsMax;
     for (let turn = 0; turn < turns; turn++) {
       const { filledBytes } = fill;
-      let giver: WorkerId | undefined;
+      let upstream: WorkerId | undefined;
       try {
         return await sources.fromPeer(reception, { ...owner, passesOn: true });
       } catch (error) {
         if (signal.aborted || fill.phase !== "filling") throw error;
-        giver = giverOf(toHeadpondError(error));
+        upstream = upstreamOf(toHeadpondError(error));
         if (isStoreSilent(toHeadpondError(error))) throw error;
         const hasEnded = isHeadpondError(error, "unavailable") && fill.filledBytes > filledBytes;
-        if (giver === undefined && (!hasEnded || members.isSuspected(owner.worker))) throw error;
+        if (upstream === undefined && (!hasEnded || members.isSuspected(owner.worker))) throw error;
       }
-      if (giver === undefined) continue;
-      if (giver === members.self) return this.#bringIn(reception, new Set([owner.worker]), false);
+      if (upstream === undefined) continue;
+      if (upstream === members.self) return this.#bringIn(reception, new Set([owner.worker]), false);
       try {
-        return await sources.fromPeer(reception, { ...owner, worker: giver, skipped: [], isGiver: true });
+        return await sources.fromPeer(reception, { ...owner, worker: upstream, skipped: [], isUpstream: true });
       } catch (error) {
         if (signal.aborted || owner.signal?.aborted === true || fill.phase !== "filling") throw error;
       }
@@ -126,7 +126,7 @@ export class OwnedFetch {
   }
 
   /** Unless a peer takes over because we are slow: then it comes from there. */
-  async #fromOrigin(reception: Reception): Promise<void> {
+  async #fromOrigin(reception: FillResources): Promise<void> {
     const { sources, signal } = this.#deps;
     const { fill } = reception;
     const attempt = new AbortController();
@@ -151,11 +151,11 @@ export class OwnedFetch {
   }
 
   /** Another worker brings a block of ours in. False: it does not. */
-  async #fromWhoTookOver(reception: Reception, worker: WorkerId): Promise<boolean> {
+  async #fromWhoTookOver(reception: FillResources, worker: WorkerId): Promise<boolean> {
     const { sources, signal, clock } = this.#deps;
     for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs; ) {
       try {
-        await sources.fromPeer(reception, { worker, skipped: [], heldOnly: false, isGiver: true });
+        await sources.fromPeer(reception, { worker, skipped: [], heldOnly: false, isUpstream: true });
         return true;
       } catch (error) {
         if (signal.aborted || reception.fill.phase !== "filling") throw error;
@@ -191,7 +191,7 @@ export class OwnedFetch {
   }
 
   /** Others load the file: what they bring in is not read for readers, too. False: nobody does, or it does not come from there. */
-  async #fromLoad(reception: Reception): Promise<boolean> {
+  async #fromLoad(reception: FillResources): Promise<boolean> {
     const { clock, limits, claims } = this.#deps;
     const { fill } = reception;
     for (;;) {
@@ -233,7 +233,7 @@ export class OwnedFetch {
   }
 
   /** Somebody of the domain who has the block already. False: nobody, or none of them gave it. */
-  async #fromHolder(reception: Reception, failed: Set<WorkerId>, urgent: boolean): Promise<boolean> {
+  async #fromHolder(reception: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<boolean> {
     const { holders, members } = this.#deps;
     const { fill } = reception;
     for (const worker of await holders.find(fill.file, fill.block, urgent)) {

@@ -30,7 +30,7 @@ test("a worker that gives what it holds is not blamed while there is no room for
   const control = { request: async () => ({ bytes: async () => Buffer.alloc(0) }) } as unknown as HttpClient;
   const client = new PeerClient({ http, control, clock, limits: peerLimits, onBytes: () => {} });
   const file = { id: "1-1", descriptor: {}, blockLength: () => bytes.length } as unknown as CachedFile;
-  const fill = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   const room = Promise.withResolvers<void>();
   const reading = client.readBlock(
     {

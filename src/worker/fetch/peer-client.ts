@@ -77,7 +77,7 @@ export type PeerBlockRequest = {
   /** We go to whom the peer names instead, and pass the block on to others. */
   readonly passesOn?: boolean;
   /** The block's owner named the peer: it is getting the block. */
-  readonly isGiver?: boolean;
+  readonly isUpstream?: boolean;
   readonly workersVersion: number;
   /** Who claimed the block, if it is part of a load: the peer takes it for right and asks its own neighbour. */
   readonly claimant?: WorkerId;
@@ -355,7 +355,7 @@ export class PeerClient {
 
   /** Asks for a sign of life whenever nothing was heard for a while; aborts the attempt when none comes. `awaitsRoom`: it is we who are not ready. */
   #watch(
-    request: Pick<PeerBlockRequest, "address" | "worker" | "heldOnly" | "isGiver" | "waiting">,
+    request: Pick<PeerBlockRequest, "address" | "worker" | "heldOnly" | "isUpstream" | "waiting">,
     attempt: AbortController,
     awaitsRoom: () => boolean = () => false,
   ): { heard(): void; end(): void } {
@@ -377,7 +377,7 @@ export class PeerClient {
       void this.isAlive(request.address).then((alive) => {
         if (ended) return;
         const isStuck =
-          (request.heldOnly || request.isGiver) && clock.monotonicMs() - heardMs >= this.#limits.heldQuietMs;
+          (request.heldOnly || request.isUpstream) && clock.monotonicMs() - heardMs >= this.#limits.heldQuietMs;
         const isPatient = !alive && signsMissed++ < signsMissedMax;
         if ((alive || isPatient) && !isStuck) timer = clock.timer(quietMs, look);
         else attempt.abort(new HeadpondError("timeout", `worker ${request.worker} is silent`));
@@ -464,7 +464,7 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
     isSlow,
     skipped,
     heldOnly,
-    isGiver,
+    isUpstream,
     passesOn,
     workersVersion,
     claimant,
@@ -474,12 +474,12 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
   const query = new URLSearchParams({
     workers: String(workersVersion),
     by,
-    urgency: String(fill.urgency),
+    urgency: String(fill.priority),
     slow: isSlow ? "1" : "0",
     [tailParameter]: "1",
   });
   if (skipped.length > 0) query.set("after", skipped.join(","));
-  if (heldOnly || isGiver) query.set("held", "1");
+  if (heldOnly || isUpstream) query.set("held", "1");
   if (passesOn) query.set("passes", "1");
   if (claimant !== undefined) query.set("claimant", claimant);
   if (waiting !== undefined) query.set(waitingParameter, waiting.join(","));

@@ -14,7 +14,7 @@ const file = { id: "1-1", blockLength: () => bufferBytes } as unknown as CachedF
 
 /** A block that is stored, and warm. */
 async function warmFill(buffers: FillBuffers, block: number): Promise<Fill> {
-  const fill = new Fill({ file, block: block as BlockIndex, urgency: 0 });
+  const fill = new Fill({ file, block: block as BlockIndex, priority: 0 });
   const buffer = await buffers.take();
   fill.begin(buffer);
   fill.append(new Uint8Array(bufferBytes).fill(block));
@@ -96,7 +96,7 @@ test("no more than lentMax buffers are lent; others are copied from", async () =
 test("a fill takes bytes that lie in their place without a copy, and its digest follows every attempt", async () => {
   const bytes = new Random(5).bytes(bufferBytes);
   const buffer = alignedBuffer(64 * 1024);
-  const fill = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   fill.begin(buffer);
   const room = (await fill.room()) ?? assert.fail();
   assert.equal(room.length, bufferBytes);
@@ -117,14 +117,14 @@ test("a fill takes bytes that lie in their place without a copy, and its digest 
 test("a fill that has let go of its buffer says nothing more of it: what it is said to hold is its next owner's", async () => {
   const memory = makeSharedBuffers(1, 64 * 1024);
   const bytes = new Random(6).bytes(bufferBytes);
-  const former = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const former = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   former.begin(memory);
   former.append(bytes.subarray(0, 3000));
   let isLeft = false;
   former.onLeft(() => (isLeft = true));
   former.detach();
   assert.ok(isLeft, "whoever sends from it is told");
-  const next = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const next = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   next.begin(memory);
   next.append(bytes.subarray(0, 2000));
   former.rewind(0);

@@ -8,7 +8,7 @@ import { Fill } from "./fill.ts";
 const file = { blockLength: () => 10 } as unknown as CachedFile;
 
 test("who is behind the bytes of an attempt that failed waits for those of the next one, and does not spin", async () => {
-  const fill = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   fill.begin(new Uint8Array(10));
   fill.append(Uint8Array.of(1, 2, 3, 4, 5, 6));
   fill.detach();
@@ -29,7 +29,7 @@ test("who is behind the bytes of an attempt that failed waits for those of the n
 });
 
 test("whoever fills a shared buffer is told that somebody waits, and who sends from it waits for nobody to tell him", async () => {
-  const fill = new Fill({ file, block: 0 as BlockIndex, urgency: 0 });
+  const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   const more = fill.progress(0);
   const buffer = makeSharedBuffers(1, 4096);
   fill.begin(buffer);

@@ -11,7 +11,7 @@ import { canHashInPlace, InPlaceHash } from "../../io/system/in-place-hash.ts";
 import { SharedBuffer, sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
-import type { Urgency } from "../slots.ts";
+import type { Priority } from "../slots.ts";
 
 export type FillPhase =
   /** Queued, or asking; bytes may arrive. */
@@ -26,7 +26,7 @@ export class Fill {
   readonly file: CachedFile;
   readonly block: BlockIndex;
   readonly length: number;
-  urgency: Urgency;
+  priority: Priority;
   /** Workers that some asker found dead before it came to us, for messages between peers. */
   readonly after: ReadonlySet<WorkerId>;
   /** Whom the bytes come from now: that worker must not be served from here. */
@@ -62,13 +62,13 @@ export class Fill {
   constructor(options: {
     readonly file: CachedFile;
     readonly block: BlockIndex;
-    readonly urgency: Urgency;
+    readonly priority: Priority;
     readonly after?: ReadonlySet<WorkerId>;
   }) {
     this.file = options.file;
     this.block = options.block;
     this.length = options.file.blockLength(options.block);
-    this.urgency = options.urgency;
+    this.priority = options.priority;
     this.after = options.after ?? new Set();
     this.verified = this.#verified.promise;
     this.stored = this.#stored.promise;

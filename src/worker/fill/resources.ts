@@ -3,11 +3,11 @@
  * several attempts, so that the bytes of a broken one count in the next. Ends in one of three ways: `store`, `keep`, or `giveUp`.
  */
 
-import { readerUrgency, Slots } from "../slots.ts";
+import { readerPriority, Slots } from "../slots.ts";
 import type { FillBuffers } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
 
-export type ReceptionLimits = {
+export type FillLimits = {
   /** Blocks read from one under store at once. */
   readonly originReadsMax: number;
   /** So many of them, at most, have memory that is kept; more take what is free, or what is given back afterwards. */
@@ -25,12 +25,12 @@ export type ReceptionLimits = {
 };
 
 /** Blocks whose reads have memory that is kept. */
-export function readsKept(limits: ReceptionLimits): number {
+export function readsKept(limits: FillLimits): number {
   return ownReadsKept(limits) + Math.min(limits.peerReadsMax, limits.peerReadsKept);
 }
 
 /** Those of them that do not come from peers. */
-function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReadsKept }: ReceptionLimits): number {
+function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReadsKept }: FillLimits): number {
   return Math.min(originReadsMax, originReadsKept) + Math.min(diskReadsMax, diskReadsKept);
 }
 
@@ -38,7 +38,7 @@ function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReads
 const peerBuffersMin = 2;
 
 /** What all blocks on their way in share. Slots for reads of an under store are its own (`worker/origin/share.ts`). */
-export class ReceptionRoom {
+export class FillCapacity {
   readonly buffers: FillBuffers;
   /** Ends everything. */
   readonly signal: AbortSignal;
@@ -50,10 +50,10 @@ export class ReceptionRoom {
   readonly ownReads: Slots;
   readonly diskReads: Slots;
   readonly diskWrites: Slots;
-  readonly #limits: ReceptionLimits;
+  readonly #limits: FillLimits;
   #writesBeside = 0;
 
-  constructor(buffers: FillBuffers, limits: ReceptionLimits, signal: AbortSignal) {
+  constructor(buffers: FillBuffers, limits: FillLimits, signal: AbortSignal) {
     this.buffers = buffers;
     this.signal = signal;
     this.#limits = limits;
@@ -68,10 +68,10 @@ export class ReceptionRoom {
    * buffers that nobody else needs now, and more for a reader, whose pace shall not be the disk's. The others keep their slots, so that a
    * disk that hangs cannot take all memory. If so, it counts until `endWriteBeside`.
    */
-  beginWriteBeside({ urgency }: Fill): boolean {
+  beginWriteBeside({ priority }: Fill): boolean {
     const reads = ownReadsKept(this.#limits);
     const needed = reads + Math.max(peerBuffersMin, this.peerReads.takenCount + this.ownReads.takenCount);
-    const countMax = urgency === readerUrgency ? this.buffers.surgeCountMax : this.buffers.countMax;
+    const countMax = priority === readerPriority ? this.buffers.surgeCountMax : this.buffers.countMax;
     if (this.#writesBeside >= countMax - needed) return false;
     this.#writesBeside++;
     return true;
@@ -82,13 +82,13 @@ export class ReceptionRoom {
   }
 }
 
-export class Reception {
+export class FillResources {
   readonly fill: Fill;
-  readonly #room: ReceptionRoom;
+  readonly #room: FillCapacity;
   readonly #slots = new Map<Slots, () => void>();
   #buffer: Buffer | undefined;
 
-  constructor(fill: Fill, room: ReceptionRoom) {
+  constructor(fill: Fill, room: FillCapacity) {
     this.fill = fill;
     this.#room = room;
   }
@@ -102,7 +102,7 @@ export class Reception {
   /** Waits for a slot of this kind, unless it has one. */
   async takeSlot(slots: Slots): Promise<void> {
     if (this.#slots.has(slots)) return;
-    this.#slots.set(slots, await slots.take(() => this.fill.urgency, this.#room.signal));
+    this.#slots.set(slots, await slots.take(() => this.fill.priority, this.#room.signal));
   }
 
   /** Waits for a buffer, unless it has one. `from`: the host that the bytes come from, if that is known. */
@@ -132,7 +132,7 @@ export class Reception {
     try {
       // To the end, also when the worker stops: it has the bytes.
       await diskWrites.run(
-        () => fill.urgency,
+        () => fill.priority,
         undefined,
         () => fill.file.commit(fill.block, buffer, checksum),
       );

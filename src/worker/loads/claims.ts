@@ -19,12 +19,12 @@ import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReques
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import { SignsOfLife, signsOfLifeLimits } from "../peers/liveness.ts";
+import { Liveness, signsOfLifeLimits } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
-import { loadUrgency } from "../slots.ts";
+import { loadPriority } from "../slots.ts";
 
 /** A load's own urgency comes with its own start of the block, and counts if it is higher. */
-const claimUrgency = loadUrgency(0);
+const claimPriority = loadPriority(0);
 
 export type ClaimsLimits = {
   /** If not, the blocks of loads come from their owners, as those of readers do. */
@@ -51,7 +51,7 @@ export type ClaimsDependencies = {
 export class Claims {
   readonly service: ClaimService;
   readonly #deps: ClaimsDependencies;
-  readonly #signs: SignsOfLife;
+  readonly #signs: Liveness;
   readonly #foreign: ForeignLoads;
   readonly #sessions = new Map<CachedFile, { readonly session: ClaimSession; users: number }>();
   #begun = 0;
@@ -60,7 +60,7 @@ export class Claims {
   constructor(dependencies: ClaimsDependencies) {
     this.#deps = dependencies;
     const { clock, members, incarnation, limits } = dependencies;
-    this.#signs = new SignsOfLife({
+    this.#signs = new Liveness({
       clock,
       limits: signsOfLifeLimits,
       probe: async (worker) => {
@@ -114,7 +114,7 @@ export class Claims {
     const session = this.#session(file, {
       underWay: () => fetcher.underWay(file),
       isStarted: (block) => fetcher.isClaimUnderWay(file, block),
-      start: (blocks) => void fetcher.startRun(file, blocks, { urgency: claimUrgency }),
+      start: (blocks) => void fetcher.startRun(file, blocks, { priority: claimPriority }),
     });
     this.#sessions.set(file, { session, users: 1 });
     return session;

@@ -20,7 +20,7 @@ import type { ClaimSession } from "../claims/session.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
-import { loadUrgency, type Urgency } from "../slots.ts";
+import { loadPriority, type Priority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Claims } from "./claims.ts";
 import { HeldTasks } from "./held-tasks.ts";
@@ -85,7 +85,7 @@ export type LoadRunnerDependencies = {
 type Task = {
   readonly jobId: JobId;
   readonly descriptor: FileDescriptor;
-  readonly urgency: Urgency;
+  readonly priority: Priority;
   readonly order: number;
   readonly end: TaskEnd;
 };
@@ -117,11 +117,11 @@ export class LoadRunner {
   /** By job and file, so that a repeated order finds what runs. */
   readonly #waiting = new Map<string, Task>();
   /** Those of them that room was made for, by urgency, in the order in which they came. */
-  readonly #ready = new Map<Urgency, Map<string, Task>>();
+  readonly #ready = new Map<Priority, Map<string, Task>>();
   readonly #running = new Set<Promise<void>>();
   readonly #active = new Map<string, Task>();
   /** Groups that run, and how urgent they are. */
-  readonly #groups = new Map<Promise<void>, Urgency>();
+  readonly #groups = new Map<Promise<void>, Priority>();
   /** Versions of running jobs: their room is theirs, and what they brought in is not evicted before the job is over. */
   readonly #kept = new Map<JobId, Set<CachedFile>>();
   /** Orders, one after the other, until room was made for their files. */
@@ -177,7 +177,7 @@ export class LoadRunner {
       const task = {
         jobId: order.jobId,
         descriptor,
-        urgency: loadUrgency(order.priority),
+        priority: loadPriority(order.priority),
         order: this.#order++,
         end: new TaskEnd(),
       };
@@ -192,7 +192,7 @@ export class LoadRunner {
     for (const [key, task] of this.#waiting) {
       if (task.jobId !== jobId) continue;
       this.#waiting.delete(key);
-      this.#ready.get(task.urgency)?.delete(key);
+      this.#ready.get(task.priority)?.delete(key);
       task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
     for (const task of this.#active.values()) {
@@ -221,11 +221,13 @@ export class LoadRunner {
       const [key, task] = next;
       const { filesMax, groupsMax } = this.#deps.limits;
       if (isSmallFile(task)) {
-        if ([...this.#groups.values()].filter((other) => other <= task.urgency).length >= groupsMax) return;
-        this.#startGroup(task.urgency);
+        if ([...this.#groups.values()].filter((other) => other <= task.priority).length >= groupsMax) return;
+        this.#startGroup(task.priority);
         continue;
       }
-      const before = [...this.#active.values()].filter((other) => !isSmallFile(other) && other.urgency <= task.urgency);
+      const before = [...this.#active.values()].filter(
+        (other) => !isSmallFile(other) && other.priority <= task.priority,
+      );
       if (before.length >= filesMax) return;
       this.#take(key, task);
       const work = this.#run(task).finally(() => {
@@ -241,16 +243,16 @@ export class LoadRunner {
   /** Its turn has come. */
   #take(key: string, task: Task): void {
     this.#waiting.delete(key);
-    this.#ready.get(task.urgency)?.delete(key);
+    this.#ready.get(task.priority)?.delete(key);
     this.#active.set(key, task);
   }
 
   /** Small files that are next, up to one that is not small. */
-  #startGroup(urgency: Urgency): void {
+  #startGroup(priority: Priority): void {
     const { groupFilesMax, groupBytesMax } = this.#deps.limits;
     const tasks = new Map<string, Task>();
     let bytes = 0;
-    for (const [key, task] of this.#ready.get(urgency) ?? []) {
+    for (const [key, task] of this.#ready.get(priority) ?? []) {
       if (this.#active.has(key)) continue;
       bytes += task.descriptor.sizeBytes;
       if (!isSmallFile(task) || tasks.size >= groupFilesMax || (bytes > groupBytesMax && tasks.size > 0)) break;
@@ -262,7 +264,7 @@ export class LoadRunner {
       this.#noteEnds(new Set(Array.from(tasks.values(), ({ jobId }) => jobId)));
       this.#startMore();
     });
-    this.#groups.set(work, urgency);
+    this.#groups.set(work, priority);
   }
 
   /** What does not come together is tried by itself. */
@@ -290,10 +292,10 @@ export class LoadRunner {
 
   /** Who is to have the next turn. */
   #next(): readonly [string, Task] | undefined {
-    for (const urgency of [...this.#ready.keys()].sort((a, b) => a - b)) {
+    for (const priority of [...this.#ready.keys()].sort((a, b) => a - b)) {
       // One that was cancelled may still be ending.
-      for (const entry of this.#ready.get(urgency) ?? []) if (!this.#active.has(entry[0])) return entry;
-      if (this.#ready.get(urgency)?.size === 0) this.#ready.delete(urgency);
+      for (const entry of this.#ready.get(priority) ?? []) if (!this.#active.has(entry[0])) return entry;
+      if (this.#ready.get(priority)?.size === 0) this.#ready.delete(priority);
     }
     return undefined;
   }
@@ -339,7 +341,7 @@ export class LoadRunner {
     }
   }
 
-  async #bringIn({ descriptor, urgency, jobId, end: { signal } }: Task): Promise<void> {
+  async #bringIn({ descriptor, priority, jobId, end: { signal } }: Task): Promise<void> {
     const { cache, digests, fetcher } = this.#deps;
     const file = await cache.open(descriptor);
     signal.throwIfAborted();
@@ -347,7 +349,7 @@ export class LoadRunner {
     if (descriptor.pinned) file.setPinned(true);
     const claims = await this.#deps.claims.begin(file, fetcher);
     try {
-      await this.#bringInBlocks(file, claims, urgency, signal);
+      await this.#bringInBlocks(file, claims, priority, signal);
     } finally {
       if (claims !== undefined) await this.#deps.claims.end(file);
     }
@@ -362,7 +364,7 @@ export class LoadRunner {
   async #bringInBlocks(
     file: CachedFile,
     claims: ClaimSession | undefined,
-    urgency: Urgency,
+    priority: Priority,
     signal: AbortSignal,
   ): Promise<void> {
     const { fetcher, limits } = this.#deps;
@@ -379,7 +381,7 @@ export class LoadRunner {
       // Not `Promise.race`: each of them would remember every one of these waits.
       while (running.size >= aheadMax) await untilAborted(new Promise<void>((resolve) => (onStored = resolve)), both);
       both.throwIfAborted();
-      const fills = fetcher.startRun(file, missing, { urgency });
+      const fills = fetcher.startRun(file, missing, { priority });
       const stored = Promise.all(fills.map((fill) => fill.stored))
         .then(() => {})
         .catch((error: unknown) => failed.abort(error))
@@ -413,8 +415,8 @@ export class LoadRunner {
   #makeReady(task: Task): boolean {
     const key = keyOf(task);
     if (this.#waiting.get(key) !== task) return false;
-    const ready = this.#ready.get(task.urgency) ?? new Map<string, Task>();
-    this.#ready.set(task.urgency, ready.set(key, task));
+    const ready = this.#ready.get(task.priority) ?? new Map<string, Task>();
+    this.#ready.set(task.priority, ready.set(key, task));
     return true;
   }
 

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { workerLimits } from "../limits.ts";
-import { readerUrgency } from "../slots.ts";
+import { readerPriority } from "../slots.ts";
 
 const limits = { claims: { ...workerLimits.claims, isOn: true } };
 
@@ -67,7 +67,7 @@ test("the store is not asked for a block that a reader has taken out of its turn
     const isRunning = (): boolean => worker.fetcher.activeFills > 2;
     await cluster.until("the first run has begun", isRunning);
     const cached = worker.cache.get(file.id) ?? assert.fail();
-    worker.fetcher.start(cached, 2 as BlockIndex, { urgency: readerUrgency });
+    worker.fetcher.start(cached, 2 as BlockIndex, { priority: readerPriority });
     await cluster.until("all is there", () => cached.isComplete, 60_000);
     assert.equal(ahead.get(0), 2);
     assert.equal(ahead.get(1), 0);

@@ -1,6 +1,6 @@
 /** Which cluster a worker belongs to: the one whose files its cache holds, else that of the first master that tells it. */
 
-import { areKin } from "../../base/cluster-lineage.ts";
+import { shareLineage } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
@@ -46,7 +46,7 @@ export class ClusterBinding {
   async #bindOnce(clusterId: string, { describe, hasOthers }: Greeting): Promise<void> {
     if (this.#clusterId === clusterId) return;
     if (this.#clusterId !== undefined) {
-      const isRestored = areKin(this.#clusterId, clusterId) && !this.#cache.hasLeft(clusterId);
+      const isRestored = shareLineage(this.#clusterId, clusterId) && !this.#cache.hasLeft(clusterId);
       const error = new HeadpondError(
         "invalid",
         `this worker belongs to cluster ${this.#clusterId}, the master to ${clusterId}: ` +

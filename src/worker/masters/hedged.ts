@@ -6,10 +6,10 @@ import type { Clock, Timer } from "../../io/clock.ts";
 
 /** Rejects with the first error that no other answer would change, else with the last one. `askers`: at least one, free to be asked together. */
 export function hedged<T>(
-  askers: readonly (() => Promise<T>)[],
+  requesters: readonly (() => Promise<T>)[],
   options: { readonly clock: Clock; readonly afterMs: number },
 ): Promise<T> {
-  assert(askers.length > 0, "somebody is asked");
+  assert(requesters.length > 0, "somebody is asked");
   return new Promise((resolve, reject) => {
     let asked = 0;
     let failed = 0;
@@ -17,7 +17,7 @@ export function hedged<T>(
     const fail = (thrown: unknown): void => {
       const error: HeadpondError = toHeadpondError(thrown);
       failed++;
-      if (!error.retryable || failed === askers.length) {
+      if (!error.retryable || failed === requesters.length) {
         timer?.clear();
         reject(error);
         return;
@@ -26,11 +26,11 @@ export function hedged<T>(
     };
     const next = (): void => {
       timer?.clear();
-      const asker = askers[asked];
-      if (asker === undefined) return;
+      const requester = requesters[asked];
+      if (requester === undefined) return;
       asked++;
-      if (asked < askers.length) timer = options.clock.timer(options.afterMs, next);
-      asker().then((answer) => {
+      if (asked < requesters.length) timer = options.clock.timer(options.afterMs, next);
+      requester().then((answer) => {
         timer?.clear();
         resolve(answer);
       }, fail);

@@ -12,7 +12,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { AccessNews } from "../../rpc/access-updates.ts";
+import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { ChangeSet } from "../cache/change-set.ts";
@@ -107,7 +107,7 @@ export type MasterLinkDependencies = {
   readonly fleetSize: () => number;
   readonly onOrder: (link: MasterLink, order: WorkerOrder) => Promise<void>;
   /** What it says of access. */
-  readonly onAccess?: (news: AccessNews) => void;
+  readonly onAccess?: (news: AccessUpdates) => void;
   readonly onPrices?: (table: PriceTable) => void;
   /** How the leader names the state of all aliases. */
   readonly onAliases?: (tag: string) => void;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Holding, WorkerOrder } from "../../base/cluster.ts";
-import { defaultTable, type PriceTable, type Spot } from "../../base/egress/prices.ts";
+import { defaultTable, type PriceLocation, type PriceTable } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, MasterId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
@@ -252,24 +252,24 @@ test("a question goes to the next when one fails or is slow, and the first answe
   const clock = new ManualClock();
   const options = { clock, afterMs: 300 };
   const asked: string[] = [];
-  const asker = (name: string, answer: () => Promise<string>) => (): Promise<string> => {
+  const requester = (name: string, answer: () => Promise<string>) => (): Promise<string> => {
     asked.push(name);
     return answer();
   };
-  const slow = asker("slow", async () => {
+  const slow = requester("slow", async () => {
     await clock.sleep(1000);
     return "late";
   });
-  const answer = hedged([slow, asker("quick", async () => "quick")], options);
+  const answer = hedged([slow, requester("quick", async () => "quick")], options);
   await clock.advance(299);
   assert.deepEqual(asked, ["slow"]);
   await clock.advance(1);
   assert.equal(await answer, "quick");
-  const away = asker("away", () => Promise.reject(new HeadpondError("unavailable", "away")));
-  assert.equal(await hedged([away, asker("next", async () => "next")], options), "next");
+  const away = requester("away", () => Promise.reject(new HeadpondError("unavailable", "away")));
+  assert.equal(await hedged([away, requester("next", async () => "next")], options), "next");
   await assert.rejects(hedged([away, away], options), { code: "unavailable" });
-  const gone = asker("gone", () => Promise.reject(new HeadpondError("not-found", "gone")));
-  await assert.rejects(hedged([gone, asker("never", async () => "")], options), { code: "not-found" });
+  const gone = requester("gone", () => Promise.reject(new HeadpondError("not-found", "gone")));
+  await assert.rejects(hedged([gone, requester("never", async () => "")], options), { code: "not-found" });
   assert.equal(asked.includes("never"), false);
 });
 
@@ -358,7 +358,7 @@ test("a master with thousands of workers is sent fewer heartbeats", async () => 
 test("a worker counts by public prices until a master tells it others, and by those from then on", async () => {
   await using worker = new TestWorker(["m1:7070"]);
   const master = worker.master("m1:7070");
-  const [from, to] = ["aws/us-east-1" as Spot, "gcp/us-central1" as Spot];
+  const [from, to] = ["aws/us-east-1" as PriceLocation, "gcp/us-central1" as PriceLocation];
   master.welcome(true, 1);
   await worker.settle(2000);
   assert.deepEqual([worker.prices.current.version, worker.prices.current.dollarsPerGb(from, to)], [0, 0.09]);

@@ -153,13 +153,13 @@ export class MasterLinks {
   /** Of the master in charge, or another attached one when it does not answer soon. Throws `unavailable` when none is attached. */
   async describe(id: FileVersionId): Promise<DescribeReply> {
     if (this.#servant === undefined) throw new HeadpondError("unavailable", "no master has been asked for yet");
-    const askers = this.attached().map(
+    const requesters = this.attached().map(
       ({ master }) =>
         () =>
           master.describe({ id }),
     );
-    if (askers.length === 0) throw new HeadpondError("unavailable", "no master can be reached");
-    return hedged(askers, { clock: this.#deps.clock, afterMs: this.#deps.limits.askNextAfterMs });
+    if (requesters.length === 0) throw new HeadpondError("unavailable", "no master can be reached");
+    return hedged(requesters, { clock: this.#deps.clock, afterMs: this.#deps.limits.askNextAfterMs });
   }
 
   /** Who holds which of these, as the master in charge knows; undefined: there is none that says it. */

@@ -11,7 +11,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 /** Files that have a content. Rejects when no master answers. */
 export type FindPlaces = (id: FileVersionId) => Promise<readonly FileDescriptor[]>;
 
-export class OtherPlaces {
+export class AlternatePaths {
   readonly #find: FindPlaces;
   /** Where the bytes of a file were looked for in vain. */
   readonly #tried = new WeakMap<CachedFile, Set<string>>();

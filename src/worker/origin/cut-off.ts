@@ -6,7 +6,7 @@
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Fill } from "../fill/fill.ts";
-import { readerUrgency } from "../slots.ts";
+import { readerPriority } from "../slots.ts";
 
 export type CutOffDependencies = {
   readonly clock: Clock;
@@ -25,7 +25,7 @@ export function watchCutOff(fill: Fill, given: CutOffDependencies, attempt: Abor
   const look = (): void => {
     const nowMs = clock.monotonicMs();
     // What has come from another region counts, too.
-    if (hasMaster() || fill.urgency !== readerUrgency || fill.filledBytes !== bytes) sinceMs = nowMs;
+    if (hasMaster() || fill.priority !== readerPriority || fill.filledBytes !== bytes) sinceMs = nowMs;
     bytes = fill.filledBytes;
     if (nowMs - Math.max(sinceMs, heardMs()) >= cutOffMs)
       attempt.abort(new HeadpondError("unavailable", "nothing came"));

@@ -4,11 +4,11 @@
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Urgency } from "../slots.ts";
+import type { Priority } from "../slots.ts";
 
-type Waiter = { readonly urgency: () => Urgency; readonly amount: number; readonly resolve: () => void };
+type Waiter = { readonly priority: () => Priority; readonly amount: number; readonly resolve: () => void };
 
-export class Pacer {
+export class RateLimiter {
   readonly #clock: Clock;
   readonly #burstMs: number;
   readonly #burstMin: number;
@@ -40,7 +40,7 @@ export class Pacer {
   }
 
   /** Undefined: go on. Else when it resolves; rejects with the signal's reason. */
-  take(amount: number, urgency: () => Urgency, signal: AbortSignal | undefined): Promise<void> | undefined {
+  take(amount: number, priority: () => Priority, signal: AbortSignal | undefined): Promise<void> | undefined {
     if (this.#rate === undefined) return undefined;
     this.#refill();
     if (this.#balance > 0 && this.#waiters.size === 0) {
@@ -54,7 +54,7 @@ export class Pacer {
         reject(signal?.reason as Error);
       };
       const waiter: Waiter = {
-        urgency,
+        priority,
         amount,
         resolve: () => {
           signal?.removeEventListener("abort", onAbort);
@@ -100,7 +100,7 @@ export class Pacer {
 
   #mostUrgent(): Waiter | undefined {
     let best: Waiter | undefined;
-    for (const waiter of this.#waiters) if (best === undefined || waiter.urgency() < best.urgency()) best = waiter;
+    for (const waiter of this.#waiters) if (best === undefined || waiter.priority() < best.priority()) best = waiter;
     return best;
   }
 }

@@ -8,8 +8,8 @@ import type { MountId } from "../../base/ids.ts";
 import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ReadBudget } from "../../under-store/under-store.ts";
-import { Slots, type Urgency } from "../slots.ts";
-import { Pacer } from "./rate-limiter.ts";
+import { type Priority, Slots } from "../slots.ts";
+import { RateLimiter } from "./rate-limiter.ts";
 import { RateMeter } from "./rate-meter.ts";
 
 /** What may be saved up while nothing is read. */
@@ -31,8 +31,8 @@ export class OriginShare {
   readonly slots: Slots;
   readonly #clock: Clock;
   readonly #readsMax: number;
-  readonly #bytes: Pacer;
-  readonly #requests: Pacer;
+  readonly #bytes: RateLimiter;
+  readonly #requests: RateLimiter;
   readonly #usedBytes: RateMeter;
   readonly #usedRequests: RateMeter;
   readonly #onNews: () => void;
@@ -63,8 +63,8 @@ export class OriginShare {
     this.#onNews = options.onNews;
     this.#onWaited = options.onWaited ?? (() => {});
     this.slots = new Slots({ name: `origin reads of mount ${mountId}`, limit: options.readsMax });
-    this.#bytes = new Pacer({ clock, burstMs, burstMin: burstBytesMin });
-    this.#requests = new Pacer({ clock, burstMs, burstMin: 1 });
+    this.#bytes = new RateLimiter({ clock, burstMs, burstMin: burstBytesMin });
+    this.#requests = new RateLimiter({ clock, burstMs, burstMin: 1 });
     this.#usedBytes = new RateMeter(clock);
     this.#usedRequests = new RateMeter(clock);
   }
@@ -106,7 +106,7 @@ export class OriginShare {
 
   /** For one read: what it waits for before its requests, and its bytes. */
   budget(
-    urgency: () => Urgency,
+    priority: () => Priority,
     stopped: AbortSignal,
   ): ReadBudget & { readonly pace: (bytes: number) => Promise<void> | undefined } {
     return {
@@ -118,14 +118,14 @@ export class OriginShare {
           if (pauseMs <= 0) break;
           await this.#clock.sleep(pauseMs, either);
         }
-        const turn = this.#requests.take(1, urgency, either);
+        const turn = this.#requests.take(1, priority, either);
         if (turn !== undefined) await this.#heldBack(turn, sinceMs);
         this.#usedRequests.add(1);
       },
       throttled: (pauseMs) => this.throttled(pauseMs),
       pace: (bytes) => {
         this.#usedBytes.add(bytes);
-        const turn = this.#bytes.take(bytes, urgency, stopped);
+        const turn = this.#bytes.take(bytes, priority, stopped);
         return turn === undefined ? undefined : this.#heldBack(turn, this.#clock.monotonicMs());
       },
     };

@@ -15,7 +15,7 @@ import type { Fill } from "../fill/fill.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
 import type { OriginShares } from "./shares.ts";
 import { StoodAside } from "./stalled-files.ts";
-import { AskedAnew, type LateReads, type TimedRead } from "./straggler-reads.ts";
+import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
 
 export type OriginLimits = {
   /** Reads that fail before the block counts as not to be had now. */
@@ -79,7 +79,7 @@ const isOver = new HeadpondError("cancelled", "the attempt is over");
 /** When a read is waited for no longer. */
 export type Patience = {
   /** The reads of this under store. */
-  readonly late: LateReads;
+  readonly late: StragglerReads;
   /** Nothing has come yet, after each `quietMs`: whether to give up, with `StoodAside`. */
   readonly standsAside: (silentMs: number) => boolean;
   readonly onFirstBytes: (afterMs: number) => void;
@@ -105,7 +105,7 @@ export async function readOrigin(
     } catch (thrown) {
       if (signal.aborted) throw signal.reason;
       if (thrown instanceof StoodAside) throw thrown;
-      if (thrown instanceof AskedAnew) {
+      if (thrown instanceof ReadRestarted) {
         anew++;
         dependencies.onAskedAnew(fill);
         continue;
@@ -147,7 +147,7 @@ async function readOnce(
   const onAbort = (): void => attempt.abort(signal.reason);
   signal.addEventListener("abort", onAbort, { once: true });
   const watch = new ReadWatch(fill, dependencies, patience, attempt, { mayAskAnew, store });
-  const { throttled, beforeRequest, pace } = shares.of(descriptor.mountId).budget(() => fill.urgency, attempt.signal);
+  const { throttled, beforeRequest, pace } = shares.of(descriptor.mountId).budget(() => fill.priority, attempt.signal);
   const stopped = new Promise<never>((_, reject) => {
     attempt.signal.addEventListener("abort", () => reject(attempt.signal.reason as Error), { once: true });
   });
@@ -171,7 +171,7 @@ async function readOnce(
         watch.heard();
         if (!fill.append(chunk)) throw wrongLength(fill, "more bytes than asked for");
         if (watch.isLate) {
-          attempt.abort(new AskedAnew());
+          attempt.abort(new ReadRestarted());
           throw attempt.signal.reason;
         }
         return watch.unhurried(pace(chunk.length));
@@ -294,7 +294,7 @@ class ReadWatch {
       const message = `${file.descriptor.path}: ${uri} gave no bytes for ${silenceMsMax} ms${hint}`;
       this.#attempt.abort(new HeadpondError("under-store", message, { details: { storeSilent: true } }));
     } else if (filledBytes === 0 && this.#patience.standsAside(this.#silentMs)) this.#attempt.abort(new StoodAside());
-    else if (this.isLate) this.#attempt.abort(new AskedAnew());
+    else if (this.isLate) this.#attempt.abort(new ReadRestarted());
     else {
       // The last look comes just in time: after it the store's own client would make the request again.
       this.#lookMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);

@@ -20,7 +20,7 @@ type Lookout = { readonly fill: Fill; readonly ended: PromiseWithResolvers<void>
 /** Quiet is who takes so many times as long as usual for the first byte. */
 const patienceFactor = 4;
 
-export class QuietFiles {
+export class StalledFiles {
   readonly #lookouts = new Map<CachedFile, Lookout>();
   /** How long the first byte takes, lately. */
   readonly #usualMs = new Map<MountId, number>();

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { LateReads } from "./straggler-reads.ts";
+import { StragglerReads } from "./straggler-reads.ts";
 
 /** A store whose reads took 100 ms, at 1,000 ms. */
-function usually(): LateReads {
-  const reads = new LateReads();
+function usually(): StragglerReads {
+  const reads = new StragglerReads();
   for (let ms = 0; ms < 1000; ms += 100) reads.end(reads.begin(ms), true, ms + 100);
   return reads;
 }
 
 /** When a read that began at 1,000 is found to be late, looked at every 500 ms. */
-function lateAtMs(reads: LateReads, share = 0, others = 0): number | undefined {
+function lateAtMs(reads: StragglerReads, share = 0, others = 0): number | undefined {
   const read = reads.begin(1000);
   for (let i = 0; i < others; i++) reads.begin(1000);
   for (let ms = 1000; ms < 10_000; ms += 500) if (reads.isLate(read, share, ms)) return ms - 1000;
@@ -22,13 +22,13 @@ test("a read that takes far longer than the others is late", () => {
 });
 
 test("where reads take long, late is later", () => {
-  const reads = new LateReads();
+  const reads = new StragglerReads();
   for (let i = 0; i < 8; i++) reads.end(reads.begin(0), true, 500);
   assert.equal(lateAtMs(reads), 4000);
 });
 
 test("nothing is late while nobody knows what is usual, and what is nearly there is waited for", () => {
-  assert.equal(lateAtMs(new LateReads()), undefined);
+  assert.equal(lateAtMs(new StragglerReads()), undefined);
   assert.equal(lateAtMs(usually(), 0.99), undefined);
   assert.equal(lateAtMs(usually(), 0.5), 2000);
 });

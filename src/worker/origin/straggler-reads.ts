@@ -16,13 +16,13 @@ const lateShare = 8;
 const turnMsMax = 1250;
 
 /** Why a read ended whose rest is asked for anew. */
-export class AskedAnew extends Error {
+export class ReadRestarted extends Error {
   constructor() {
     super("the under store gives other reads much faster: the rest is asked for anew");
   }
 }
 
-export class LateReads {
+export class StragglerReads {
   readonly #underWay = new Set<TimedRead>();
   readonly #tookMs: number[] = [];
   #seenMs = 0;

@@ -1,11 +1,11 @@
 /** The under stores of the mount table, opened when they are first needed. */
 
-import { internet, type Spot } from "../../base/egress/prices.ts";
+import { internet, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Logger } from "../../io/logger.ts";
-import { spotOfStore } from "../../under-store/location.ts";
+import { locationOfStore } from "../../under-store/location.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 
 /** `options` with their secrets. */
@@ -69,9 +69,9 @@ export class UnderStores {
   }
 
   /** Where it is, as prices see it: what masters say, else what its address says. */
-  spot(id: MountId): Spot {
+  spot(id: MountId): PriceLocation {
     const mount = this.#mounts.get(id);
-    return mount === undefined ? internet : ((mount.spot as Spot | undefined) ?? spotOfStore(mount));
+    return mount === undefined ? internet : ((mount.spot as PriceLocation | undefined) ?? locationOfStore(mount));
   }
 
   async close(): Promise<void> {

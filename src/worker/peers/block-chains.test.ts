@@ -1,18 +1,18 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
-import { type Asker, BlockChains, giverOf, sentOn } from "./block-chains.ts";
+import { BlockChains, type Requester, sentOn, upstreamOf } from "./block-chains.ts";
 
 const file = "7-1" as FileVersionId;
 const block = 3 as BlockIndex;
 const worker = (index: number): WorkerId => `w${index}` as WorkerId;
-const asker = (index: number, isSlow = false): Asker => ({ worker: worker(index), isSlow });
+const requester = (index: number, isSlow = false): Requester => ({ worker: worker(index), isSlow });
 
 test("the first gets a block from its owner, each other from the one before", () => {
   const chains = new BlockChains(() => 0);
-  const froms = [1, 2, 3, 4].map((index) => chains.join(file, block, asker(index), true).from);
+  const froms = [1, 2, 3, 4].map((index) => chains.join(file, block, requester(index), true).from);
   assert.deepEqual(froms, [undefined, "w1", "w2", "w3"]);
-  assert.equal(chains.join(file, 4 as BlockIndex, asker(2), true).from, undefined, "another block");
+  assert.equal(chains.join(file, 4 as BlockIndex, requester(2), true).from, undefined, "another block");
 });
 
 test("of a thousand nobody gives more than two copies, and nobody is far from the owner", () => {
@@ -20,7 +20,7 @@ test("of a thousand nobody gives more than two copies, and nobody is far from th
   const copies = new Map<string, number>();
   const depths = new Map<string, number>([["owner", 0]]);
   for (let index = 1; index <= 1000; index++) {
-    const from = chains.join(file, block, asker(index), true).from ?? "owner";
+    const from = chains.join(file, block, requester(index), true).from ?? "owner";
     copies.set(from, (copies.get(from) ?? 0) + 1);
     depths.set(worker(index), (depths.get(from) ?? assert.fail(`${from} does not get it`)) + 1);
   }
@@ -30,22 +30,22 @@ test("of a thousand nobody gives more than two copies, and nobody is far from th
 
 test("who asks again gets it from the owner; when nobody gets it from here any more, all begins anew", () => {
   const chains = new BlockChains(() => 0);
-  const first = chains.join(file, block, asker(1), true);
-  chains.join(file, block, asker(2), true);
-  const again = chains.join(file, block, asker(1), true);
+  const first = chains.join(file, block, requester(1), true);
+  chains.join(file, block, requester(2), true);
+  const again = chains.join(file, block, requester(1), true);
   assert.equal(again.from, undefined);
   first.end();
   first.end();
-  assert.equal(chains.join(file, block, asker(3), true).from, "w2");
+  assert.equal(chains.join(file, block, requester(3), true).from, "w2");
   again.end();
-  assert.equal(chains.join(file, block, asker(4), true).from, undefined);
+  assert.equal(chains.join(file, block, requester(4), true).from, undefined);
 });
 
 test("a slow owner has the first one bring the block in; the others get it from there, also when it is here", () => {
   let nowMs = 0;
   const chains = new BlockChains(() => nowMs);
   const join = (index: number, gives: boolean): WorkerId | undefined =>
-    chains.join(file, block, asker(index), gives).from;
+    chains.join(file, block, requester(index), gives).from;
   assert.deepEqual([join(1, false), join(2, false), join(3, true)], ["w1", "w1", "w2"]);
   assert.equal(join(3, false), "w1", "who gave it to w3 failed");
   assert.equal(join(3, false), "w3", "and so did w1");
@@ -58,21 +58,21 @@ test("a slow owner has the first one bring the block in; the others get it from 
 
 test("who has got what there is of a slow owner's block brings in the rest", () => {
   const chains = new BlockChains(() => 0);
-  const first = chains.join(file, block, asker(1), true);
+  const first = chains.join(file, block, requester(1), true);
   assert.equal(first.from, undefined);
-  assert.equal(chains.join(file, block, asker(2), false).from, "w1");
-  assert.equal(chains.join(file, block, asker(1), false).from, "w1", "himself");
+  assert.equal(chains.join(file, block, requester(2), false).from, "w1");
+  assert.equal(chains.join(file, block, requester(1), false).from, "w1", "himself");
   first.end();
-  assert.equal(chains.join(file, block, asker(3), false).from, "w2");
+  assert.equal(chains.join(file, block, requester(3), false).from, "w2");
 });
 
 test("slow askers stand behind each other, and bring nothing in for others", () => {
   const chains = new BlockChains(() => 0);
   const join = (index: number, isSlow: boolean): WorkerId | undefined =>
-    chains.join(file, block, asker(index, isSlow), false).from;
+    chains.join(file, block, requester(index, isSlow), false).from;
   assert.deepEqual([join(1, true), join(2, false), join(3, true), join(4, false)], [undefined, "w2", "w1", "w2"]);
 });
 
 test("a refusal names who to ask", () => {
-  assert.equal(giverOf(sentOn(file, block, worker(1))), "w1");
+  assert.equal(upstreamOf(sentOn(file, block, worker(1))), "w1");
 });

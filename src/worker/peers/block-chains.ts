@@ -29,7 +29,7 @@ type Chain = {
   broughtInBy: WorkerId | undefined;
 };
 
-export type Asker = {
+export type Requester = {
   readonly worker: WorkerId;
   /** Others get blocks much faster than he does. */
   readonly isSlow: boolean;
@@ -54,9 +54,9 @@ export class BlockChains {
   }
 
   /** `gives` false: this worker is slow, and the asker has all that there is of the block. */
-  join(file: FileVersionId, block: BlockIndex, asker: Asker, gives: boolean): Turn {
+  join(file: FileVersionId, block: BlockIndex, requester: Requester, gives: boolean): Turn {
     this.#forgetHanded();
-    const { worker, isSlow } = asker;
+    const { worker, isSlow } = requester;
     const key = `${file}/${block}${isSlow ? "/slow" : ""}`;
     const known = this.#chains.get(key);
     const chain = known ?? { active: 0, places: [newPlace(undefined, 0)], broughtInBy: undefined };
@@ -123,14 +123,14 @@ function placeBefore(places: readonly Place[]): Place | undefined {
 }
 
 /** Tells an asker to go to `giver`. */
-export function sentOn(file: FileVersionId, block: BlockIndex, giver: WorkerId): HeadpondError {
-  return new HeadpondError("overloaded", `others get block ${block} of ${file} from here already: ask ${giver}`, {
-    details: { giver },
+export function sentOn(file: FileVersionId, block: BlockIndex, upstream: WorkerId): HeadpondError {
+  return new HeadpondError("overloaded", `others get block ${block} of ${file} from here already: ask ${upstream}`, {
+    details: { giver: upstream },
   });
 }
 
 /** Where a refusal sends the asker. */
-export function giverOf(error: HeadpondError): WorkerId | undefined {
-  const giver = error.details?.["giver"];
-  return error.code === "overloaded" && typeof giver === "string" ? (giver as WorkerId) : undefined;
+export function upstreamOf(error: HeadpondError): WorkerId | undefined {
+  const upstream = error.details?.["giver"];
+  return error.code === "overloaded" && typeof upstream === "string" ? (upstream as WorkerId) : undefined;
 }

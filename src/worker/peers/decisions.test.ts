@@ -6,7 +6,7 @@ import { Random } from "../../base/random.ts";
 import { Crc32c } from "../../io/hash/crc32c.ts";
 import { ChangeSet } from "../cache/change-set.ts";
 import { chooseEvictions, unevictableBytes } from "../cache/eviction.ts";
-import { loadUrgency, readerUrgency, Slots } from "../slots.ts";
+import { loadPriority, readerPriority, Slots } from "../slots.ts";
 import { chooseSource, takesItselfForOwner } from "./source-choice.ts";
 
 const ids = (...names: string[]): WorkerId[] => names as WorkerId[];
@@ -36,24 +36,24 @@ test("a waiting reader goes before load jobs, urgent ones before others, equals 
   const gate = Promise.withResolvers<void>();
   const ran: string[] = [];
   const first = slots.run(
-    () => readerUrgency,
+    () => readerPriority,
     undefined,
     () => gate.promise,
   );
   const cancel = new AbortController();
-  const late = (name: string, urgency: number, signal?: AbortSignal) =>
+  const late = (name: string, priority: number, signal?: AbortSignal) =>
     slots.run(
-      () => urgency,
+      () => priority,
       signal,
       async () => void ran.push(name),
     );
   const work = [
-    late("load 0", loadUrgency(0)),
-    late("load 9", loadUrgency(9)),
-    late("reader", readerUrgency),
-    late("cancelled", readerUrgency, cancel.signal).catch(() => {}),
+    late("load 0", loadPriority(0)),
+    late("load 9", loadPriority(9)),
+    late("reader", readerPriority),
+    late("cancelled", readerPriority, cancel.signal).catch(() => {}),
   ];
-  await assert.rejects(late("too many", readerUrgency), /in use/);
+  await assert.rejects(late("too many", readerPriority), /in use/);
   cancel.abort(new Error("no longer"));
   gate.resolve();
   await Promise.all([first, ...work]);

@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { type Life, type Sign, SignsOfLife, signsOfLifeLimits } from "./liveness.ts";
+import { type Life, Liveness, type Sign, signsOfLifeLimits } from "./liveness.ts";
 
 const other = "other" as WorkerId;
 
 function signs(): { readonly clock: ManualClock; readonly see: (life: Life) => Promise<Sign> } {
   const clock = new ManualClock();
   let life: Life = "answers";
-  const looks = new SignsOfLife({ clock, limits: signsOfLifeLimits, probe: () => Promise.resolve(life) });
+  const looks = new Liveness({ clock, limits: signsOfLifeLimits, probe: () => Promise.resolve(life) });
   return {
     clock,
     see: (next) => {
@@ -46,7 +46,7 @@ test("looks that are far apart are not in a row", async () => {
 
 test("those who ask at the same time share one look", async () => {
   let asked = 0;
-  const looks = new SignsOfLife({
+  const looks = new Liveness({
     clock: new ManualClock(),
     limits: signsOfLifeLimits,
     probe: () => {

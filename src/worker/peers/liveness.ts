@@ -24,7 +24,7 @@ export const signsOfLifeLimits: SignsOfLifeLimits = { silentMax: 4, acceptsMax: 
 
 type Silence = { looks: number; atMs: number };
 
-export class SignsOfLife {
+export class Liveness {
   readonly #clock: Clock;
   readonly #limits: SignsOfLifeLimits;
   readonly #probe: (worker: WorkerId) => Promise<Life>;

@@ -1,6 +1,6 @@
 /** Which egress domains load a file at the same time, as load orders say: they bring in its blocks together. */
 
-import type { Spot } from "../../base/egress/prices.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
 
 /** So long counts what a worker of another domain says of a load that no order has told of. */
@@ -9,8 +9,8 @@ const heardMax = 1000;
 
 export class LoadingDomains {
   readonly #nowMs: () => number;
-  readonly #heard = new Map<FileVersionId, { readonly domains: readonly Spot[]; readonly untilMs: number }>();
-  readonly #byJob = new Map<JobId, readonly Spot[]>();
+  readonly #heard = new Map<FileVersionId, { readonly domains: readonly PriceLocation[]; readonly untilMs: number }>();
+  readonly #byJob = new Map<JobId, readonly PriceLocation[]>();
   readonly #jobs = new Map<FileVersionId, Set<JobId>>();
 
   constructor(nowMs: () => number) {
@@ -21,7 +21,7 @@ export class LoadingDomains {
   hear(id: FileVersionId, domains: readonly string[]): void {
     if (domains.length < 2 || this.#jobs.has(id)) return;
     this.#heard.delete(id);
-    this.#heard.set(id, { domains: domains as readonly Spot[], untilMs: this.#nowMs() + heardMs });
+    this.#heard.set(id, { domains: domains as readonly PriceLocation[], untilMs: this.#nowMs() + heardMs });
     const oldest = this.#heard.keys().next().value;
     if (this.#heard.size > heardMax && oldest !== undefined) this.#heard.delete(oldest);
   }
@@ -29,7 +29,7 @@ export class LoadingDomains {
   /** An order names files of a job, and the domains of all its workers. */
   begin(jobId: JobId, domains: readonly string[], files: Iterable<FileVersionId>): void {
     if (domains.length < 2) return;
-    this.#byJob.set(jobId, domains as readonly Spot[]);
+    this.#byJob.set(jobId, domains as readonly PriceLocation[]);
     for (const id of files) {
       const jobs = this.#jobs.get(id);
       if (jobs === undefined) this.#jobs.set(id, new Set([jobId]));
@@ -43,7 +43,7 @@ export class LoadingDomains {
   }
 
   /** Empty: no load that is known here spans several domains. */
-  of(id: FileVersionId): readonly Spot[] {
+  of(id: FileVersionId): readonly PriceLocation[] {
     const jobs = this.#jobs.get(id);
     if (jobs === undefined) {
       const heard = this.#heard.get(id);

@@ -1,7 +1,7 @@
 /** Who is live, as the masters' versioned list says, and what that means here: the workers of this egress domain. */
 
 import type { ListedWorker } from "../../base/cluster.ts";
-import { type Spot, spotOfPlace } from "../../base/egress/prices.ts";
+import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { egressDomain, type Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
@@ -20,7 +20,7 @@ const ordersMax = 2000;
 export class Members {
   readonly self: WorkerId;
   /** The egress domain that this worker is in. */
-  readonly domain: Spot;
+  readonly domain: PriceLocation;
   readonly #clock: Clock;
   #list: MemberList = { version: 0, workers: [] };
   #changedMs = 0;
@@ -28,7 +28,7 @@ export class Members {
   /** Those of the domain that stay; all of them, if none does. */
   #ownerIds: readonly WorkerId[] = [];
   /** The same of other domains, as far as they were asked for. */
-  readonly #ownersElsewhere = new Map<Spot, readonly WorkerId[]>();
+  readonly #ownersElsewhere = new Map<PriceLocation, readonly WorkerId[]>();
   readonly #byId = new Map<WorkerId, ListedWorker>();
   readonly #suspectedUntilMs = new Map<WorkerId, number>();
   readonly #brokenUntilMs = new Map<string, number>();
@@ -38,7 +38,7 @@ export class Members {
 
   constructor(options: { readonly self: WorkerId; readonly place: Place; readonly clock: Clock }) {
     this.self = options.self;
-    this.domain = spotOfPlace(options.place);
+    this.domain = locationOfPlace(options.place);
     this.#clock = options.clock;
   }
 
@@ -93,19 +93,19 @@ export class Members {
   }
 
   /** The workers of another domain, the best owner of the block there first. */
-  orderIn(domain: Spot, id: FileVersionId, block: BlockIndex): readonly WorkerId[] {
+  orderIn(domain: PriceLocation, id: FileVersionId, block: BlockIndex): readonly WorkerId[] {
     let owners = this.#ownersElsewhere.get(domain);
     if (owners === undefined) this.#ownersElsewhere.set(domain, (owners = ownersAmong(this.#workersIn(domain))));
     return ownerOrder(id, block, owners);
   }
 
-  #workersIn(domain: Spot): readonly ListedWorker[] {
+  #workersIn(domain: PriceLocation): readonly ListedWorker[] {
     return this.#list.workers.filter(({ place }) => egressDomain(place) === domain);
   }
 
-  domainOf(worker: WorkerId): Spot | undefined {
+  domainOf(worker: WorkerId): PriceLocation | undefined {
     const place = this.place(worker);
-    return place === undefined ? undefined : spotOfPlace(place);
+    return place === undefined ? undefined : locationOfPlace(place);
   }
 
   /** All workers are in this domain. */

@@ -7,7 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
 import type { PeerCertificate } from "../../io/network.ts";
-import type { AccessNews, TicketKey } from "../../rpc/access-updates.ts";
+import type { AccessUpdates, TicketKey } from "../../rpc/access-updates.ts";
 import { checkTicket, refusal, type TicketSubject } from "../../rpc/tickets.ts";
 
 /** Of masters that were heard of, the newest; each start of one brings another. */
@@ -32,7 +32,7 @@ export class Admission {
     this.#partToken = partToken;
   }
 
-  learn({ isOn, version, key }: AccessNews): void {
+  learn({ isOn, version, key }: AccessUpdates): void {
     if (!this.#keys.has(key.id)) {
       this.#keys.set(key.id, key);
       for (const id of this.#keys.keys()) {

@@ -8,7 +8,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
-import { isKeptMount } from "../../base/worker-storage.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -16,7 +16,7 @@ import { checkFileKey } from "../../under-store/under-store.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { WrittenVersions } from "../masters/written-versions.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
-import type { KeptWrites } from "../writes/worker-storage-writes.ts";
+import type { WorkerStorageWrites } from "../writes/worker-storage-writes.ts";
 
 /** One object; larger ones are written by other means. */
 const objectBytesMax = 5 * 1024 ** 4;
@@ -24,7 +24,7 @@ const objectBytesMax = 5 * 1024 ** 4;
 export class ObjectRoutes {
   readonly #stores: UnderStores;
   readonly #written: WrittenVersions;
-  readonly #kept: KeptWrites;
+  readonly #kept: WorkerStorageWrites;
   readonly #egress: Pick<EgressMeter, "uploaded">;
   readonly #writesMax: number;
   #writes = 0;
@@ -32,7 +32,7 @@ export class ObjectRoutes {
   constructor(options: {
     readonly stores: UnderStores;
     readonly written: WrittenVersions;
-    readonly kept: KeptWrites;
+    readonly kept: WorkerStorageWrites;
     readonly egress: Pick<EgressMeter, "uploaded">;
     readonly writesMax: number;
   }) {
@@ -63,7 +63,7 @@ export class ObjectRoutes {
     try {
       const sizeBytes = request.lengthBytes;
       const path = joinPath(this.#stores.path(mountId) as Path, key);
-      if (isKeptMount(this.#stores.mount(mountId))) {
+      if (isWorkerStorage(this.#stores.mount(mountId))) {
         if (version === undefined)
           throw new HeadpondError("invalid", `${path}: this client does not say which version it writes: update it`);
         const { signal } = request;

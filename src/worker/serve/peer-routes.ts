@@ -32,7 +32,7 @@ import { sentOn, type Turn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
-import { readerUrgency, type Urgency } from "../slots.ts";
+import { type Priority, readerPriority } from "../slots.ts";
 import { answerReadError } from "./file-routes.ts";
 import { BlockSender, type BlockSenderDependencies } from "./send-block.ts";
 
@@ -67,7 +67,7 @@ type BlockRequest = {
   /** Others get blocks much faster than the asker. */
   readonly isSlow: boolean;
   readonly workersVersion: number;
-  readonly urgency: Urgency;
+  readonly priority: Priority;
   /** The asker has the bytes before. */
   readonly from: number;
   /** Whose claim the block is, as the asker knows. */
@@ -198,8 +198,8 @@ export class PeerRoutes {
     let turn: Turn | undefined;
     const takeTurn = (gives: boolean): void => {
       if (question.by === undefined || !question.passesOn) return;
-      const asker = { worker: question.by, isSlow: question.isSlow };
-      turn = fetcher.chains.join(file.id, block, asker, gives || !pace.isSlow || fetcher.isLoading(file));
+      const requester = { worker: question.by, isSlow: question.isSlow };
+      turn = fetcher.chains.join(file.id, block, requester, gives || !pace.isSlow || fetcher.isLoading(file));
       if (turn.from === undefined) return;
       if (turn.from === question.by) fetcher.current(file, block)?.handOver?.(turn.from);
       onSentOn();
@@ -234,8 +234,8 @@ export class PeerRoutes {
         await this.#checkOwnership(file, question);
       }
       takeTurn(false);
-      const { urgency, waiting = [] } = question;
-      await this.#sendGrowing(request, response, fetcher.start(file, block, { urgency, waiting }), question);
+      const { priority, waiting = [] } = question;
+      await this.#sendGrowing(request, response, fetcher.start(file, block, { priority, waiting }), question);
     } finally {
       turn?.end();
       file.release();
@@ -250,10 +250,10 @@ export class PeerRoutes {
   ): Promise<void> {
     const { fetcher, members, onSentOn } = this.#deps;
     await fetcher.hearLoad(file, together, signal);
-    const giver = await fetcher.giverElsewhere(file, block, skipped, signal);
-    if (giver === undefined || giver === members.self) return;
+    const upstream = await fetcher.upstreamElsewhere(file, block, skipped, signal);
+    if (upstream === undefined || upstream === members.self) return;
     onSentOn();
-    throw sentOn(file.id, block, giver);
+    throw sentOn(file.id, block, upstream);
   }
 
   /** Blocks of a load that follow each other, in one answer: as many as are here or on their way. False: no more than one. */
@@ -264,7 +264,7 @@ export class PeerRoutes {
     question: BlockRequest,
   ): Promise<boolean> {
     const { fetcher } = this.#deps;
-    const { block: first, from, by, claimant, urgency } = question;
+    const { block: first, from, by, claimant, priority } = question;
     const missing: BlockIndex[] = [];
     let end = first;
     for (const last = Math.min(first + question.run, file.blockCount); end < last; end++) {
@@ -277,8 +277,8 @@ export class PeerRoutes {
     }
     const blocks = Array.from({ length: end - first }, (_, i) => (first + i) as BlockIndex);
     if (blocks.length < 2 || from >= file.blockLength(first)) return false;
-    if (missing.length > 0) fetcher.startRun(file, missing, { urgency });
-    if (!file.has(first)) await this.#begun(file, first, urgency, from);
+    if (missing.length > 0) fetcher.startRun(file, missing, { priority });
+    if (!file.has(first)) await this.#begun(file, first, priority, from);
     const lengthBytes = blocks.reduce((sum, block) => sum + file.blockLength(block) + tailBytes, -from);
     response.head(200, {
       "content-type": "application/octet-stream",
@@ -288,30 +288,30 @@ export class PeerRoutes {
     for (const block of blocks) {
       const outlet = { response, signal: request.signal, from: block === first ? from : 0, hasTail: true };
       if (!file.has(block) && !fetcher.isReady(file, block)) {
-        await this.#sender.sendGrowing(await this.#begun(file, block, urgency, outlet.from), outlet);
+        await this.#sender.sendGrowing(await this.#begun(file, block, priority, outlet.from), outlet);
         continue;
       }
-      const checksum = await this.#heldChecksum(file, block, urgency);
+      const checksum = await this.#heldChecksum(file, block, priority);
       if (checksum === undefined) throw notHeld(file.id, block);
-      await this.#sender.sendHeld({ file, block, checksum, urgency }, outlet);
+      await this.#sender.sendHeld({ file, block, checksum, priority }, outlet);
     }
     response.end();
     return true;
   }
 
   /** Resolves when there are bytes from that one on: a thread can send them out of the buffer that they are in. */
-  async #begun(file: CachedFile, block: BlockIndex, urgency: Urgency, from: number): Promise<Fill> {
+  async #begun(file: CachedFile, block: BlockIndex, priority: Priority, from: number): Promise<Fill> {
     const { fetcher } = this.#deps;
-    const fill = fetcher.current(file, block) ?? fetcher.start(file, block, { urgency });
+    const fill = fetcher.current(file, block) ?? fetcher.start(file, block, { priority });
     await fill.arrival(from);
     fill.throwIfFailed();
     return fill;
   }
 
   /** Of a block that is here; undefined: it turned out damaged. */
-  async #heldChecksum(file: CachedFile, block: BlockIndex, urgency: Urgency): Promise<Uint8Array | undefined> {
+  async #heldChecksum(file: CachedFile, block: BlockIndex, priority: Priority): Promise<Uint8Array | undefined> {
     const { fetcher } = this.#deps;
-    if (!fetcher.isReady(file, block)) await fetcher.start(file, block, { urgency }).verified;
+    if (!fetcher.isReady(file, block)) await fetcher.start(file, block, { priority }).verified;
     return file.has(block) ? file.checksum(block) : fetcher.current(file, block)?.checksum;
   }
 
@@ -327,16 +327,16 @@ export class PeerRoutes {
     request: HttpRequest,
     response: HttpResponse,
     file: CachedFile,
-    { block, urgency, from }: BlockRequest,
+    { block, priority, from }: BlockRequest,
   ): Promise<boolean> {
-    const checksum = await this.#heldChecksum(file, block, urgency);
+    const checksum = await this.#heldChecksum(file, block, priority);
     if (checksum === undefined) return false;
     response.head(200, {
       "content-length": file.blockLength(block) - from,
       [checksumHeader]: Buffer.from(checksum).toString("hex"),
     });
     const outlet = { response, signal: request.signal, from, hasTail: false };
-    await this.#sender.sendHeld({ file, block, checksum, urgency }, outlet);
+    await this.#sender.sendHeld({ file, block, checksum, priority }, outlet);
     response.end();
     return true;
   }
@@ -372,7 +372,7 @@ async function smallBytesOf(file: CachedFile, bytesMax: number): Promise<Uint8Ar
 function parseQuestion(request: HttpRequest, blockText: string): BlockRequest {
   const { query } = request;
   const workersVersion = Number(query.get("workers") ?? 0);
-  const urgency = Number(query.get("urgency") ?? readerUrgency);
+  const priority = Number(query.get("urgency") ?? readerPriority);
   if (!/^[0-9]{1,9}$/.test(blockText)) {
     throw new HeadpondError("invalid", `not a block index: ${JSON.stringify(blockText.slice(0, 32))}`);
   }
@@ -391,7 +391,7 @@ function parseQuestion(request: HttpRequest, blockText: string): BlockRequest {
     // Who does not say would not bring a block in, either.
     isSlow: query.get("slow") !== "0",
     workersVersion,
-    urgency: Number.isFinite(urgency) && urgency >= 0 ? urgency : readerUrgency,
+    priority: Number.isFinite(priority) && priority >= 0 ? priority : readerPriority,
     from,
     takesTail: query.get(tailParameter) === "1",
     run: Math.min(runBlocksMax, Number(query.get(runParameter) ?? 1)),

@@ -4,7 +4,7 @@
  * only after the digest matched.
  */
 
-import { Climb } from "../../base/adaptive-concurrency.ts";
+import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
@@ -17,7 +17,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers, Loan } from "../fill/buffers.ts";
-import { readerUrgency } from "../slots.ts";
+import { readerPriority } from "../slots.ts";
 import type { FileDigests, PassingDigest } from "../verify/file-digest.ts";
 import { PiecesUnderWay } from "./pieces.ts";
 
@@ -206,7 +206,7 @@ export class Reader {
     sink?: ByteSink,
   ): Promise<Loan> {
     const { fetcher, buffers, pool } = this.#deps;
-    const options = { urgency: readerUrgency, ...(signal === undefined ? {} : { signal }) };
+    const options = { priority: readerPriority, ...(signal === undefined ? {} : { signal }) };
     const offset = at - block * file.descriptor.blockSizeBytes;
     if (!fetcher.isReady(file, block)) await untilAborted(fetcher.start(file, block, options).verified, signal);
     const fill = fetcher.current(file, block);
@@ -301,11 +301,11 @@ export class Reader {
   }
 
   /** How many blocks are fetched ahead of a reader. */
-  #ahead(file: CachedFile): Climb {
-    if (file.isPassing) return new Climb(passingBlocks, passingBlocks);
+  #ahead(file: CachedFile): AdaptiveConcurrency {
+    if (file.isPassing) return new AdaptiveConcurrency(passingBlocks, passingBlocks);
     const { prefetchBytes, prefetchBytesMax } = this.#deps.limits;
     const blocks = (bytes: number): number => Math.max(2, Math.floor(bytes / file.descriptor.blockSizeBytes));
-    return new Climb(blocks(prefetchBytes), blocks(prefetchBytesMax));
+    return new AdaptiveConcurrency(blocks(prefetchBytes), blocks(prefetchBytesMax));
   }
 
   /** Starts fills of the blocks ahead, and notes those that were not held; returns the first block that was not looked at. */
@@ -319,7 +319,7 @@ export class Reader {
       if (file.has(block as BlockIndex) && block > current + 1) break;
       if (!fetcher.isReady(file, block as BlockIndex)) {
         if (!file.has(block as BlockIndex)) missed.add(block);
-        fetcher.start(file, block as BlockIndex, { urgency: readerUrgency });
+        fetcher.start(file, block as BlockIndex, { priority: readerPriority });
       }
     }
     return block;

@@ -14,7 +14,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers, Loan } from "../fill/buffers.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Urgency } from "../slots.ts";
+import type { Priority } from "../slots.ts";
 import { PiecesUnderWay } from "./pieces.ts";
 
 export type BlockSenderDependencies = {
@@ -43,7 +43,7 @@ const checkEveryMs = 250;
 const bufferLeft = new Error("the buffer is needed elsewhere");
 
 /** Where a block goes. */
-export type BlockOutlet = {
+export type BlockSink = {
   readonly response: HttpResponse;
   /** Ends when the asker has left. */
   readonly signal: AbortSignal;
@@ -62,8 +62,8 @@ export class BlockSender {
 
   /** A block that is present and checked, or still in memory. Throws `corrupt` if the disk does not give it, and what the connection throws. */
   async sendHeld(
-    { file, block, checksum, urgency }: HeldBlock,
-    { response, signal, from, hasTail }: BlockOutlet,
+    { file, block, checksum, priority }: HeldBlock,
+    { response, signal, from, hasTail }: BlockSink,
   ): Promise<void> {
     const { fetcher, buffers } = this.#deps;
     const end = file.blockLength(block);
@@ -73,7 +73,7 @@ export class BlockSender {
       await this.#send(response, begin, end, (offset) => {
         const fill = fetcher.current(file, block);
         const lent = fill?.isReadable === true ? buffers.lend(fill, offset, pieceBytesMax) : undefined;
-        return lent ?? this.#copied(file, block, offset, end, { urgency, signal });
+        return lent ?? this.#copied(file, block, offset, end, { priority, signal });
       });
     }
     if (hasTail) await this.#sendTail(response, checksum);
@@ -85,7 +85,7 @@ export class BlockSender {
    */
   async sendGrowing(
     fill: Fill,
-    { response, signal, from, hasTail }: BlockOutlet,
+    { response, signal, from, hasTail }: BlockSink,
     check: () => void = () => {},
   ): Promise<Uint8Array> {
     const { buffers, clock } = this.#deps;
@@ -102,7 +102,7 @@ export class BlockSender {
         fill.throwIfFailed();
         check();
         if (isGone && fill.phase !== "filling") {
-          return this.#copied(fill.file, fill.block, offset, fill.length, { urgency: fill.urgency, signal });
+          return this.#copied(fill.file, fill.block, offset, fill.length, { priority: fill.priority, signal });
         }
         await fill.progress(offset);
         // Passed on packet by packet, bytes cost several times the processor time.
@@ -127,7 +127,7 @@ export class BlockSender {
   /** By a thread, out of the buffer that the block arrives in, or has arrived in. Resolves with where the rest begins: there is one if the buffer was needed elsewhere. */
   async #sendShared(
     fill: Fill,
-    { response, signal, from }: Pick<BlockOutlet, "response" | "signal" | "from">,
+    { response, signal, from }: Pick<BlockSink, "response" | "signal" | "from">,
     check: () => void = () => {},
   ): Promise<number> {
     const { sender, buffers, onSent, clock } = this.#deps;
@@ -220,7 +220,7 @@ export class BlockSender {
     block: BlockIndex,
     offset: number,
     end: number,
-    options: { readonly urgency: Urgency; readonly signal: AbortSignal },
+    options: { readonly priority: Priority; readonly signal: AbortSignal },
   ): Promise<Loan> {
     const { buffer, giveBack } = this.#room();
     const bytes = buffer.subarray(0, end - offset);
@@ -245,5 +245,5 @@ export type HeldBlock = {
   readonly file: CachedFile;
   readonly block: BlockIndex;
   readonly checksum: Uint8Array;
-  readonly urgency: Urgency;
+  readonly priority: Priority;
 };

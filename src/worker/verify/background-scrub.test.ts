@@ -10,8 +10,8 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { loadUrgency } from "../slots.ts";
-import { BackgroundScrub, scrubUrgency } from "./background-scrub.ts";
+import { loadPriority } from "../slots.ts";
+import { BackgroundScrub, scrubPriority } from "./background-scrub.ts";
 import { DamageLog } from "./damage-log.ts";
 
 const clock = new NodeClock();
@@ -88,8 +88,8 @@ test("what was damaged between two lives is found, never served, fetched again l
   const asked: unknown[] = [];
   const fetcher = {
     activeFills: 0,
-    start: (file: CachedFile, block: BlockIndex, { urgency }: { urgency: number }) => {
-      asked.push([file.id, block, urgency]);
+    start: (file: CachedFile, block: BlockIndex, { priority }: { priority: number }) => {
+      asked.push([file.id, block, priority]);
       return { stored: commit(file, block) };
     },
   };
@@ -97,8 +97,8 @@ test("what was damaged between two lives is found, never served, fetched again l
   await until(() => scrub.roundCount > 0);
   await scrub.close();
   assert.deepEqual(dropped, ["2-1/1"]);
-  assert.deepEqual(asked, [["2-1", 1, scrubUrgency]]);
-  assert.ok(scrubUrgency > loadUrgency(0));
+  assert.deepEqual(asked, [["2-1", 1, scrubPriority]]);
+  assert.ok(scrubPriority > loadPriority(0));
   assert.equal(scrub.scrubbedBytes, 3 * blocks * blockBytes);
   assert.equal(cache.get("2-1" as FileVersionId)?.isFull, true);
   assert.match(damage.problems().join(), /^\/c: 1 damaged block since the start, the last of \/m\/2 \(block 1\)/);

@@ -13,7 +13,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers } from "../fill/buffers.ts";
-import { loadUrgency, type Urgency } from "../slots.ts";
+import { loadPriority, type Priority } from "../slots.ts";
 import { isRight } from "./scrub.ts";
 
 export type ScrubLimits = {
@@ -34,7 +34,7 @@ export const scrubLimits: ScrubLimits = {
 };
 
 /** Behind every load. */
-export const scrubUrgency: Urgency = loadUrgency(0) + 1;
+export const scrubPriority: Priority = loadPriority(0) + 1;
 
 export type BackgroundScrubDependencies = {
   readonly cache: Pick<BlockCache, "list" | "get">;
@@ -142,7 +142,7 @@ export class BackgroundScrub {
       if (file.isGone) return;
       if (file.has(block)) continue;
       // Who reads it next may be luckier; that it was damaged is told all the same.
-      await fetcher.start(file, block, { urgency: scrubUrgency }).stored.then(
+      await fetcher.start(file, block, { priority: scrubPriority }).stored.then(
         () => logger.info("a damaged block was fetched again", { id: file.id, path: file.descriptor.path, block }),
         (error: unknown) =>
           logger.warn("a damaged block could not be fetched again yet", { id: file.id, block, error }),

@@ -15,7 +15,7 @@ import { streamingDigest } from "../../io/hash/streaming-digest.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import { loadUrgency } from "../slots.ts";
+import { loadPriority } from "../slots.ts";
 
 /** How long a version that failed twice is refused before it is tried again. */
 const corruptMs = 60_000;
@@ -206,7 +206,7 @@ export class FileDigests {
       for (let at = 0; at < length; ) {
         if (task.generation !== generation) return false;
         const count = Math.min(bytes, length - at);
-        await fetcher.readPiece(file, block, at, piece.subarray(0, count), { urgency: loadUrgency(9) });
+        await fetcher.readPiece(file, block, at, piece.subarray(0, count), { priority: loadPriority(9) });
         const before = summed;
         summed = digest.update(piece, count);
         summed.catch(() => {});
@@ -223,7 +223,7 @@ export class FileDigests {
       if (this.#closed) throw new HeadpondError("unavailable", "the worker is stopping");
       if (file.isGone) throw new HeadpondError("unavailable", `${file.descriptor.path} was dropped from the cache`);
       if (task.demanded) {
-        await this.#deps.fetcher.start(file, block, { urgency: loadUrgency(9) }).stored;
+        await this.#deps.fetcher.start(file, block, { priority: loadPriority(9) }).stored;
         continue;
       }
       await new Promise<void>((resolve) => (task.wake = resolve));

@@ -5,7 +5,7 @@ import type { BlockIndex } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers } from "../fill/buffers.ts";
-import { loadUrgency } from "../slots.ts";
+import { loadPriority } from "../slots.ts";
 
 export type ScrubResult = { readonly blocks: number; readonly bytes: number; readonly damaged: number };
 
@@ -27,7 +27,7 @@ export async function scrub(
         bytes += file.blockLength(block);
         if (file.has(block)) continue;
         // Who reads it next may be luckier than we; that it was damaged is told all the same.
-        await fetcher.start(file, block, { urgency: loadUrgency(0) }).stored.catch(() => {});
+        await fetcher.start(file, block, { priority: loadPriority(0) }).stored.catch(() => {});
       }
     } finally {
       file.release();

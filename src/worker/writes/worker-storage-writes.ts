@@ -40,7 +40,7 @@ export type KeptWrite = {
 
 export type KeptObject = ObjectInfo & { readonly digest: { readonly algorithm: "sha256"; readonly value: string } };
 
-export class KeptWrites {
+export class WorkerStorageWrites {
   readonly #deps: KeptWritesDependencies;
 
   constructor(dependencies: KeptWritesDependencies) {

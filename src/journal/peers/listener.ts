@@ -12,7 +12,7 @@ import { frameKind, peerFrameLimits, strangerFrameLimits } from "./frame.ts";
 import { type Hello, type LaneKind, laneKinds, readHello, refusalOfHello, welcomeDocument } from "./hello.ts";
 import type { PeerIdentity } from "./peers.ts";
 
-export type DoorLimits = {
+export type ListenerLimits = {
   /** Connections that have not said who they are; more are closed at once. */
   readonly strangersMax: number;
   /** Connections in all. */
@@ -21,12 +21,12 @@ export type DoorLimits = {
   readonly helloTimeoutMs: number;
 };
 
-export class PeerDoor {
+export class PeerListener {
   readonly #network: Network;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #self: PeerIdentity;
-  readonly #limits: DoorLimits;
+  readonly #limits: ListenerLimits;
   readonly #silentTicksMax: Readonly<Record<LaneKind, number>>;
   readonly #refuses: (peer: PeerIdentity) => string | undefined;
   readonly #onOpen: (connection: PeerConnection, hello: Hello) => void;
@@ -42,7 +42,7 @@ export class PeerDoor {
     readonly clock: Clock;
     readonly logger: Logger;
     readonly self: PeerIdentity;
-    readonly limits: DoorLimits;
+    readonly limits: ListenerLimits;
     readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
     readonly refuses: (peer: PeerIdentity) => string | undefined;
     /** Called in the turn in which the hello came: handlers of frames are set here. */

@@ -13,7 +13,7 @@ import type { SharedJournalLimits } from "./limits.ts";
 import type { SharedObjects } from "./objects.ts";
 import { type CommittedSlot, SharedWriter } from "./writer.ts";
 
-export type ReignEnd =
+export type LeaderEpochEnd =
   /** Another master claimed a later epoch. */
   | { readonly why: "deposed"; readonly by: string }
   /** The store did not answer for too long: another master may reach it. */
@@ -22,7 +22,7 @@ export type ReignEnd =
   | { readonly why: "handed-over" }
   | { readonly why: "closed" };
 
-export type SharedReignOptions = {
+export type SharedLeaderEpochOptions = {
   readonly objects: SharedObjects;
   readonly follower: SharedFollower;
   readonly proposals: Proposals<unknown>;
@@ -38,15 +38,15 @@ export type SharedReignOptions = {
   readonly onFatal: (error: HeadpondError) => void;
 };
 
-export class SharedReign {
+export class SharedLeaderEpoch {
   readonly epoch: number;
   readonly fence: SharedFence;
   readonly writer: SharedWriter;
   /** Resolves when it is over. */
-  readonly ended: Promise<ReignEnd>;
-  readonly #options: SharedReignOptions;
+  readonly ended: Promise<LeaderEpochEnd>;
+  readonly #options: SharedLeaderEpochOptions;
   readonly #abort = new AbortController();
-  readonly #resolveEnd: (end: ReignEnd) => void;
+  readonly #resolveEnd: (end: LeaderEpochEnd) => void;
   #timer: Timer | undefined;
   /** Since when an answer of the store to a question of the patrol is waited for. */
   #askedAtMs: number | undefined;
@@ -54,12 +54,12 @@ export class SharedReign {
   /** Takes no proposals any more: it is being ended cleanly. */
   isHandingOver = false;
 
-  private constructor(options: SharedReignOptions, epoch: number) {
+  private constructor(options: SharedLeaderEpochOptions, epoch: number) {
     this.#options = options;
     this.epoch = epoch;
     const { objects, clock, limits, mark, follower, proposals } = options;
     const { signal } = this.#abort;
-    const { promise, resolve } = Promise.withResolvers<ReignEnd>();
+    const { promise, resolve } = Promise.withResolvers<LeaderEpochEnd>();
     this.ended = promise;
     this.#resolveEnd = resolve;
     const onDeposed = (by: string): void => this.end({ why: "deposed", by });
@@ -88,7 +88,10 @@ export class SharedReign {
    * Claims the next epoch and walks to its beginning. The state then holds all that was acknowledged before. `isWanted` is asked in
    * between; `undefined`: it was not any more, or a later epoch is claimed already.
    */
-  static async begin(options: SharedReignOptions, isWanted: () => boolean): Promise<SharedReign | undefined> {
+  static async begin(
+    options: SharedLeaderEpochOptions,
+    isWanted: () => boolean,
+  ): Promise<SharedLeaderEpoch | undefined> {
     const { objects, follower, mark, about, signal } = options;
     const { cursor } = follower;
     // An epoch that has a slot is claimed; of one that has none nothing is known.
@@ -101,18 +104,18 @@ export class SharedReign {
     }
     if (follower.cursor.epoch > epoch) return undefined;
     if (!isWanted()) return undefined;
-    const reign = new SharedReign(options, epoch);
+    const leaderEpoch = new SharedLeaderEpoch(options, epoch);
     // Nobody waits for the first look: whatever is acknowledged or read has its own.
-    reign.#look();
-    reign.#patrol();
-    return reign;
+    leaderEpoch.#look();
+    leaderEpoch.#patrol();
+    return leaderEpoch;
   }
 
   get isOver(): boolean {
     return this.#isOver;
   }
 
-  end(end: ReignEnd): void {
+  end(end: LeaderEpochEnd): void {
     if (this.#isOver) return;
     this.#isOver = true;
     this.#timer?.clear();
