@@ -4,12 +4,12 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StateMachine } from "../journal.ts";
 import type { Made } from "../state/checkpointer.ts";
 import type { Checkpoint, Checkpoints } from "../state/checkpoints.ts";
-import { Turns } from "../state/turns.ts";
 import { collectGarbage } from "./collector.ts";
 import type { SharedHistory } from "./history.ts";
 import { stateName } from "./names.ts";
@@ -44,7 +44,7 @@ export type SharedCheckpointerOptions = {
 
 export class SharedCheckpointer {
   readonly #options: SharedCheckpointerOptions;
-  readonly #turns = new Turns();
+  readonly #mutex = new Mutex();
   /** Applied since the newest record, which one that was, and how many slots were known then. */
   #bytes = 0;
   #since: number | undefined;
@@ -73,7 +73,7 @@ export class SharedCheckpointer {
     const behind = machine.applied.index - (newest?.index ?? 0);
     const slots = history.count - this.#slotsBefore;
     const intervals = Math.max(this.#bytes / everyBytes, behind / everyEntries, slots / everySlots);
-    if (!this.#turns.isIdle || intervals < 1 || intervals < 1 + rank() * rankDelay) return;
+    if (!this.#mutex.isIdle || intervals < 1 || intervals < 1 + rank() * rankDelay) return;
     if (entries === 0 || !mayMake() || intervals < this.#notBefore) return;
     this.#notBefore = intervals + retryAfter;
     this.make().catch((error: unknown) => {
@@ -83,12 +83,12 @@ export class SharedCheckpointer {
 
   /** Begins after those that were asked for before. */
   make(): Promise<Made> {
-    return this.#turns.take(() => this.#make());
+    return this.#mutex.run(() => this.#make());
   }
 
   /** Waits for what is under way, which the journal's signal ends. */
   async close(): Promise<void> {
-    await this.#turns.drained();
+    await this.#mutex.drained();
   }
 
   async #make(): Promise<Made> {

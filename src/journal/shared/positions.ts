@@ -4,10 +4,10 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StateMachine } from "../journal.ts";
-import { Turns } from "../state/turns.ts";
 import type { SharedHistory } from "./history.ts";
 import type { Position, SharedPlace } from "./place.ts";
 
@@ -21,7 +21,7 @@ export class SharedPositions {
   #before: Position | undefined;
   #saved = 0;
   #timer: Timer | undefined;
-  readonly #writes = new Turns();
+  readonly #writes = new Mutex();
   #isClosed = false;
 
   constructor(options: {
@@ -77,7 +77,7 @@ export class SharedPositions {
   #write(position: Position): void {
     this.#saved = position.index;
     this.#writes
-      .take(() => this.#place.savePosition(position))
+      .run(() => this.#place.savePosition(position))
       .catch((error: unknown) => {
         // The next start reads more of the log.
         this.#logger.warn("the state's place in the log was not written down", {

@@ -7,6 +7,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Configuration, SnapshotPoint } from "../../raft/types.ts";
@@ -15,7 +16,6 @@ import type { Wal } from "../log/wal.ts";
 import type { Checkpoint, Checkpoints } from "./checkpoints.ts";
 import { resetTo } from "./recovery.ts";
 import type { StateTrust } from "./trust.ts";
-import { Turns } from "./turns.ts";
 
 export type CheckpointerOptions = {
   readonly machine: StateMachine<unknown>;
@@ -42,7 +42,7 @@ export type Made = { readonly index: number; readonly bytes: number; readonly du
 
 export class Checkpointer {
   readonly #options: CheckpointerOptions;
-  readonly #turns = new Turns();
+  readonly #mutex = new Mutex();
   readonly #closing = new AbortController();
   #bytes: number;
   #entries: number;
@@ -72,20 +72,20 @@ export class Checkpointer {
     const { everyBytes, everyEntries, wal, logMaxBytes, checkpoints } = this.#options;
     this.#entries += entries;
     this.#bytes += bytes;
-    if (!this.#turns.isIdle) return false;
+    if (!this.#mutex.isIdle) return false;
     if (this.#bytes >= everyBytes || this.#entries >= everyEntries) return true;
     return wal.bytes > logMaxBytes && wal.bytesBehind(checkpoints.newest?.index ?? 0) > logMaxBytes / 2;
   }
 
   /** Whether to make one for a member that lacks what was cut. The core asks for it in every turn until it is there. */
   get canHelp(): boolean {
-    return this.#turns.isIdle && this.#options.clock.monotonicMs() - this.#failedAtMs >= retryMs;
+    return this.#mutex.isIdle && this.#options.clock.monotonicMs() - this.#failedAtMs >= retryMs;
   }
 
   /** Begins after those that were asked for before. */
   async make(): Promise<Made> {
     try {
-      return await this.#turns.take(() => this.#make());
+      return await this.#mutex.run(() => this.#make());
     } catch (error) {
       this.#failedAtMs = this.#options.clock.monotonicMs();
       throw error;
@@ -97,13 +97,13 @@ export class Checkpointer {
    * at any moment leaves the old state and log, or leads to the new ones at the next start.
    */
   install(point: SnapshotPoint, file: ReceivedCheckpoint): Promise<void> {
-    return this.#turns.take(() => this.#install(point, file));
+    return this.#mutex.run(() => this.#install(point, file));
   }
 
   /** Gives up what is being written, and waits for what must not be left half done. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("cancelled", "the journal was closed while a checkpoint was made"));
-    await this.#turns.drained();
+    await this.#mutex.drained();
   }
 
   async #make(): Promise<Made> {

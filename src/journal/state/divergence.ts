@@ -4,9 +4,9 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StateTrust } from "./trust.ts";
-import { Turns } from "./turns.ts";
 
 export type DivergenceOptions = {
   readonly trust: StateTrust;
@@ -17,7 +17,7 @@ export type DivergenceOptions = {
 export class Divergence {
   readonly #options: DivergenceOptions;
   #details: string | undefined;
-  readonly #marks = new Turns();
+  readonly #marks = new Mutex();
 
   constructor(options: DivergenceOptions) {
     this.#options = options;
@@ -50,7 +50,7 @@ export class Divergence {
   }
 
   #write(mark: () => Promise<void>): void {
-    this.#marks.take(mark).catch((error: unknown) => {
+    this.#marks.run(mark).catch((error: unknown) => {
       // It is found again at the next comparison.
       this.#options.logger.error("the mark of a state that differs", { error: toHeadpondError(error).message });
     });
