@@ -26,5 +26,5 @@ const server = new HttpServer({
     response.end();
   },
 });
-const { port } = await server.listen({ host: "127.0.0.1", port: 0 }, { forReaders: true });
+const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
 process.stdout.write(`${port}\n`);

@@ -48,10 +48,10 @@ export function residentBytes({ pid }: ServerProcess): number {
   return Number(match?.[1]) * 1024;
 }
 
-/** For the conditions of a figure: over loopback it matters whether the system paces (`src/io/local-readers.ts`). */
+/** Reported with each result: loopback throughput depends on whether the congestion control paces, as BBR does. */
 export function congestionControl(): string {
   const name = readFileSync("/proc/sys/net/ipv4/tcp_congestion_control", "utf8").trim();
-  return `the system's TCP is ${name}${name.startsWith("bbr") ? ", in whose place Headpond takes reno" : ""}`;
+  return `the system's TCP is ${name}`;
 }
 
 /** The first line that a process prints; rejects with the end of its log if it ends before. */

@@ -204,7 +204,7 @@ async function* openGateways(
       tlsThreads,
       admits: "anyone",
     });
-    const { port } = await server.listen(listen, { forReaders: true });
+    const { port } = await server.listen(listen);
     return { name, port, close: () => server.close(closeGraceMs) };
   };
   const { "gateways.s3": s3At, "gateways.hf": hubAt, "gateways.files": filesAt } = config;

@@ -9,7 +9,6 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { errorTable, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
-import { listenForReaders } from "../local-readers.ts";
 import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
@@ -100,15 +99,12 @@ export class HttpServer {
     });
   }
 
-  /** Port 0: any free one. `reusePort`: several threads or processes share it, and the kernel deals connections out. `forReaders`: files leave through it. */
-  async listen(
-    address: Address,
-    { reusePort = false, forReaders = false }: { readonly reusePort?: boolean; readonly forReaders?: boolean } = {},
-  ): Promise<Address> {
+  /** Port 0: any free one. `reusePort`: several threads or processes share it, and the kernel deals connections out. */
+  async listen(address: Address, { reusePort = false }: { readonly reusePort?: boolean } = {}): Promise<Address> {
     const door = this.#door;
     if (door !== undefined) this.#front = net.createServer({ noDelay: true }, (socket) => door.receive(socket));
     const listener = this.#front ?? this.#server;
-    await (forReaders ? listenForReaders : listenOn)(listener, { ...address, reusePort });
+    await listenOn(listener, { ...address, reusePort });
     return boundAddress(listener);
   }
 

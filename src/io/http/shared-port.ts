@@ -7,10 +7,9 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
-import { listenForReaders } from "../local-readers.ts";
 import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
-import { boundAddress } from "../tcp-network.ts";
+import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { TlsListener } from "../tls/tls-listener.ts";
 import type { TlsThreads } from "../tls/tls-threads.ts";
@@ -73,7 +72,7 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     else door.receive(socket);
   });
   server.maxConnections = connectionsMax;
-  await listenForReaders(server, { ...address, reusePort: options.reusePort ?? false });
+  await listenOn(server, { ...address, reusePort: options.reusePort ?? false });
   return {
     address: boundAddress(server),
     close: async () => {

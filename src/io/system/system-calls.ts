@@ -21,11 +21,6 @@ export type SystemCalls = {
   send(socket: number, bytes: Uint8Array): number;
   /** The socket counts as readable when so many bytes are there, or none will come any more. */
   setReceiveLowWater(socket: number, bytes: number): number;
-  /** Its name (`TCP_CONGESTION`, tcp(7)); undefined: it is no TCP socket. */
-  congestionControl(socket: number): string | undefined;
-  setCongestionControl(socket: number, name: string): number;
-  /** Whether this process may give it to a socket that has another one. */
-  mayChooseCongestionControl(name: string): boolean;
   /** Undefined: it is no TCP socket. */
   arrivals(socket: number): Arrivals | undefined;
   /** Gives the room of whole pages in the middle of a file back; they read as zeros. */
@@ -104,14 +99,11 @@ const socketLevel = 1;
 const sendBuffer = 7;
 const receiveLowWater = 18;
 const localSockets = 1;
-const internetSockets = 2;
 const streamSocket = 1;
 const preferredNode = 1;
 const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
-const tcpCongestion = 13;
-const congestionNameBytes = 16;
 /** `tcpi_last_data_recv` and `tcpi_rcv_space` of `struct tcp_info`. */
 const lastReceivedAt = 52;
 const receiveSpaceAt = 96;
@@ -177,7 +169,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
   const mbind = call("int64_t syscall(int64_t, void *, size_t, int64_t, void *, size_t, size_t)");
   const setAffinity = call("int sched_setaffinity(int, size_t, void *)");
-  const newSocket = call("int socket(int, int, int)");
   const socketpair = call("int socketpair(int, int, int, void *)");
   // Addresses of mappings are numbers here: there is no buffer behind them.
   const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
@@ -218,8 +209,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
     optionView.setInt32(0, value, true);
     return setsockopt(socket, level, name, option, 4);
   };
-  const setCongestionControl = (socket: number, name: string): number =>
-    setsockopt(socket, tcpLevel, tcpCongestion, Buffer.from(name), name.length);
   /** Quick, and always false on file systems that lie over another one; true where the system has no such call. */
   const hasPage = (file: number, position: number): boolean => {
     putLong(range, 0, position);
@@ -254,20 +243,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
       preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,
     send: (socket, bytes) => send(socket, bytes, bytes.length, sendFlags),
     setReceiveLowWater: (socket, bytes) => setNumber(socket, socketLevel, receiveLowWater, bytes),
-    congestionControl: (socket) => {
-      infoLength.writeUInt32LE(congestionNameBytes);
-      if (getsockopt(socket, tcpLevel, tcpCongestion, info, infoLength) < 0) return undefined;
-      return info.toString("latin1", 0, congestionNameBytes).split("\0")[0];
-    },
-    setCongestionControl,
-    mayChooseCongestionControl: (name) => {
-      const socket = newSocket(internetSockets, streamSocket | closeOnExec, 0);
-      if (socket < 0) return false;
-      // To ask for the one that a socket has is never refused.
-      const may = setCongestionControl(socket, "reno") === 0 && setCongestionControl(socket, name) === 0;
-      close(socket);
-      return may;
-    },
     arrivals: (socket) => {
       infoLength.writeUInt32LE(info.length);
       if (getsockopt(socket, tcpLevel, tcpInfo, info, infoLength) < 0 || ioctl(socket, askUnread, option) < 0) {
