@@ -113,7 +113,6 @@ export class WorkerMetrics {
 
 export type MeasuredParts = {
   readonly tlsThreads?: { readonly connectionCount: number } | undefined;
-  readonly cards?: { readonly seats: readonly unknown[] };
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
   readonly server: DataServer;
@@ -123,7 +122,7 @@ export type MeasuredParts = {
 };
 
 export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
-  const { cache, files, server, fetcher, pace, links, tlsThreads, cards } = parts;
+  const { cache, files, server, fetcher, pace, links, tlsThreads } = parts;
   metrics.gauge(name("used_bytes"), "Bytes held.", () => cache.usage().usedBytes);
   metrics.gauge(
     name("capacity_bytes"),
@@ -150,8 +149,8 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   );
   metrics.gauge(
     name("card_nodes"),
-    "NUMA nodes with network cards that threads and buffers keep to.",
-    () => cards?.seats.length ?? 0,
+    "Deprecated, always 0. Workers no longer pin threads and buffers to NUMA nodes.",
+    () => 0,
   );
   metrics.gauge(name("slow"), "1 while others get blocks much faster: none pass through here.", () =>
     Number(pace.isSlow),

@@ -21,7 +21,6 @@ import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
-import type { CardNodes } from "../io/system/card-nodes.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { TlsThreads } from "../io/tls/tls-threads.ts";
@@ -116,8 +115,6 @@ export type WorkerOptions = {
   readonly sender?: FileSender | undefined;
   readonly lanes?: Lanes | undefined;
   readonly tlsThreads?: TlsThreads | undefined;
-  /** What is near the network cards; absent: all is. */
-  readonly cards?: CardNodes;
   /** How much of the machine is in use; absent: nobody knows what the worker's limit is. */
   readonly machine?: { read(): MachineLoad };
   /** How the parts of the cluster speak TLS, if they do. */
@@ -401,7 +398,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, others: Others) {
   return { buffers, claims, fetcher, digests, scrub, reports, loads };
 }
 
-function makeBuffers({ cache, clock, limits, lanes, cards }: Given): FillBuffers {
+function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
   const countMax = readsKept(limits.fetcher) + limits.warmBlocksMax;
   return new FillBuffers({
     bufferBytes: cache.limits.blockSizeBytesMax,
@@ -410,7 +407,6 @@ function makeBuffers({ cache, clock, limits, lanes, cards }: Given): FillBuffers
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax, clock },
     isShared: lanes !== undefined,
-    cards,
   });
 }
 

@@ -43,7 +43,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const { clock, network, logger } = runtime;
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
-  const threads = await openThreads(config["worker.threads"], [host, ...config["worker.cards"]], logger);
+  const threads = await openThreads(config["worker.threads"], logger);
   // The doors' client reads by the worker, which has to be there first.
   const known: { callers?: GatewayCallers } = {};
   const admits = async (request: HttpRequest): Promise<void> => {

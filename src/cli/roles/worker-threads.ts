@@ -1,48 +1,39 @@
-/** The threads that move a worker's bytes: how many of each kind this machine gets, and near which cards. */
+/** Sizes, starts and stops a worker's thread pools: senders, receive threads (lanes) and TLS threads. */
 
 import { availableParallelism } from "node:os";
 import { HttpLanes } from "../../io/http/lanes.ts";
 import type { Logger } from "../../io/logger.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
-import { CardNodes } from "../../io/system/card-nodes.ts";
 import { TlsThreads } from "../../io/tls/tls-threads.ts";
 
-/** Each kind is undefined where the worker's own thread does its work. */
+/** A pool is undefined if the main thread does its work. */
 export type WorkerThreads = {
   readonly sender: FileSender | undefined;
   readonly lanes: HttpLanes | undefined;
   readonly tlsThreads: TlsThreads | undefined;
-  readonly cards: CardNodes;
-  /** Of each kind. */
+  /** Threads per pool. */
   readonly threadCount: number;
 };
 
-/** On a smaller machine the worker's own thread receives and encrypts: another one would only take its processor. */
+/** With fewer CPUs the main thread receives and encrypts: more threads would only compete with it. */
 const processorsForLanesMin = 4;
-/** For the ends of answers that are still to be encrypted. */
+/** Time for the TLS threads to flush the last responses. */
 const closeGraceMs = 5000;
 
-/** `setting`: `worker.threads`. `hosts`: of the worker's cards. */
-export async function openThreads(
-  setting: number | "auto",
-  hosts: readonly string[],
-  logger: Logger,
-): Promise<WorkerThreads> {
+/** `setting` is the value of `worker.threads`. */
+export async function openThreads(setting: number | "auto", logger: Logger): Promise<WorkerThreads> {
   const threads = setting === "auto" ? Math.max(1, Math.floor(availableParallelism() / 2)) : setting;
-  const cards = await CardNodes.find(hosts);
-  const nodes = cards.seats.map(({ node }) => node);
-  if (nodes.length > 0) logger.info("threads and buffers keep to the NUMA nodes of the network cards", { nodes });
   const haveProcessors = setting !== "auto" || availableParallelism() >= processorsForLanesMin;
-  const sender = await FileSender.open({ threads, logger, cards, haveProcessors });
+  const sender = await FileSender.open({ threads, logger, haveProcessors });
   if (!haveProcessors) {
-    return { sender, lanes: undefined, tlsThreads: undefined, cards, threadCount: threads };
+    return { sender, lanes: undefined, tlsThreads: undefined, threadCount: threads };
   }
-  const lanes = new HttpLanes({ threads, bells: sender?.bells ?? [], logger, cards });
-  return { sender, lanes, tlsThreads: await TlsThreads.open({ threads, logger, cards }), cards, threadCount: threads };
+  const lanes = new HttpLanes({ threads, bells: sender?.bells ?? [], logger });
+  return { sender, lanes, tlsThreads: await TlsThreads.open({ threads, logger }), threadCount: threads };
 }
 
 export async function closeThreads({ sender, lanes, tlsThreads }: WorkerThreads): Promise<void> {
-  // Lanes ring at the sender's door.
+  // Lanes close first because they write to the sender's wake-up descriptors.
   await lanes?.close();
   await sender?.close();
   await tlsThreads?.close(closeGraceMs);

@@ -2,12 +2,11 @@
 
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { SenderBell } from "../sendfile/file-sender-messages.ts";
-import type { Seat } from "../system/card-nodes.ts";
 import type { SharedMemory } from "../system/shared-buffers.ts";
 import type { PostableClientOptions } from "./client.ts";
 
 /** What a lane is begun with. */
-export type LaneData = { readonly bells: readonly SenderBell[]; readonly seat: Seat | undefined };
+export type LaneData = { readonly bells: readonly SenderBell[] };
 
 /** A part of a buffer that both sides see. */
 export type LanePlace = { readonly memory: number; readonly offset: number; readonly lengthBytes: number };

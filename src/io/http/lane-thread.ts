@@ -223,11 +223,10 @@ class HttpLane {
   }
 }
 
-const { bells, seat } = workerData as LaneData;
-if (bells.length > 0 || seat !== undefined) {
+const { bells } = workerData as LaneData;
+if (bells.length > 0) {
   const calls = present(await systemCalls(), "system calls, which the main thread has found");
   for (const { counter, flag } of bells) addBell({ flag, ring: () => calls.raise(counter) });
-  if (seat !== undefined) calls.keepTo(seat.processors);
 }
 const port = present(parentPort, "the main thread");
 const lane = new HttpLane(port);

@@ -11,9 +11,9 @@ import { present } from "../../base/assert.ts";
 import { errorFromDocument, HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import { xxh64 } from "../hash/hash.ts";
+import { leastBusy } from "../least-busy.ts";
 import type { Logger } from "../logger.ts";
 import type { SenderBell } from "../sendfile/file-sender-messages.ts";
-import { CardNodes, isNear, leastBusy, type Seat } from "../system/card-nodes.ts";
 import { noteWriter, type SharedMemory, sharedMemoryOf } from "../system/shared-buffers.ts";
 import type { HttpClientRequest, Lanes, PostableClientOptions } from "./client.ts";
 import { HttpClientResponse } from "./client-response.ts";
@@ -33,7 +33,6 @@ export class HttpLanes implements Lanes {
   #threads: number;
   readonly #bells: readonly SenderBell[];
   readonly #logger: Logger;
-  readonly #cards: CardNodes;
   readonly #lanes: Lane[] = [];
   readonly #clients = new Map<number, LaneClient>();
   #lastClient = 0;
@@ -44,9 +43,7 @@ export class HttpLanes implements Lanes {
     readonly logger: Logger;
     /** Of threads that send from buffers while the lanes fill them. */
     readonly bells?: readonly SenderBell[];
-    readonly cards?: CardNodes;
   }) {
-    this.#cards = options.cards ?? CardNodes.none;
     this.#threads = options.threads;
     this.#bells = options.bells ?? [];
     this.#logger = options.logger;
@@ -91,7 +88,7 @@ export class HttpLanes implements Lanes {
   /** By this thread where a lane cannot: the bytes are not in shared memory, there is no lane, or it dies. */
   async sum(bytes: Uint8Array): Promise<Uint8Array> {
     const isForLane = !this.#isClosed && sharedMemoryOf(bytes) !== undefined;
-    const lane = isForLane ? (this.#freeLane(undefined) ?? leastBusy(this.#lanes, undefined)) : undefined;
+    const lane = isForLane ? (this.#freeLane() ?? leastBusy(this.#lanes)) : undefined;
     return (await lane?.sum(bytes)) ?? xxh64(bytes);
   }
 
@@ -100,28 +97,26 @@ export class HttpLanes implements Lanes {
     await Promise.all(this.#lanes.splice(0).map((lane) => lane.end()));
   }
 
-  #laneFor(client: number, { options }: LaneClient, { origin, hostname }: URL): Lane {
-    const node = this.#cards.nodeOf(hostname);
-    const free = this.#freeLane(node);
+  #laneFor(client: number, { options }: LaneClient, { origin }: URL): Lane {
+    const free = this.#freeLane();
     if (free !== undefined) return free;
     if (this.#lanes.length === 0) throw new HeadpondError("unavailable", "there is no thread to receive the response");
     // In another one it would wait for a connection, behind a whole body.
     const { connectionsPerOriginMax = Number.POSITIVE_INFINITY } = options.limits;
     const ready = this.#lanes.filter((lane) => lane.loadOf(client, origin) < connectionsPerOriginMax);
-    return leastBusy(ready.length > 0 ? ready : this.#lanes, node) as Lane;
+    return leastBusy(ready.length > 0 ? ready : this.#lanes) as Lane;
   }
 
-  /** One that has nothing to do, near that node or new. */
-  #freeLane(node: number | undefined): Lane | undefined {
-    const idle = this.#lanes.find(({ load, seat }) => load === 0 && isNear(seat, node));
-    return idle ?? (this.#lanes.length < this.#threads ? this.#start(node) : undefined);
+  /** An idle lane, or a new one. */
+  #freeLane(): Lane | undefined {
+    const idle = this.#lanes.find(({ load }) => load === 0);
+    return idle ?? (this.#lanes.length < this.#threads ? this.#start() : undefined);
   }
 
   /** Undefined: the system gives no thread. */
-  #start(node: number | undefined): Lane | undefined {
-    const seat = this.#cards.seatBeside(this.#lanes, this.#threads, node);
+  #start(): Lane | undefined {
     try {
-      const lane: Lane = new Lane({ bells: this.#bells, seat }, (error) => {
+      const lane: Lane = new Lane({ bells: this.#bells }, (error) => {
         this.#lanes.splice(this.#lanes.indexOf(lane), 1);
         this.#noteFailure(error, lane.hasAnswered);
       });
@@ -143,7 +138,6 @@ export class HttpLanes implements Lanes {
 }
 
 class Lane {
-  readonly seat: Seat | undefined;
   readonly #worker: Worker;
   readonly #onGone: (error: Error) => void;
   readonly #exchanges = new Map<number, LaneExchange>();
@@ -158,7 +152,6 @@ class Lane {
   hasAnswered = false;
 
   constructor(data: LaneData, onGone: (error: Error) => void) {
-    this.seat = data.seat;
     this.#onGone = onGone;
     // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));

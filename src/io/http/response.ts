@@ -149,7 +149,6 @@ export class HttpResponse {
   async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
     return sender.send({
       socket: await this.#bareSocket(),
-      localAddress: this.#outgoing.socket?.localAddress,
       file: file.descriptor,
       position: file.position,
       lengthBytes: file.lengthBytes,
@@ -170,7 +169,6 @@ export class HttpResponse {
   ): Promise<void> {
     await sender.sendShared({
       socket: await this.#bareSocket(),
-      localAddress: this.#outgoing.socket?.localAddress,
       bytes,
       stallTimeoutMs: this.#limits.stallTimeoutMs,
       signal: options.signal,

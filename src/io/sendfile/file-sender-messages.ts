@@ -1,6 +1,5 @@
 /** What the main thread and a thread that sends files (`file-sender.ts`, `file-sender-thread.ts`) say to each other. */
 
-import type { Seat } from "../system/card-nodes.ts";
 import type { SharedMemory } from "../system/shared-buffers.ts";
 
 type Send = {
@@ -38,7 +37,6 @@ export type SenderReport =
 export type SenderThreadData = {
   /** Its counter is raised after each request: the thread may be waiting for sockets. */
   readonly bell: SenderBell;
-  readonly seat: Seat | undefined;
 };
 
 /** How threads that fill buffers wake one that sends from them (`Bell` in io/system/shared-buffers.ts). */

@@ -263,7 +263,6 @@ class SenderLoop {
 
 const port = present(parentPort, "the main thread");
 const calls = present(await systemCalls(), "system calls, which the main thread has found");
-const { bell, seat } = workerData as SenderThreadData;
-if (seat !== undefined) calls.keepTo(seat.processors);
+const { bell } = workerData as SenderThreadData;
 const loop = new SenderLoop(calls, port, bell);
 port.on("message", (request: SenderRequest) => loop.run(request));

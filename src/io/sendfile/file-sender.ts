@@ -11,8 +11,8 @@ import { Worker } from "node:worker_threads";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
+import { leastBusy } from "../least-busy.ts";
 import type { Logger } from "../logger.ts";
-import { CardNodes, leastBusy, type Seat } from "../system/card-nodes.ts";
 import { addBell, type SharedMemory, sharedMemoryOf } from "../system/shared-buffers.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { SenderBell, SenderReport, SenderRequest, SenderThreadData } from "./file-sender-messages.ts";
@@ -20,8 +20,6 @@ import type { SenderBell, SenderReport, SenderRequest, SenderThreadData } from "
 type Send = {
   /** Of the socket, which must have nothing queued; nobody writes to it until the send has ended. */
   readonly socket: number;
-  /** The address of this machine that the connection has: a thread near its card sends. */
-  readonly localAddress?: string | undefined;
   /** How long the reader may take no bytes. */
   readonly stallTimeoutMs: number;
   readonly signal?: AbortSignal;
@@ -32,7 +30,6 @@ type Send = {
 export type FileSenderOptions = {
   readonly threads: number;
   readonly logger: Logger;
-  readonly cards?: CardNodes;
   /** The threads have processors of their own, so the caller's thread is what has to be spared. */
   readonly haveProcessors?: boolean;
 };
@@ -63,7 +60,6 @@ type SenderThread = {
   readonly bell: SenderBell;
   readonly memories: Map<SharedMemory, number>;
   readonly endBell: () => void;
-  readonly seat: Seat | undefined;
   /** Its sends. */
   load: number;
 };
@@ -82,7 +78,6 @@ const atOnceShareMs = 40;
 export class FileSender {
   readonly #calls: SystemCalls;
   readonly #logger: Logger;
-  readonly #cards: CardNodes;
   readonly #atOnceBytesMax: number;
   readonly #threads: SenderThread[] = [];
   readonly #pending = new Map<number, Pending>();
@@ -93,8 +88,7 @@ export class FileSender {
   #windowUsedMs = 0;
   #onIdle: () => void = () => {};
 
-  private constructor(calls: SystemCalls, { logger, cards = CardNodes.none, haveProcessors }: FileSenderOptions) {
-    this.#cards = cards;
+  private constructor(calls: SystemCalls, { logger, haveProcessors }: FileSenderOptions) {
     this.#atOnceBytesMax = haveProcessors === true ? atOnceBytesMaxWithProcessors : atOnceBytesMax;
     this.#calls = calls;
     this.#logger = logger;
@@ -105,7 +99,7 @@ export class FileSender {
     const calls = await systemCalls();
     if (calls === undefined) return undefined;
     const sender = new FileSender(calls, options);
-    for (let i = 0; i < options.threads; i++) sender.#start(options.threads);
+    for (let i = 0; i < options.threads; i++) sender.#start();
     return sender;
   }
 
@@ -182,7 +176,7 @@ export class FileSender {
       if (this.#pending.size >= sendsMax) {
         return reject(new HeadpondError("overloaded", `${sendsMax} bodies are being sent already`));
       }
-      const thread = present(leastBusy(this.#threads, this.#cards.nodeOf(request.localAddress)), "a thread");
+      const thread = present(leastBusy(this.#threads), "a thread");
       // A number of our own: the owner may close the socket meanwhile, and its number would be somebody else's.
       const socket = this.#calls.duplicate(request.socket);
       if (socket < 0) return reject(new HeadpondError("cancelled", "the reader's connection is closed"));
@@ -231,11 +225,10 @@ export class FileSender {
     return memory;
   }
 
-  #start(threadsMax: number): void {
-    const seat = this.#cards.seatBeside(this.#threads, threadsMax);
+  #start(): void {
     const counter = this.#calls.eventCounter();
     const bell = { counter, flag: new Int32Array(new SharedArrayBuffer(4)) };
-    const data: SenderThreadData = { bell, seat };
+    const data: SenderThreadData = { bell };
     // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     const worker = new Worker(new URL(`./file-sender-thread${suffix}`, import.meta.url), { workerData: data });
@@ -243,7 +236,7 @@ export class FileSender {
     worker.on("message", (report: SenderReport) => this.#take(report));
     worker.on("error", (error) => this.#fail(error as Error));
     const endBell = addBell({ flag: bell.flag, ring: () => this.#calls.raise(counter) });
-    const thread = { worker, bell, memories: new Map(), endBell, seat, load: 0 };
+    const thread = { worker, bell, memories: new Map(), endBell, load: 0 };
     // Only then it has stopped, and everything that it said has been heard.
     worker.on("exit", () => this.#cut(thread));
     this.#threads.push(thread);

@@ -6,7 +6,6 @@
 import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../clock.ts";
-import type { CardNodes } from "./card-nodes.ts";
 import { registerMemory } from "./in-place-hash.ts";
 import { makeSharedBuffers } from "./shared-buffers.ts";
 import { hugePageBytes, type SystemCalls, systemCalls } from "./system-calls.ts";
@@ -40,8 +39,6 @@ export type BufferPoolOptions = {
   readonly waitersMax?: number;
   /** Whether other threads work on them, too (`shared-buffers.ts`). */
   readonly isShared?: boolean;
-  /** They are dealt out to the nodes of these. */
-  readonly cards?: Pick<CardNodes, "settle"> | undefined;
   /** Memory beyond so many buffers goes back to the system when it is idle (where `systemCalls` are). Absent: all is kept. */
   readonly keptMax?: { readonly count: number; readonly clock: Clock };
 };
@@ -55,8 +52,6 @@ export class BufferPool {
   readonly #waitersMax: number;
   readonly #keptMax: BufferPoolOptions["keptMax"];
   readonly #isShared: boolean;
-  readonly #cards: BufferPoolOptions["cards"];
-  readonly #nodes = new Map<Buffer, number | undefined>();
   /** The last one given back is the first to be used again. */
   readonly #free: Buffer[] = [];
   /** Free ones that take up no memory. */
@@ -77,7 +72,6 @@ export class BufferPool {
     this.countMax = options.countMax;
     this.#waitersMax = options.waitersMax ?? 10_000;
     this.#keptMax = options.keptMax;
-    this.#cards = options.cards;
     this.#isShared = options.isShared ?? false;
     const needsCalls = options.keptMax !== undefined || options.bufferBytes >= hugePageBytes;
     if (needsCalls) void systemCalls().then((calls) => (this.#calls = calls));
@@ -96,32 +90,25 @@ export class BufferPool {
     return this.#waiters.size;
   }
 
-  /** The NUMA node of its memory, if it was given one. */
-  nodeOf(buffer: Buffer): number | undefined {
-    return this.#nodes.get(buffer);
-  }
-
-  /** A buffer with arbitrary old content, of that node if one is free; `undefined` if all are in use. */
-  tryTake(node?: number): Buffer | undefined {
+  /** A buffer with arbitrary old content; `undefined` if all are in use. */
+  tryTake(): Buffer | undefined {
     if (this.#free.length === 0) this.#make();
-    const near = node === undefined ? -1 : this.#free.findLastIndex((free) => this.nodeOf(free) === node);
-    const at = near < 0 ? this.#free.length - 1 : near;
-    const [buffer] = this.#free.splice(at, 1);
+    const buffer = this.#free.pop();
     if (buffer === undefined) return undefined;
-    if (at < this.#untouchedCount) this.#untouchedCount--;
+    this.#untouchedCount = Math.min(this.#untouchedCount, this.#free.length);
     this.#empty.delete(buffer);
     this.#taken.add(buffer);
     return buffer;
   }
 
   /** A buffer, as soon as one is free. Rejects with the signal's reason, or `overloaded`. */
-  take(signal?: AbortSignal, node?: number): Promise<Buffer> {
+  take(signal?: AbortSignal): Promise<Buffer> {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) {
         reject(signal.reason as Error);
         return;
       }
-      const buffer = this.tryTake(node);
+      const buffer = this.tryTake();
       if (buffer !== undefined) {
         resolve(buffer);
         return;
@@ -172,7 +159,6 @@ export class BufferPool {
       const buffer = memory.subarray(i * this.bufferBytes, (i + 1) * this.bufferBytes);
       this.#free.push(buffer);
       this.#empty.add(buffer);
-      this.#nodes.set(buffer, this.#cards?.settle(buffer, this.#madeCount + i));
     }
     this.#madeCount += count;
   }

@@ -39,10 +39,6 @@ export type SystemCalls = {
   useHugePages(bytes: Uint8Array): void;
   /** Gives whole pages of anonymous memory back to the system; they read as zeros then. */
   discard(bytes: Uint8Array): void;
-  /** Pages of the memory that are touched from now on come from that NUMA node, while it has any (`MPOL_PREFERRED`, mbind(2)). */
-  preferNode(bytes: Uint8Array, node: number): number;
-  /** The thread that calls runs on these processors only (sched_setaffinity(2)). */
-  keepTo(processors: readonly number[]): number;
   /** Two local sockets that are connected, and never wait; the first one holds up to `bytes` for the other. Undefined: no descriptors are left. */
   socketPair(bytes: number): readonly [number, number] | undefined;
   epoll(): number;
@@ -100,7 +96,6 @@ const sendBuffer = 7;
 const receiveLowWater = 18;
 const localSockets = 1;
 const streamSocket = 1;
-const preferredNode = 1;
 const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
@@ -110,11 +105,11 @@ const receiveSpaceAt = 96;
 const epollChange = { add: 1, delete: 2, modify: 3 } as const;
 const eventsMax = 256;
 
-/** Of an event of epoll, which the kernel packs on x64 only; and the number of `mbind`, for which the C library has no word. */
-type Layout = { readonly bytes: number; readonly keyAt: number; readonly mbindCall: number };
+/** Of an event of epoll, which the kernel packs on x64 only. */
+type Layout = { readonly bytes: number; readonly keyAt: number };
 const layouts: Readonly<Record<string, Layout>> = {
-  x64: { bytes: 12, keyAt: 4, mbindCall: 237 },
-  arm64: { bytes: 16, keyAt: 8, mbindCall: 235 },
+  x64: { bytes: 12, keyAt: 4 },
+  arm64: { bytes: 16, keyAt: 8 },
 };
 
 let loaded: Promise<SystemCalls | undefined> | undefined;
@@ -135,13 +130,6 @@ async function load(): Promise<SystemCalls | undefined> {
     // Not installed, not for this machine, or a C library without one of the calls.
     return undefined;
   }
-}
-
-/** One bit for each number, in words of 64. */
-function maskOf(numbers: readonly number[]): Buffer {
-  const mask = Buffer.alloc(((Math.max(...numbers) >> 6) + 1) * 8);
-  for (const number of numbers) mask[number >> 3] = (mask[number >> 3] as number) | (1 << (number & 7));
-  return mask;
 }
 
 function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCalls {
@@ -167,8 +155,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const ioctl = call("int ioctl(int, unsigned long, void *)");
   const madvise = call("int madvise(void *, size_t, int)");
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
-  const mbind = call("int64_t syscall(int64_t, void *, size_t, int64_t, void *, size_t, size_t)");
-  const setAffinity = call("int sched_setaffinity(int, size_t, void *)");
   const socketpair = call("int socketpair(int, int, int, void *)");
   // Addresses of mappings are numbers here: there is no buffer behind them.
   const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
@@ -267,15 +253,6 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
     },
     useHugePages: (bytes) => void madvise(bytes, bytes.length, memoryHugePage),
     discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
-    preferNode: (bytes, node) => {
-      const mask = maskOf([node]);
-      // The kernel reads one bit less than it is told.
-      return mbind(layout.mbindCall, bytes, bytes.length, preferredNode, mask, mask.length * 8 + 1, 0);
-    },
-    keepTo: (processors) => {
-      const mask = maskOf(processors);
-      return setAffinity(0, mask.length, mask);
-    },
     socketPair: (bytes) => {
       const pair = Buffer.alloc(8);
       if (socketpair(localSockets, streamSocket | nonBlocking | closeOnExec, 0, pair) < 0) return undefined;

@@ -1,11 +1,9 @@
 /** What the owner of TLS threads (`tls-threads.ts`) and one of them (`tls-thread.ts`) say to each other. */
 
-import type { Seat } from "../system/card-nodes.ts";
 import type { AcceptorSettings } from "./acceptor.ts";
 import type { Handshake } from "./handshake.ts";
 
 export type TlsThreadData = {
-  readonly seat: Seat | undefined;
   /** Counts the sockets that the thread has taken over: if it dies, the others are still the owner's to close. */
   readonly taken: Int32Array;
   readonly lingerMs: number;

@@ -21,7 +21,7 @@ const sparePiecesMax = 32;
 /** Asked for between the owner and this thread; the system gives at most twice `net.core.wmem_max`. */
 const pairBytes = MiB;
 
-const { seat, taken, lingerMs } = workerData as TlsThreadData;
+const { taken, lingerMs } = workerData as TlsThreadData;
 const port = present(parentPort, "the main thread");
 const calls = present(await systemCalls(), "system calls, which the main thread has found");
 const acceptors = new Map<number, TlsAcceptor>();
@@ -129,5 +129,4 @@ function tell(report: TlsReport): void {
   port.postMessage(report);
 }
 
-if (seat !== undefined) calls.keepTo(seat.processors);
 port.on("message", (order: TlsOrder) => (order.kind === "accept" ? accept(order) : relays.get(order.id)?.left()));

@@ -9,9 +9,9 @@
 
 import net from "node:net";
 import { Worker } from "node:worker_threads";
+import { leastBusy } from "../least-busy.ts";
 import type { Logger } from "../logger.ts";
 import { descriptorOf } from "../low-water.ts";
-import { CardNodes, isNear, leastBusy, type Seat } from "../system/card-nodes.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { AcceptorEvents, AcceptorSettings } from "./acceptor.ts";
 import { noteHandshake } from "./handshake.ts";
@@ -21,7 +21,6 @@ export type TlsThreadsOptions = {
   /** At most: they are started when connections come. */
   readonly threads: number;
   readonly logger: Logger;
-  readonly cards?: CardNodes;
   /** How long a client may take nothing of what is left for it when its socket has been closed. */
   readonly lingerMs?: number;
 };
@@ -39,7 +38,6 @@ export type ThreadListener = {
 
 type Thread = {
   readonly worker: Worker;
-  readonly seat: Seat | undefined;
   readonly taken: Int32Array;
   /** The last sockets that it was given, of `givenCount` in all: it may not have taken them yet. */
   readonly given: number[];
@@ -54,7 +52,6 @@ const lingerMsDefault = 30_000;
 export class TlsThreads {
   readonly #calls: SystemCalls;
   readonly #options: TlsThreadsOptions;
-  readonly #cards: CardNodes;
   readonly #listeners: AcceptorEvents[] = [];
   readonly #threads: Thread[] = [];
   /** No more than could be started. */
@@ -65,7 +62,6 @@ export class TlsThreads {
   private constructor(calls: SystemCalls, options: TlsThreadsOptions) {
     this.#calls = calls;
     this.#options = options;
-    this.#cards = options.cards ?? CardNodes.none;
     this.#threadsMax = options.threads;
   }
 
@@ -103,7 +99,7 @@ export class TlsThreads {
 
   #accept(door: number, socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean {
     const descriptor = this.#isClosed ? undefined : descriptorOf(socket);
-    const thread = descriptor === undefined ? undefined : this.#threadFor(this.#cards.nodeOf(socket.localAddress));
+    const thread = descriptor === undefined ? undefined : this.#pickThread();
     const duplicate = descriptor === undefined || thread === undefined ? -1 : this.#calls.duplicate(descriptor);
     if (thread === undefined || duplicate < 0) return false;
     // In this turn: nothing more is read here.
@@ -116,20 +112,15 @@ export class TlsThreads {
     return true;
   }
 
-  #threadFor(node: number | undefined): Thread | undefined {
-    const idle = this.#threads.find(({ load, seat }) => load === 0 && isNear(seat, node));
-    return (
-      idle ??
-      (this.#threads.length < this.#threadsMax ? this.#start(node) : undefined) ??
-      leastBusy(this.#threads, node)
-    );
+  #pickThread(): Thread | undefined {
+    const idle = this.#threads.find(({ load }) => load === 0);
+    return idle ?? (this.#threads.length < this.#threadsMax ? this.#start() : undefined) ?? leastBusy(this.#threads);
   }
 
   /** Undefined: the system gives no thread. */
-  #start(node: number | undefined): Thread | undefined {
-    const seat = this.#cards.seatBeside(this.#threads, this.#threadsMax, node);
+  #start(): Thread | undefined {
     const taken = new Int32Array(new SharedArrayBuffer(4));
-    const data: TlsThreadData = { seat, taken, lingerMs: this.#options.lingerMs ?? lingerMsDefault };
+    const data: TlsThreadData = { taken, lingerMs: this.#options.lingerMs ?? lingerMsDefault };
     // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     let worker: Worker;
@@ -139,7 +130,7 @@ export class TlsThreads {
       this.#noteFailure(error, false);
       return undefined;
     }
-    const thread: Thread = { worker, seat, taken, given: [], givenCount: 0, loads: [], load: 0 };
+    const thread: Thread = { worker, taken, given: [], givenCount: 0, loads: [], load: 0 };
     let failure: unknown;
     worker.on("message", (report: TlsReport) => this.#hear(thread, report));
     worker.on("error", (error) => (failure = error));

@@ -101,14 +101,14 @@ export class BlockSources {
     }
     const mayWait = question.claimant !== undefined || question.elsewhere !== undefined;
     const slots = question.isOwn === true ? this.#deps.room.ownReads : this.#deps.room.peerReads;
-    if (!mayWait) await this.#makeRoom(reception, slots, address);
+    if (!mayWait) await this.#makeRoom(reception, slots);
     askAgainForTheLastByte(fill);
     const domain = question.elsewhere?.domain;
     let end: (() => void) | undefined;
     // Until then the peer may wait itself, for long.
     const onHead = async (): Promise<void> => {
       if (domain !== undefined) end = await this.#beginCount(fill, domain, false);
-      await this.#makeRoom(reception, slots, address);
+      await this.#makeRoom(reception, slots);
     };
     let checksum: Uint8Array = new Uint8Array(0);
     await this.#ask([fill], address, question, async (request, signal) => {
@@ -133,7 +133,7 @@ export class BlockSources {
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
     await this.#ask(fills, address, question, (request, signal) =>
       peers.readRun(request, fills, signal, {
-        onComing: (at) => this.#makeRoom(receptions[at] as FillResources, this.#deps.room.peerReads, address),
+        onComing: (at) => this.#makeRoom(receptions[at] as FillResources, this.#deps.room.peerReads),
         onBlock: (at, claimed) => {
           const reception = receptions[at] as FillResources;
           const { fill } = reception;
@@ -148,13 +148,12 @@ export class BlockSources {
     );
   }
 
-  /** For bytes from `address`, which is `host:port`. */
-  async #makeRoom(reception: FillResources, slots: Slots, address: string): Promise<void> {
+  async #makeRoom(reception: FillResources, slots: Slots): Promise<void> {
     const { fill } = reception;
     fill.awaitsRoom = true;
     try {
       await reception.takeSlot(slots);
-      await reception.takeBuffer(address.slice(0, address.lastIndexOf(":")));
+      await reception.takeBuffer();
     } finally {
       fill.awaitsRoom = false;
     }

@@ -24,23 +24,6 @@ async function warmFill(buffers: FillBuffers, block: number): Promise<Fill> {
   return fill;
 }
 
-test("the warm block that makes room is one near the card that the next block comes by", async () => {
-  const cards = {
-    nodeOf: (host?: string) => (host === "far" ? 7 : Number(host)),
-    settle: (_: Uint8Array, n: number) => n % 2,
-  };
-  const buffers = new FillBuffers({ bufferBytes, countMax: 4, cards });
-  const fills: Fill[] = [];
-  for (const block of [0, 1, 2, 3]) fills.push(await warmFill(buffers, block));
-  const areWarm = (): boolean[] => fills.map(({ isReadable }) => isReadable);
-  await buffers.take(undefined, false, "1");
-  await buffers.take(undefined, false, "1");
-  assert.deepEqual(areWarm(), [true, false, true, false]);
-  // Rather any buffer than none.
-  await buffers.take(undefined, false, "far");
-  assert.deepEqual(areWarm(), [false, false, true, false]);
-});
-
 test("a lent buffer is not given to anybody else before its last loan is given back", async () => {
   const buffers = new FillBuffers({ bufferBytes, countMax: 2, lentMax: 1 });
   const lent = await warmFill(buffers, 1);

@@ -8,7 +8,6 @@
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import type { CardNodes } from "../../io/system/card-nodes.ts";
 import { sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import type { Fill } from "./fill.ts";
@@ -26,7 +25,6 @@ export class FillBuffers {
   readonly countMax: number;
   readonly #pool: BufferPool;
   readonly #lentMax: number;
-  readonly #cards: Pick<CardNodes, "nodeOf"> | undefined;
   readonly #warm: Warm = new Map();
   readonly #smallPool = new BufferPool({ bufferBytes: smallBytes, countMax: smallCountMax });
   readonly #smallWarm: Warm = new Map();
@@ -46,16 +44,13 @@ export class FillBuffers {
     readonly surge?: { readonly countMax: number; readonly clock: Clock };
     /** Whether threads fill them. */
     readonly isShared?: boolean;
-    readonly cards?: Pick<CardNodes, "nodeOf" | "settle"> | undefined;
   }) {
-    const { bufferBytes, countMax, surge, cards } = options;
-    this.#cards = cards;
+    const { bufferBytes, countMax, surge } = options;
     this.countMax = countMax;
     this.#pool = new BufferPool({
       bufferBytes,
       countMax: countMax + (surge?.countMax ?? 0),
       isShared: options.isShared ?? false,
-      cards,
       ...(surge === undefined ? {} : { keptMax: { count: countMax, clock: surge.clock } }),
     });
     this.#lentMax = Math.min(options.lentMax ?? 0, countMax - 1);
@@ -74,15 +69,14 @@ export class FillBuffers {
     return this.#lent.size;
   }
 
-  /** A buffer, near the card that reaches the host `from` if that can be; the oldest warm block makes room if it must. */
-  take(signal?: AbortSignal, isSmall = false, from?: string): Promise<Buffer> {
+  /** Waits for a buffer. Evicts the oldest warm block if all buffers are in use. */
+  take(signal?: AbortSignal, isSmall = false): Promise<Buffer> {
     if (isSmall && smallBytes < this.#pool.bufferBytes) {
       if (this.#smallPool.takenCount >= smallCountMax) this.#retireOldest(this.#smallWarm);
       return this.#smallPool.take(signal);
     }
-    const node = this.#cards?.nodeOf(from);
-    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm, node);
-    return this.#pool.take(signal, node);
+    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm);
+    return this.#pool.take(signal);
   }
 
   give(buffer: Buffer): void {
@@ -156,13 +150,10 @@ export class FillBuffers {
     return buffer.length === this.#pool.bufferBytes ? this.#pool : this.#smallPool;
   }
 
-  /** Of that node, if it has one. */
-  #retireOldest(warm: Warm, node?: number): void {
+  #retireOldest(warm: Warm): void {
     for (const [key, { buffer }] of warm) {
-      const isNear = node === undefined || this.#pool.nodeOf(buffer) === node;
-      if (isNear && !this.#lent.has(buffer)) return this.#retire(key);
+      if (!this.#lent.has(buffer)) return this.#retire(key);
     }
-    if (node !== undefined) this.#retireOldest(warm);
   }
 
   #retire(key: string): void {

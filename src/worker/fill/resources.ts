@@ -105,10 +105,10 @@ export class FillResources {
     this.#slots.set(slots, await slots.take(() => this.fill.priority, this.#room.signal));
   }
 
-  /** Waits for a buffer, unless it has one. `from`: the host that the bytes come from, if that is known. */
-  async takeBuffer(from?: string): Promise<Buffer> {
+  /** Waits for a buffer, unless it has one. */
+  async takeBuffer(): Promise<Buffer> {
     if (this.#buffer === undefined) {
-      this.#buffer = await this.#room.buffers.take(this.#room.signal, this.fill.file.isSmall, from);
+      this.#buffer = await this.#room.buffers.take(this.#room.signal, this.fill.file.isSmall);
       this.fill.begin(this.#buffer);
     }
     return this.#buffer;
