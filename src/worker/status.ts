@@ -146,13 +146,13 @@ export class WorkerStatus implements WorkerView {
       const holding = this.holding(id);
       if (holding !== undefined) yield holding;
     }
-    for (const file of this.#deps.cache.written()) yield holdingOf(file);
+    for (const file of this.#deps.cache.staging.written()) yield holdingOf(file);
   }
 
   holding(id: FileVersionId): Holding | undefined {
     const { cache, digests, metrics } = this.#deps;
     const file = cache.get(id);
-    const written = file === undefined ? cache.writtenAs(id) : undefined;
+    const written = file === undefined ? cache.staging.writtenAs(id) : undefined;
     if (written !== undefined) return holdingOf(written);
     const originBytes = metrics.originBytesOf(id);
     if (file === undefined || (file.heldBytes === 0 && file.blockCount > 0 && originBytes === 0)) return undefined;

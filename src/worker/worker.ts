@@ -208,14 +208,14 @@ function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCach
 async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Omit<Opened, "book">> {
   const { links, showsModels, disk, clock, logger, hubRoot = hubRootDefault } = options;
   let files: ModelFiles | undefined;
-  const openOutlets = async (cache: BlockCache): Promise<ModelFiles | undefined> => {
+  const openExports = async (cache: BlockCache): Promise<ModelFiles | undefined> => {
     if (links === undefined) return undefined;
     const parts = { cache, disk, links, clock, logger };
     if (showsModels === true) files = await ModelFiles.open({ ...parts, hubRoot, limits: limits.files });
     else await ModelFiles.clear(parts);
     return files;
   };
-  const cache = await BlockCache.open({ ...options, limits: limits.cache, openOutlets });
+  const cache = await BlockCache.open({ ...options, limits: limits.cache, openExports });
   return { cache, files };
 }
 

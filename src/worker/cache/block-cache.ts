@@ -6,48 +6,36 @@
  * Leaves out: where bytes come from (`fetch/fetcher.ts`), who reads them (`serve/reader.ts`).
  */
 
-import { present } from "../../base/assert.ts";
-import { shareLineage } from "../../base/cluster-lineage.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import { modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
-import { type Path, parentPath } from "../../base/path.ts";
-import { formatBytes } from "../../base/units.ts";
+import { Mutex } from "../../base/mutex.ts";
+import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
-import { BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
-import { blocksPerFileMax, emptyIndexState, type IndexState } from "./block-index.ts";
-import { BufferPairs } from "./buffer-pairs.ts";
+import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
+import { emptyIndexState, type IndexState } from "./block-index.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";
 import { CachedFile, type FileChange, type MarkLimits } from "./cached-file.ts";
-import { chooseEvictions, type EvictionCandidate, isEvictable, unevictableBytes } from "./eviction.ts";
-import { dropSuperseded, type KnowsContent, sortOut } from "./former-cluster.ts";
-import { type IndexFilePosition, smallBytes } from "./index-file.ts";
+import { bindDirectories, dropSuperseded, type KnowsContent, refusalOf, sortOut } from "./former-cluster.ts";
+import type { IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
 import { PassingFile } from "./passing-file.ts";
 import { recoverDirectory } from "./recovery.ts";
 import { SharedRoom } from "./shared-room.ts";
-import { Spool } from "./spool.ts";
-import { WrittenFile, type WrittenFileOptions } from "./written-file.ts";
+import { type CacheExports, CacheSpace } from "./space.ts";
+import { Staging, type StagingLimits } from "./staging.ts";
 
-export type BlockCacheLimits = MarkLimits & {
-  /** Largest block of a file that is accepted; fill buffers have this size. */
-  readonly blockSizeBytesMax: number;
-  /** Data files kept open though nobody reads them now. */
-  readonly idleOpenFilesMax: number;
-  /** Files without room that are read through at once: each needs some blocks in memory. */
-  readonly passingFilesMax: number;
-  /** Files that are written through and kept at once: each has two blocks in memory. Others are written and not kept. */
-  readonly writtenAtOnceMax: number;
-  /** The same of files that are written through other workers, and that this one keeps, too. */
-  readonly copiedAtOnceMax: number;
-  /** The same of files that are nowhere else, through this worker and through others: more of them wait. */
-  readonly keptAtOnceMax: number;
-  /** With those that wait until a master says that they are complete. */
-  readonly writtenFilesMax: number;
-};
+export type BlockCacheLimits = MarkLimits &
+  StagingLimits & {
+    /** Largest block of a file that is accepted; fill buffers have this size. */
+    readonly blockSizeBytesMax: number;
+    /** Data files kept open though nobody reads them now. */
+    readonly idleOpenFilesMax: number;
+    /** Files without room that are read through at once: each needs some blocks in memory. */
+    readonly passingFilesMax: number;
+  };
 
 export const blockCacheLimits: BlockCacheLimits = {
   // A sync makes a slow disk stop for some tenths of a second; a kill loses what was not marked, and it is fetched again.
@@ -65,23 +53,6 @@ export const blockCacheLimits: BlockCacheLimits = {
 /** How often the room of the file systems is looked at. */
 const lookMs = 10_000;
 
-/** Folders whose place is remembered. */
-const homesMax = 100_000;
-
-/** What took a millisecond to add up may be a tenth of a second old. */
-const rememberedPerCost = 100;
-
-/** Names by which other programs open files of the cache (`files/model-files.ts`). */
-export interface CacheOutlets {
-  /** Whether giving the version up would bring no room, or harm somebody, as far as is known. */
-  isHeld(id: FileVersionId): boolean;
-  /**
-   * Takes all names of these away, because they are to be given up: for others that need their room, or by somebody's wish, which has time.
-   * Returns those that are held, and stay as they are.
-   */
-  release(files: readonly CachedFile[], why: "room" | "wish"): Promise<ReadonlySet<FileVersionId>>;
-}
-
 export type BlockCacheOptions = {
   readonly disk: Disk;
   readonly clock: Clock;
@@ -92,7 +63,7 @@ export type BlockCacheOptions = {
   /** Where the repositories of the Hub are; the usual place, if absent. */
   readonly hubRoot?: Path | undefined;
   /** Made when it is known what the cache holds, before anything is given up; absent: its files have no other names. */
-  readonly openOutlets?: (cache: BlockCache) => Promise<CacheOutlets | undefined>;
+  readonly openExports?: (cache: BlockCache) => Promise<CacheExports | undefined>;
   readonly limits?: Partial<BlockCacheLimits>;
 };
 
@@ -128,15 +99,8 @@ const unheard: CacheEvents = {
   isNowhereElse: () => false,
 };
 
-type Receiving = Omit<WrittenFileOptions, "directory"> & {
-  readonly path: string;
-  /** Another copy that is on its way. */
-  readonly replaces?: boolean;
-};
-
 export type CacheUsage = {
   readonly capacityBytes: number;
-
   readonly usedBytes: number;
   readonly reservedBytes: number;
   readonly files: number;
@@ -144,6 +108,7 @@ export type CacheUsage = {
 
 export class BlockCache {
   readonly limits: BlockCacheLimits;
+  readonly staging: Staging;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #directories: readonly CacheDirectory[];
@@ -159,44 +124,47 @@ export class BlockCache {
   readonly #freedWhenIdle = new Set<CachedFile>();
   /** Being read, but not kept. */
   readonly #passing = new Map<FileVersionId, PassingFile>();
-  /** Written through this worker or another one, and not known to be complete. */
-  readonly #written = new Map<FileVersionId, WrittenFile>();
-  readonly #writeBuffers: Readonly<Record<"here" | "elsewhere", BufferPool>>;
-  /** Of files that are nowhere else. They have their own, so that those through other workers never wait for those through this one. */
-  readonly #keptBuffers: Readonly<Record<"here" | "elsewhere", BufferPairs>>;
-  readonly #hubRoot: Path | undefined;
-  /** Where the last file of a repository or folder went: links reach no further than one file system. */
-  readonly #homes = new Map<Path, CacheDirectory>();
-  #outlets: CacheOutlets | undefined;
+  readonly #space: CacheSpace;
+  #exports: CacheExports | undefined;
   #usedBytes = 0;
-  #kept = { bytes: 0, untilMs: 0 };
   #lookTimer: Timer | undefined;
   #isClosed = false;
   /** Admissions, one after another: two must not be promised the same space. */
-  #admission: Promise<unknown> = Promise.resolve();
+  readonly #admission = new Mutex();
 
   private constructor(options: BlockCacheOptions) {
     this.limits = { ...blockCacheLimits, ...options.limits };
     this.#clock = options.clock;
     this.#logger = options.logger;
-    const { blockSizeBytesMax: bufferBytes, writtenAtOnceMax, copiedAtOnceMax } = this.limits;
-    const keptMax = { count: 0, clock: options.clock };
-    this.#writeBuffers = {
-      here: new BufferPool({ bufferBytes, countMax: 2 * writtenAtOnceMax, keptMax }),
-      elsewhere: new BufferPool({ bufferBytes, countMax: 2 * copiedAtOnceMax, keptMax }),
-    };
-    const pairs = this.limits.keptAtOnceMax;
-    this.#keptBuffers = {
-      here: new BufferPairs({ bufferBytes, pairs, keptMax }),
-      elsewhere: new BufferPairs({ bufferBytes, pairs, keptMax }),
-    };
-    this.#hubRoot = options.hubRoot;
     const room = options.room ?? new SharedRoom(options.disk);
     this.#directories = options.directories.map((directory) => new CacheDirectory(directory, { ...options, room }));
     for (const directory of this.#directories) {
       directory.onFailed = () => this.#takeOut(directory);
       directory.onFull = () => this.#lookSoon(0);
     }
+    this.#space = new CacheSpace({
+      clock: options.clock,
+      logger: options.logger,
+      hubRoot: options.hubRoot,
+      directories: this.#directories,
+      files: this.#files,
+      exports: () => this.#exports,
+      // If the directory turns out to belong to another cluster, a new file there would be mistaken for one of its own.
+      takesNewFiles: (directory) => !this.#unclaimed.has(directory) || directory.identity.clusterId === undefined,
+      stagedBytes: (directory) => this.staging.reservedBytes(directory),
+      evict: (victims) => this.#evict(victims),
+    });
+    this.staging = new Staging({
+      clock: options.clock,
+      logger: options.logger,
+      limits: this.limits,
+      admission: this.#admission,
+      space: this.#space,
+      isCached: (id) => this.#files.has(id),
+      add: (directory, state) => this.#addStaged(directory, state),
+      remove: (file) => this.#removeInTurn([file]),
+      onDiscarded: (id) => this.#events.onForsaken(id),
+    });
   }
 
   /** Opens and recovers all directories. Throws `unavailable` if none is in service. */
@@ -208,8 +176,8 @@ export class BlockCache {
         if (directory.state !== "failed") await cache.#recover(directory);
         if (directory.state !== "failed") await directory.takeRoom();
       }
-      cache.#outlets = await options.openOutlets?.(cache);
-      await cache.#fitIn();
+      cache.#exports = await options.openExports?.(cache);
+      await cache.#space.shrinkToFit();
       cache.#lookSoon(lookMs);
       if (cache.#directories.every((directory) => directory.state === "failed")) {
         throw new HeadpondError(
@@ -270,13 +238,7 @@ export class BlockCache {
    * where it is costly.
    */
   keptBytes(except: (file: CachedFile) => boolean = () => false): number {
-    const nowMs = this.#clock.monotonicMs();
-    if (nowMs < this.#kept.untilMs) return this.#kept.bytes;
-    const files = this.#candidates((file) => file.directory.state !== "failed" && !except(file));
-    const bytes = unevictableBytes(files) + this.#writtenBytes();
-    const doneMs = this.#clock.monotonicMs();
-    this.#kept = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
-    return bytes;
+    return this.#space.unevictableBytes(except);
   }
 
   /**
@@ -300,9 +262,7 @@ export class BlockCache {
         `${descriptor.path}: blocks of ${blockSizeBytes} bytes, this worker takes ${this.limits.blockSizeBytesMax} at most`,
       );
     }
-    const admitted = this.#admission.then(() => this.#known(descriptor) ?? this.#admit(descriptor));
-    this.#admission = admitted.catch(() => {});
-    const file = await admitted;
+    const file = await this.#admission.run(() => this.#known(descriptor) ?? this.#admit(descriptor));
     await file.completeWhole();
     return file;
   }
@@ -336,156 +296,16 @@ export class BlockCache {
   }
 
   /**
-   * Takes a version that is written to its under store, through this worker (`here`) or another one; the caller adds its bytes, ends it, and
-   * then `adopt`s or `forsake`s it. Undefined: it is not kept. Never rejects.
-   */
-  async receive(
-    id: FileVersionId,
-    path: string,
-    sizeBytes: number,
-    where: "here" | "elsewhere" = "here",
-  ): Promise<WrittenFile | undefined> {
-    const { blockSizeBytesMax: blockSizeBytes, writtenFilesMax } = this.limits;
-    // A small one is brought in sooner than this is done.
-    if (sizeBytes <= smallBytes || sizeBytes > blocksPerFileMax * blockSizeBytes) return undefined;
-    const pool = this.#writeBuffers[where];
-    if (pool.takenCount + 2 > pool.countMax || this.#written.size >= writtenFilesMax) return undefined;
-    const buffers = [present(pool.tryTake(), "a buffer"), present(pool.tryTake(), "another one")] as const;
-    const isCopy = where === "elsewhere";
-    const file = await this.#receive({ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy }).catch((error) => {
-      this.#logger.info("a file is written and not kept", { id, path, error: toHeadpondError(error).message });
-      return undefined;
-    });
-    if (file === undefined) for (const buffer of buffers) pool.give(buffer);
-    return file;
-  }
-
-  /**
-   * As `receive`, of a file that is nowhere else: it waits for its turn, and `keep` or `forsake` must follow. Throws what is in its way:
-   * `no-space`, `already-exists`, `overloaded`.
-   */
-  async receiveToKeep(
-    id: FileVersionId,
-    path: string,
-    sizeBytes: number,
-    where: "here" | "elsewhere",
-    signal?: AbortSignal,
-  ): Promise<WrittenFile> {
-    const { blockSizeBytesMax: blockSizeBytes } = this.limits;
-    if (sizeBytes > blocksPerFileMax * blockSizeBytes) {
-      throw new HeadpondError("invalid", `${path}: ${formatBytes(sizeBytes)} are more than one file may have`);
-    }
-    const { buffers, pool } = await this.#keptBuffers[where].take(signal);
-    try {
-      const isCopy = where === "elsewhere";
-      const file = await this.#receive({
-        ...{ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy },
-        replaces: true,
-      });
-      if (file !== undefined) return file;
-      throw new HeadpondError("already-exists", `${path}: ${id} is here, or is being written here`);
-    } catch (error) {
-      for (const buffer of buffers) pool.give(buffer);
-      throw error;
-    }
-  }
-
-  /**
-   * What was received has this content, and is held from now on and not let go of: durable when it resolves, and before any master knows that the
-   * file is complete. Throws when not all of it is here, or the disk fails.
-   */
-  async keep(descriptor: FileDescriptor): Promise<void> {
-    const taken = this.#admission.then(() => this.#takeIn({ ...descriptor, pinned: true }));
-    this.#admission = taken.catch(() => {});
-    const file = await taken;
-    try {
-      await file?.completeWhole();
-      if (file?.isComplete === true) return;
-    } catch (error) {
-      if (file !== undefined) await this.#removeInTurn([file]);
-      throw error;
-    }
-    if (file !== undefined) await this.#removeInTurn([file]);
-    throw new HeadpondError("unavailable", `${descriptor.path}: not all of ${descriptor.id} could be stored`);
-  }
-
-  /** A body of unknown length, on the disk of this worker. Throws `no-space`. */
-  spool(id: FileVersionId, path: string, body: AsyncIterable<Uint8Array>): Promise<Spool> {
-    return Spool.take(id, body, async (bytes, same) => {
-      const made = this.#admission.then(async () => {
-        const directory = same ?? (await this.#makeRoom(path, bytes));
-        if (same !== undefined && !(await this.#evictFor(same, () => same.shortageFor(bytes)))) {
-          throw new HeadpondError("no-space", `${path}: ${same.path} has no room for more of it`);
-        }
-        directory.reserve(bytes);
-        return directory;
-      });
-      this.#admission = made.catch(() => {});
-      return made;
-    });
-  }
-
-  /** Undefined: it is here already, or comes in another way. Throws `no-space`. */
-  #receive({ path, replaces = false, ...options }: Receiving): Promise<WrittenFile | undefined> {
-    const { id, sizeBytes, isCopy } = options;
-    const received = this.#admission.then(async () => {
-      const other = this.#written.get(id);
-      // A writer that began anew: what came by its first worker is of no use any more.
-      if ((!isCopy || replaces) && other?.isCopy === true) await this.#drop(other);
-      if (this.#isClosed || this.#files.has(id) || this.#written.has(id)) return undefined;
-      const directory = await this.#makeRoom(path, sizeBytes);
-      directory.reserve(sizeBytes);
-      const file = new WrittenFile({ ...options, directory });
-      this.#written.set(id, file);
-      return file;
-    });
-    this.#admission = received.catch(() => {});
-    return received;
-  }
-
-  /** As far as it has come, if it is not known to be complete: for other workers that are to keep it, and for no reader. */
-  arriving(id: FileVersionId): WrittenFile | undefined {
-    return this.#written.get(id);
-  }
-
-  /** What was written and waits for its masters' word. */
-  *written(): IterableIterator<WrittenFile> {
-    for (const file of this.#written.values()) if (file.isWhole) yield file;
-  }
-
-  /** The same of one version. */
-  writtenAs(id: FileVersionId): WrittenFile | undefined {
-    const file = this.#written.get(id);
-    return file?.isWhole === true ? file : undefined;
-  }
-
-  /** A master says what the version has: what came of it is held from now on, if it is that. */
-  async adopt(descriptor: FileDescriptor): Promise<void> {
-    const adopted = this.#admission.then(() => this.#takeIn(descriptor));
-    this.#admission = adopted.catch(() => {});
-    await (await adopted)?.completeWhole();
-  }
-
-  /** The version will not be complete, or not by what came. */
-  async forsake(file: WrittenFile): Promise<void> {
-    const dropped = this.#admission.then(async () => {
-      if (this.#written.get(file.id) === file) await this.#drop(file);
-    });
-    this.#admission = dropped.catch(() => {});
-    await dropped;
-  }
-
-  /**
    * Drops versions by wish; those that are pinned or protected stay, and one that is read goes when its last reader has
    * left. Returns the bytes that were dropped now.
    */
   async free(ids: readonly FileVersionId[]): Promise<number> {
     const wanted = ids.flatMap((id) => this.#files.get(id) ?? []).filter((file) => !file.isPinned && !file.isProtected);
     const kept =
-      this.#outlets &&
-      (await this.#outlets.release(
+      this.#exports &&
+      (await this.#exports.release(
         wanted.filter((file) => !file.isOpen),
-        "wish",
+        "free",
       ));
     const going: CachedFile[] = [];
     let bytes = 0;
@@ -504,7 +324,7 @@ export class BlockCache {
 
   /** What was to be freed and was held elsewhere goes, if it no longer is. */
   freeAgain(): void {
-    const idle = [...this.#freedWhenIdle].filter((file) => !file.isOpen && !this.#outlets?.isHeld(file.id));
+    const idle = [...this.#freedWhenIdle].filter((file) => !file.isOpen && !this.#exports?.isHeld(file.id));
     // A disk that fails takes its directory out of service itself.
     if (idle.length > 0) this.free(idle.map(({ id }) => id)).catch(() => {});
   }
@@ -519,21 +339,8 @@ export class BlockCache {
    * may, also one that was restored from its own. What it holds stays: a wrong address looks the same as a new cluster.
    */
   refusal(clusterId: string): string | undefined {
-    const foreign = [...this.#unclaimed].flatMap((directory) => {
-      const { clusterId: former } = directory.identity;
-      const mayFollow = former !== undefined && shareLineage(former, clusterId) && !this.hasLeft(clusterId);
-      if (directory.state === "failed" || mayFollow) return [];
-      const files = [...this.#files.values()].filter((file) => file.directory === directory);
-      if (files.length === 0) return [];
-      const bytes = formatBytes(files.reduce((sum, file) => sum + file.heldBytes, 0));
-      const owner = former ?? "that its headpond-cache.json does not name";
-      return [`${directory.path} holds ${files.length} files (${bytes}) of cluster ${owner}`];
-    });
-    if (foreign.length === 0) return undefined;
-    return (
-      `${foreign.join(", ")}, and the master belongs to ${clusterId}. Nothing was erased. If the address is wrong, correct worker.masters; ` +
-      "if the files are to be given up, stop the worker and empty the directory"
-    );
+    const unclaimed = [...this.#unclaimed];
+    return refusalOf({ clusterId, hasLeft: this.hasLeft(clusterId), unclaimed, files: this.#files });
   }
 
   /** It belonged to that cluster before this was restored as another one. */
@@ -554,20 +361,7 @@ export class BlockCache {
     const refusal = this.refusal(clusterId);
     if (refusal !== undefined) throw new HeadpondError("invalid", refusal);
     await this.#sortOut(clusterId, knows);
-    for (const directory of this.#directories) {
-      const { identity, state } = directory;
-      if (state === "failed" || identity.clusterId === clusterId) continue;
-      const { clusterId: former, formerClusterIds = [] } = identity;
-      const formers = former === undefined ? {} : { formerClusterIds: [...new Set([...formerClusterIds, former])] };
-      try {
-        // What has gone might be back after a crash.
-        if (former !== undefined) await directory.syncNames();
-        await directory.setIdentity({ ...identity, clusterId, ...formers });
-      } catch (error) {
-        // The next attempt goes on without a disk that has failed.
-        throw directory.writeFailed(error);
-      }
-    }
+    await bindDirectories(this.#directories, clusterId);
     this.#doubted = new Set();
     this.#unclaimed.clear();
   }
@@ -579,10 +373,10 @@ export class BlockCache {
     const files = [...this.#files.values()].filter(isFormer);
     if (files.length === 0) return;
     this.#doubted = new Set(files);
-    const sorted = this.#admission.then(async () => {
+    await this.#admission.run(async () => {
       await sortOut(files, knows, {
         logger: this.#logger,
-        withdraw: async (unknown) => void (await this.#outlets?.release(unknown, "room")),
+        withdraw: async (unknown) => void (await this.#exports?.release(unknown, "evict")),
         drop: async (file) => {
           for (const gone of this.#forget([file])) await this.#erase(gone);
         },
@@ -591,16 +385,13 @@ export class BlockCache {
       for (const directory of new Set(kept.map((file) => file.directory))) directory.storeFor(clusterId);
       await CachedFile.repack(kept);
     });
-    this.#admission = sorted.catch(() => {});
-    await sorted;
   }
 
   /** Everything present is made durable first. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#lookTimer?.clear();
-    await this.#admission;
-    await Promise.all([...this.#written.values()].map((written) => written.drop()));
+    await this.staging.close();
     await Promise.all([...this.#files.values()].map((file) => file.close()));
     await Promise.all(this.#directories.map((directory) => directory.close()));
   }
@@ -627,87 +418,20 @@ export class BlockCache {
   }
 
   async #admit(descriptor: FileDescriptor): Promise<CachedFile> {
-    const written = await this.#takeIn(descriptor);
+    const written = await this.staging.promote(descriptor);
     if (written !== undefined) return written;
     const state = emptyIndexState(descriptor);
-    return this.#add(await this.#makeRoom(descriptor.path, descriptor.sizeBytes), state);
+    return this.#add(await this.#space.makeSpace(descriptor.path, descriptor.sizeBytes), state);
   }
 
-  /** Undefined: nothing came of this content. */
-  async #takeIn(descriptor: FileDescriptor): Promise<CachedFile | undefined> {
-    const written = this.#written.get(descriptor.id);
-    if (written === undefined) return undefined;
-    const state = await written.seal(descriptor);
-    if (state !== undefined) {
-      this.#written.delete(descriptor.id);
-      const file = this.#add(written.directory, state);
-      // The index of one that is whole says so, and tells of it.
-      const { durable } = state;
-      for (let block = 0 as BlockIndex; block < durable.length && !durable.isFull; block++) {
-        if (durable.has(block)) this.#events.onChange(file, { added: block });
-      }
-      return file;
+  #addStaged(directory: CacheDirectory, state: IndexState): CachedFile {
+    const file = this.#add(directory, state);
+    // The index of one that is whole says so, and tells of it.
+    const { durable } = state;
+    for (let block = 0 as BlockIndex; block < durable.length && !durable.isFull; block++) {
+      if (durable.has(block)) this.#events.onChange(file, { added: block });
     }
-    await this.#drop(written);
-    return undefined;
-  }
-
-  async #drop(written: WrittenFile): Promise<void> {
-    this.#written.delete(written.id);
-    this.#events.onForsaken(written.id);
-    await written.drop();
-  }
-
-  /** A directory that has so much room, if need be after others were evicted. Throws `no-space`. */
-  async #makeRoom(path: string, needed: number): Promise<CacheDirectory> {
-    // A file of a cluster that turns out to be another one would be taken for one of its own.
-    const isOurs = (directory: CacheDirectory): boolean =>
-      !this.#unclaimed.has(directory) || directory.identity.clusterId === undefined;
-    const healthy = this.#directories.filter((directory) => directory.state === "healthy" && isOurs(directory));
-    const folder = this.#folderOf(path);
-    const home = this.#outlets && this.#homes.get(folder);
-    if (home !== undefined && healthy.length > 1 && healthy.includes(home)) {
-      await this.#clock.nextTurn();
-      // A model that is larger than its directory goes on in the next one: its files must not push out each other.
-      const isOfIt = ({ descriptor }: CachedFile): boolean => this.#folderOf(descriptor.path) === folder;
-      const isTooLarge = this.#victims(home, home.shortageFor(needed))?.some(isOfIt) === true;
-      if (!isTooLarge && (await this.#evictFor(home, () => home.shortageFor(needed)))) return home;
-    }
-    const roomiest = healthy.toSorted((a, b) => b.freeBytes - a.freeBytes)[0];
-    if (roomiest !== undefined && roomiest.freeBytes >= needed) return roomiest;
-    // Whoever was given a file a moment ago takes hold of it first: it would look like one that nobody wants.
-    await this.#clock.nextTurn();
-    for (const directory of healthy) {
-      if (await this.#evictFor(directory, () => directory.shortageFor(needed))) return directory;
-    }
-    const why =
-      healthy.length === 0
-        ? this.problems().join("; ") || "nothing is kept before a master of its cluster has answered"
-        : `the cache has ${healthy.map((d) => `${formatBytes(d.freeBytes)} free in ${d.path}`).join(", ")} and nothing more may be evicted`;
-    throw new HeadpondError("no-space", `${path} needs ${formatBytes(needed)}: ${why}`);
-  }
-
-  /** What should lie in one directory: a repository, or else a folder. */
-  #folderOf(path: string): Path {
-    const folder = parentPath(path as Path) ?? (path as Path);
-    return repositoryOf(folder, this.#hubRoot) ?? folder;
-  }
-
-  /** Evicts as much as is asked for. False: so much may not go. */
-  async #evictFor(directory: CacheDirectory, bytesNeeded: () => number): Promise<boolean> {
-    for (;;) {
-      const victims = this.#victims(directory, bytesNeeded());
-      if (victims === undefined) return false;
-      if (this.#outlets === undefined || victims.length === 0) {
-        await this.#evict(victims);
-        return true;
-      }
-      const kept = await this.#outlets.release(victims, "room");
-      // Meanwhile somebody may have begun to read one.
-      const going = victims.filter((file) => isEvictable(this.#candidate(file)) && !kept.has(file.id));
-      await this.#evict(going);
-      if (going.length === victims.length) return true;
-    }
+    return file;
   }
 
   async #evict(victims: readonly CachedFile[]): Promise<void> {
@@ -722,71 +446,12 @@ export class BlockCache {
     this.#lookTimer?.clear();
     if (this.#isClosed) return;
     this.#lookTimer = this.#clock.timer(delayMs, () => {
-      const looked = Promise.all(this.#directories.map((directory) => directory.lookAround())).then(() => {
-        const fitted = this.#admission.then(() => this.#fitIn());
-        this.#admission = fitted.catch(() => {});
-        return fitted;
-      });
+      const looked = Promise.all(this.#directories.map((directory) => directory.lookAround())).then(() =>
+        this.#admission.run(() => this.#space.shrinkToFit()),
+      );
       // A disk that fails takes its directory out of service; there is nobody else to tell.
       looked.catch(() => {}).finally(() => this.#lookSoon(lookMs));
     });
-  }
-
-  /** Gives up what no longer has room, because others fill the disk or the capacity was lowered: as much as may go. */
-  async #fitIn(): Promise<void> {
-    for (const directory of this.#directories) {
-      if (directory.state === "failed" || directory.excessBytes === 0) continue;
-      const candidates = this.#candidates((file) => file.directory === directory);
-      const bytes = Math.min(
-        directory.excessBytes,
-        directory.reservedBytes - unevictableBytes(candidates) - this.#writtenBytes(directory),
-      );
-      if (bytes <= 0) continue;
-      this.#logger.warn("the cache has more than its room: files are evicted", {
-        directory: directory.path,
-        capacity: formatBytes(directory.capacityBytes),
-        excess: formatBytes(directory.excessBytes),
-      });
-      const leftBytes = directory.reservedBytes - bytes;
-      await this.#evictFor(directory, () => directory.reservedBytes - leftBytes);
-    }
-  }
-
-  /** Reserved for what is being written; of one directory, or of all. */
-  #writtenBytes(directory?: CacheDirectory): number {
-    let bytes = 0;
-    for (const file of this.#written.values()) {
-      if (directory === undefined || file.directory === directory) bytes += file.sizeBytes;
-    }
-    return bytes;
-  }
-
-  /** Files of other directories go with their model, but bring no space. */
-  #victims(directory: CacheDirectory, bytesNeeded: number): readonly CachedFile[] | undefined {
-    const ids = chooseEvictions(
-      this.#candidates((file) => file.directory === directory),
-      bytesNeeded,
-    );
-    return ids?.flatMap((id) => this.#files.get(id) ?? []);
-  }
-
-  #candidates(counts: (file: CachedFile) => boolean): EvictionCandidate[] {
-    const files = [...this.#files.values()];
-    const paths = files.map(({ descriptor }) => descriptor.path);
-    const roots = modelRoots(paths, this.#hubRoot);
-    return files.map((file) => ({
-      id: file.id,
-      model: modelOf(file.descriptor.path, roots),
-      reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
-      lastAccessMs: file.lastAccessMs,
-      complete: file.isComplete,
-      ...this.#candidate(file),
-    }));
-  }
-
-  #candidate(file: CachedFile): Pick<EvictionCandidate, "pinned" | "open" | "protected"> {
-    const isHeld = file.isOpen || this.#outlets?.isHeld(file.id) === true;
-    return { pinned: file.isPinned, open: isHeld, protected: file.isProtected };
   }
 
   #add(directory: CacheDirectory, state: IndexState, indexEnd?: IndexFilePosition, place?: PackPlace): CachedFile {
@@ -834,8 +499,7 @@ export class BlockCache {
     );
     this.#files.set(file.id, file);
     this.#hold(file, file.heldBytes);
-    if (this.#homes.size >= homesMax) this.#homes.clear();
-    if (this.#directories.length > 1) this.#homes.set(this.#folderOf(file.descriptor.path), directory);
+    this.#space.noteAdded(file);
     return file;
   }
 
@@ -848,9 +512,7 @@ export class BlockCache {
   #removeInTurn(files: readonly CachedFile[]): Promise<void> {
     const forgotten = this.#forget(files);
     if (forgotten.length === 0) return Promise.resolve();
-    const removed = this.#admission.then(() => this.#takeOff(forgotten));
-    this.#admission = removed.catch(() => {});
-    return removed;
+    return this.#admission.run(() => this.#takeOff(forgotten));
   }
 
   #forget(files: readonly CachedFile[]): readonly CachedFile[] {
@@ -934,7 +596,7 @@ export class BlockCache {
   #noteIdle(file: CachedFile): void {
     this.#idle.delete(file);
     // Whoever asks for the other names looks at the file for it, and leaves it idle again: `freeAgain` has its own time.
-    if (this.#outlets === undefined && this.#freedWhenIdle.delete(file) && !file.isPinned && !file.isProtected) {
+    if (this.#exports === undefined && this.#freedWhenIdle.delete(file) && !file.isPinned && !file.isProtected) {
       // `remove` takes the directory out of service itself when its disk fails.
       this.#removeInTurn([file]).catch(() => {});
       return;

@@ -4,9 +4,11 @@
  * leaves the cache, and what may be nowhere else is set aside for people.
  */
 
+import { shareLineage } from "../../base/cluster-lineage.ts";
 import { errnoOf } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex } from "../../base/ids.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { formatBytes } from "../../base/units.ts";
 import { replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
@@ -20,6 +22,52 @@ export type KnowsContent = (held: FileDescriptor) => Promise<boolean>;
 const askedAtOnce = 32;
 /** Something else has the name, or a part of it is no folder, or it is too long; or the file system has no second names. */
 const cannotBeNamed = new Set(["EEXIST", "ENOTDIR", "EISDIR", "ENAMETOOLONG", "EPERM", "ENOTSUP", "EOPNOTSUPP"]);
+
+type Binding = {
+  readonly clusterId: string;
+  /** The cache belonged to this cluster before a restore. */
+  readonly hasLeft: boolean;
+  /** Directories with recovered files that no master has confirmed yet. */
+  readonly unclaimed: readonly CacheDirectory[];
+  readonly files: ReadonlyMap<FileVersionId, CachedFile>;
+};
+
+/** The reason why the cache must not serve the cluster, if there is one. */
+export function refusalOf({ clusterId, hasLeft, unclaimed, files: cached }: Binding): string | undefined {
+  const foreign = unclaimed.flatMap((directory) => {
+    const { clusterId: former } = directory.identity;
+    const mayFollow = former !== undefined && shareLineage(former, clusterId) && !hasLeft;
+    if (directory.state === "failed" || mayFollow) return [];
+    const files = [...cached.values()].filter((file) => file.directory === directory);
+    if (files.length === 0) return [];
+    const bytes = formatBytes(files.reduce((sum, file) => sum + file.heldBytes, 0));
+    const owner = former ?? "that its headpond-cache.json does not name";
+    return [`${directory.path} holds ${files.length} files (${bytes}) of cluster ${owner}`];
+  });
+  if (foreign.length === 0) return undefined;
+  return (
+    `${foreign.join(", ")}, and the master belongs to ${clusterId}. Nothing was erased. If the address is wrong, correct worker.masters; ` +
+    "if the files are to be given up, stop the worker and empty the directory"
+  );
+}
+
+/** Durably records the cluster in each directory's identity. */
+export async function bindDirectories(directories: readonly CacheDirectory[], clusterId: string): Promise<void> {
+  for (const directory of directories) {
+    const { identity, state } = directory;
+    if (state === "failed" || identity.clusterId === clusterId) continue;
+    const { clusterId: former, formerClusterIds = [] } = identity;
+    const formers = former === undefined ? {} : { formerClusterIds: [...new Set([...formerClusterIds, former])] };
+    try {
+      // What has gone might be back after a crash.
+      if (former !== undefined) await directory.syncNames();
+      await directory.setIdentity({ ...identity, clusterId, ...formers });
+    } catch (error) {
+      // The next attempt goes on without a disk that has failed.
+      throw directory.writeFailed(error);
+    }
+  }
+}
 
 type Ways = {
   readonly logger: Logger;

@@ -77,7 +77,7 @@ test(`others follow a file while it arrives, at any pace, also when the cache ha
     const cache = await open();
     const bytes = random.bytes(sizeBytes);
     const descriptor = describe(bytes);
-    const file = (await cache.receive(id, "a", sizeBytes)) ?? assert.fail();
+    const file = (await cache.staging.receive(id, "a", sizeBytes)) ?? assert.fail();
     const followers = Array.from({ length: 3 }, (_, i) => follow(file, new Random(seed + 10 * round + i)));
     for (let at = 0; at < sizeBytes; ) {
       const end = at + 1 + random.between(0, 60_000);
@@ -87,7 +87,7 @@ test(`others follow a file while it arrives, at any pace, also when the cache ha
     }
     file.confirm(contentOf(descriptor));
     assert.equal(await file.end(), true);
-    await cache.adopt(descriptor);
+    await cache.staging.adopt(descriptor);
     assert.equal(cache.get(id)?.isComplete, true);
     for (const read of await Promise.all(followers)) assert.ok(read.equals(bytes));
     await cache.close();
@@ -99,11 +99,11 @@ test("of a copy counts what its source has, too, and the rest is missing", async
   const source = await open();
   const bytes = new Random(seed).bytes(sizeBytes);
   const descriptor = describe(bytes);
-  const original = (await source.receive(id, "a", sizeBytes)) ?? assert.fail();
+  const original = (await source.staging.receive(id, "a", sizeBytes)) ?? assert.fail();
   await original.add(bytes);
   original.confirm(contentOf(descriptor));
   await original.end();
-  const copy = (await cache.receive(id, "a", sizeBytes, "elsewhere")) ?? assert.fail();
+  const copy = (await cache.staging.receive(id, "a", sizeBytes, "elsewhere")) ?? assert.fail();
   const damaged = Uint8Array.from(bytes.subarray(0, 20 * blockBytes + 5));
   damaged[3 * blockBytes] = (damaged[3 * blockBytes] ?? 0) ^ 1;
   await copy.add(damaged);

@@ -17,8 +17,9 @@ import type { Disk } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { Logger } from "../../io/logger.ts";
 import { shownModelsMax } from "../../rpc/master-service.ts";
-import type { BlockCache, CacheOutlets } from "../cache/block-cache.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { CacheExports } from "../cache/space.ts";
 import { ModelTrees, type TreeRecord } from "./model-tree.ts";
 
 export type ModelFilesLimits = {
@@ -81,7 +82,7 @@ export type ModelFilesDependencies = {
   readonly limits: ModelFilesLimits;
 };
 
-export class ModelFiles implements CacheOutlets {
+export class ModelFiles implements CacheExports {
   readonly #deps: ModelFilesDependencies;
   readonly #roots = new Map<string, ModelTrees>();
   /** By `name@commit`. */
@@ -206,14 +207,14 @@ export class ModelFiles implements CacheOutlets {
     return false;
   }
 
-  release(files: readonly CachedFile[], why: "room" | "wish"): Promise<ReadonlySet<FileVersionId>> {
+  release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
     return this.#inTurn(async () => {
       const kept = new Set<FileVersionId>();
       const touched = new Set(files.flatMap(({ id }) => [...(this.#byFile.get(id) ?? [])]));
       for (const tree of touched) {
         tree.isUnwanted = true;
         await this.#lookAtUse(tree);
-        const isKept = why === "wish" ? this.#isHeld(tree) : tree.use !== undefined;
+        const isKept = why === "free" ? this.#isHeld(tree) : tree.use !== undefined;
         if (isKept || !(await this.#takeAway(tree))) for (const [, id] of tree.record.files) kept.add(id);
       }
       for (const file of files) {

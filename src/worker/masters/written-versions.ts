@@ -38,7 +38,7 @@ export type OfferedFile = {
 };
 
 export type WrittenVersionsDependencies = {
-  readonly cache: Pick<BlockCache, "receive" | "adopt" | "forsake">;
+  readonly cache: Pick<BlockCache, "staging">;
   /** Of a master: throws `not-found` while the version is not complete. */
   readonly describe: (id: FileVersionId) => Promise<FileDescriptor>;
   /** Resolves when the masters have heard that it is here, or cannot be waited for. */
@@ -63,7 +63,7 @@ export class WrittenVersions {
   /** Undefined: it will not be kept. `end` or `fail` must follow. */
   async begin(id: FileVersionId, path: string, sizeBytes: number): Promise<WrittenFile | undefined> {
     const { cache, offer } = this.#deps;
-    const file = await cache.receive(id, path, sizeBytes);
+    const file = await cache.staging.receive(id, path, sizeBytes);
     if (file !== undefined) this.#offered.set(file, offer(file, path));
     return file;
   }
@@ -88,7 +88,7 @@ export class WrittenVersions {
   fail(file: WrittenFile): Promise<void> {
     this.#offered.get(file)?.cancel();
     this.#offered.delete(file);
-    return this.#deps.cache.forsake(file);
+    return this.#deps.cache.staging.discard(file);
   }
 
   async close(): Promise<void> {
@@ -108,8 +108,8 @@ export class WrittenVersions {
     const { id } = file;
     try {
       const descriptor = await this.#completed(id);
-      if (descriptor === undefined) return await cache.forsake(file);
-      await cache.adopt(descriptor);
+      if (descriptor === undefined) return await cache.staging.discard(file);
+      await cache.staging.adopt(descriptor);
     } catch (error) {
       logger.warn("what was written is not kept", { id, error: toHeadpondError(error).message });
     }

@@ -14,7 +14,7 @@ import { copyBodyBytesMax, copyLines, keptStatus, parseCopyConfirmation, parseCo
 import type { OfferedCopies } from "../writes/offered-copies.ts";
 
 export type CopyRoutesDependencies = {
-  readonly cache: Pick<BlockCache, "arriving">;
+  readonly cache: Pick<BlockCache, "staging">;
   readonly copies: Pick<OfferedCopies, "take" | "keep">;
   readonly pool: BufferPool;
   readonly onSent: (bytes: number) => void;
@@ -49,7 +49,7 @@ export class CopyRoutes {
     const { cache, pool, onSent } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const position = Number(request.query.get("from") ?? 0);
-    const file = cache.arriving(id);
+    const file = cache.staging.arriving(id);
     if (file === undefined) throw new HeadpondError("not-found", `${id} is not being written here`);
     const { sizeBytes } = file;
     if (!Number.isSafeInteger(position) || position < 0 || position > sizeBytes) {

@@ -109,7 +109,7 @@ export class PeerRoutes {
   async #held(id: FileVersionId): Promise<CachedFile | undefined> {
     const { cache, descriptors } = this.#deps;
     const file = cache.get(id);
-    if (file !== undefined || cache.writtenAs(id) === undefined) return file;
+    if (file !== undefined || cache.staging.writtenAs(id) === undefined) return file;
     return descriptors.find(id).then(
       (descriptor) => cache.open(descriptor),
       () => undefined,

@@ -122,7 +122,7 @@ function copyEverywhere({ master, workers }: TestCluster): void {
 }
 
 function arrived(worker: Worker): number {
-  return worker.cache.arriving(id)?.arrivedBytes ?? 0;
+  return worker.cache.staging.arriving(id)?.arrivedBytes ?? 0;
 }
 
 function isHeld({ master }: TestCluster, worker: Worker): boolean {
@@ -266,7 +266,7 @@ test("of two writes of one version, nobody reads a byte of the one that was not 
     for (const worker of [second, third]) assert.ok((await cluster.getBytes(worker, id)).equals(won));
     hanging.send(sizeBytes);
     await hanging.answer;
-    await cluster.until("what was lost is gone", () => first.cache.arriving(id) === undefined);
+    await cluster.until("what was lost is gone", () => first.cache.staging.arriving(id) === undefined);
     for (const worker of cluster.workers) assert.ok((await cluster.getBytes(worker, id)).equals(won));
   });
 });

@@ -29,7 +29,7 @@ const connectTimeoutMs = 1500;
 const quietMs = 5000;
 
 export type OfferedCopiesDependencies = {
-  readonly cache: Pick<BlockCache, "receive" | "receiveToKeep" | "keep" | "forsake">;
+  readonly cache: Pick<BlockCache, "staging">;
   /** Resolves when the masters have heard that a version is here, or cannot be waited for. */
   readonly tell: (id: FileVersionId) => Promise<void>;
   readonly written: Pick<WrittenVersions, "keep" | "fail">;
@@ -58,7 +58,7 @@ export class OfferedCopies {
   async take(id: FileVersionId, offer: CopyOffer, confirmation: Promise<CopyConfirmation>): Promise<void> {
     const { cache, written } = this.#deps;
     this.#closing.signal.throwIfAborted();
-    const file = await cache.receive(id, offer.path, offer.sizeBytes, "elsewhere");
+    const file = await cache.staging.receive(id, offer.path, offer.sizeBytes, "elsewhere");
     if (file === undefined) throw new HeadpondError("no-space", `${id} is not copied here while it is written`);
     const over = new AbortController();
     const signal = AbortSignal.any([over.signal, this.#closing.signal]);
@@ -89,7 +89,7 @@ export class OfferedCopies {
     const { cache, tell, onCopied } = this.#deps;
     const over = new AbortController();
     const any = AbortSignal.any([over.signal, signal, this.#closing.signal]);
-    const file = await cache.receiveToKeep(id, offer.path, offer.sizeBytes, "elsewhere", any);
+    const file = await cache.staging.receiveToKeep(id, offer.path, offer.sizeBytes, "elsewhere", any);
     const coming = this.#bringIn(file, offer.from, any);
     try {
       const { checksums, ...content } = await untilAborted(confirmation, any);
@@ -101,13 +101,13 @@ export class OfferedCopies {
           `${file.arrivedBytes} of ${file.sizeBytes} bytes have come, or its disk fails`,
         );
       }
-      await cache.keep(keptDescriptor(file, offer.path, content));
+      await cache.staging.keep(keptDescriptor(file, offer.path, content));
       onCopied(content, file.sizeBytes);
       await tell(id);
     } catch (error) {
       over.abort(error);
       await coming;
-      await cache.forsake(file);
+      await cache.staging.discard(file);
       throw error;
     }
   }

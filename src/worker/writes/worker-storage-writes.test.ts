@@ -170,7 +170,10 @@ test("who dies in the middle of a write is replaced", async () => {
     const bytes = new Random(2).bytes(sizeBytes);
     const body = async function* (): AsyncGenerator<Uint8Array> {
       yield bytes.subarray(0, 10 * testBlockBytes);
-      await cluster.until("it has some of it", () => (dying.cache.arriving(id)?.arrivedBytes ?? 0) > testBlockBytes);
+      await cluster.until(
+        "it has some of it",
+        () => (dying.cache.staging.arriving(id)?.arrivedBytes ?? 0) > testBlockBytes,
+      );
       await dying.close();
       cluster.workers.splice(1, 1);
       yield bytes.subarray(10 * testBlockBytes);

@@ -17,7 +17,7 @@ import { keptDescriptor } from "./copy-wire.ts";
 import { KeptOffer, type KeptOfferDependencies } from "./replica-offer.ts";
 
 export type KeptWritesDependencies = KeptOfferDependencies & {
-  readonly cache: Pick<BlockCache, "receiveToKeep" | "keep" | "forsake" | "spool">;
+  readonly cache: Pick<BlockCache, "staging">;
   /** Who may keep a file beside this worker, as the leading master says. Throws `unavailable` when there are too few. */
   readonly ask: (id: FileVersionId, sizeBytes: number) => Promise<Keepers>;
   /** Resolves when the masters have heard that it is here, or cannot be waited for. */
@@ -63,7 +63,7 @@ export class WorkerStorageWrites {
     // Before anything is taken: who cannot be served hears of it at once.
     const keepers = sizeBytes === 0 ? undefined : await ask(id, sizeBytes ?? 0);
     if (sizeBytes !== undefined) return this.#write({ ...write, sizeBytes }, keepers);
-    const spool = await cache.spool(id, path, write.body);
+    const spool = await cache.staging.spool(id, path, write.body);
     try {
       const whole = { ...write, sizeBytes: spool.sizeBytes, body: spool.read() };
       return await this.#write(whole, spool.sizeBytes === 0 ? undefined : await ask(id, spool.sizeBytes));
@@ -80,14 +80,14 @@ export class WorkerStorageWrites {
       for await (const _ of write.body);
       return this.#object(write, digestHex("sha256", ""), Math.floor(clock.wallMs()));
     }
-    const file = await cache.receiveToKeep(id, path, sizeBytes, "here", signal);
+    const file = await cache.staging.receiveToKeep(id, path, sizeBytes, "here", signal);
     const offer = new KeptOffer(this.#deps, file, path, keepers);
     try {
       const sha256 = await takeBody(write, file, offer);
       return await this.#settle(write, file, offer, sha256);
     } catch (error) {
       offer.cancel();
-      await cache.forsake(file);
+      await cache.staging.discard(file);
       throw error;
     }
   }
@@ -103,7 +103,7 @@ export class WorkerStorageWrites {
     if (!(await file.end()) || !file.isWhole) throw notStored(path, file);
     const checksums = Buffer.from(file.checksums).toString("base64");
     await offer.confirm({ ...content, modifiedMs, checksums });
-    await cache.keep(keptDescriptor(file, path, { ...content, modifiedMs })).catch((error: unknown) => {
+    await cache.staging.keep(keptDescriptor(file, path, { ...content, modifiedMs })).catch((error: unknown) => {
       // As in replica-offer.ts: others have it.
       throw new HeadpondError("under-store", toHeadpondError(error).message, { cause: error });
     });

@@ -1,0 +1,175 @@
+/**
+ * Space management of the block cache: chooses the directory for a new file, evicts to make space, and shrinks the
+ * cache when its capacity drops. eviction.ts selects the victims. Methods that evict must run under the cache's
+ * admission lock.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import { modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
+import { type Path, parentPath } from "../../base/path.ts";
+import { formatBytes } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { CacheDirectory } from "./cache-directory.ts";
+import type { CachedFile } from "./cached-file.ts";
+import { chooseEvictions, type EvictionCandidate, isEvictable, unevictableBytes } from "./eviction.ts";
+
+/** Folders whose cache directory is remembered. */
+const homesMax = 100_000;
+
+/** `unevictableBytes` reuses its result for this multiple of the time that it took to compute. */
+const rememberedPerCost = 100;
+
+/** Hard links through which other programs open cached files (`files/model-files.ts`). */
+export interface CacheExports {
+  /** Whether, as far as is known, evicting the version would free no space or would disturb a program that uses it. */
+  isHeld(id: FileVersionId): boolean;
+  /**
+   * Removes all links to files that are about to be evicted (urgent) or freed on request (not urgent).
+   * Returns the versions that are in use; their links stay.
+   */
+  release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>>;
+}
+
+type Dependencies = {
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly hubRoot: Path | undefined;
+  readonly directories: readonly CacheDirectory[];
+  readonly files: ReadonlyMap<FileVersionId, CachedFile>;
+  readonly exports: () => CacheExports | undefined;
+  readonly takesNewFiles: (directory: CacheDirectory) => boolean;
+  /** Reserved for staged writes, in one directory or in all. */
+  readonly stagedBytes: (directory?: CacheDirectory) => number;
+  /** Removes the files from the cache and from disk. */
+  readonly evict: (victims: readonly CachedFile[]) => Promise<void>;
+};
+
+export class CacheSpace {
+  readonly #deps: Dependencies;
+  /** The directory that received the last file of each repository or folder: hard links cannot cross file systems. */
+  readonly #homes = new BoundedMap<Path, CacheDirectory>({ entriesMax: homesMax });
+  #unevictable = { bytes: 0, untilMs: 0 };
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  noteAdded({ descriptor, directory }: CachedFile): void {
+    if (this.#deps.directories.length > 1) this.#homes.set(this.#folderOf(descriptor.path), directory);
+  }
+
+  /** Reserved space that eviction cannot free now, without the `except`ed files. May be slightly stale in a large cache. */
+  unevictableBytes(except: (file: CachedFile) => boolean): number {
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (nowMs < this.#unevictable.untilMs) return this.#unevictable.bytes;
+    const files = this.#candidates((file) => file.directory.state !== "failed" && !except(file));
+    const bytes = unevictableBytes(files) + this.#deps.stagedBytes();
+    const doneMs = this.#deps.clock.monotonicMs();
+    this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
+    return bytes;
+  }
+
+  /** A directory that has so much room, if need be after others were evicted. Throws `no-space`. */
+  async makeSpace(path: string, needed: number): Promise<CacheDirectory> {
+    const healthy = this.#deps.directories.filter(
+      (directory) => directory.state === "healthy" && this.#deps.takesNewFiles(directory),
+    );
+    const folder = this.#folderOf(path);
+    const home = this.#deps.exports() && this.#homes.get(folder);
+    if (home !== undefined && healthy.length > 1 && healthy.includes(home)) {
+      await this.#deps.clock.nextTurn();
+      // A model that is larger than its directory goes on in the next one: its files must not push out each other.
+      const isSameModel = ({ descriptor }: CachedFile): boolean => this.#folderOf(descriptor.path) === folder;
+      const isTooLarge = this.#victims(home, home.shortageFor(needed))?.some(isSameModel) === true;
+      if (!isTooLarge && (await this.evictFor(home, () => home.shortageFor(needed)))) return home;
+    }
+    const emptiest = healthy.toSorted((a, b) => b.freeBytes - a.freeBytes)[0];
+    if (emptiest !== undefined && emptiest.freeBytes >= needed) return emptiest;
+    // Whoever was given a file a moment ago takes hold of it first: it would look like one that nobody wants.
+    await this.#deps.clock.nextTurn();
+    for (const directory of healthy) {
+      if (await this.evictFor(directory, () => directory.shortageFor(needed))) return directory;
+    }
+    const why =
+      healthy.length === 0
+        ? this.#deps.directories.flatMap(({ problem }) => problem ?? []).join("; ") ||
+          "nothing is kept before a master of its cluster has answered"
+        : `the cache has ${healthy.map((d) => `${formatBytes(d.freeBytes)} free in ${d.path}`).join(", ")} and nothing more may be evicted`;
+    throw new HeadpondError("no-space", `${path} needs ${formatBytes(needed)}: ${why}`);
+  }
+
+  /** What should lie in one directory: a repository, or else a folder. */
+  #folderOf(path: string): Path {
+    const folder = parentPath(path as Path) ?? (path as Path);
+    return repositoryOf(folder, this.#deps.hubRoot) ?? folder;
+  }
+
+  /** Evicts as much as is asked for. False: so much may not go. */
+  async evictFor(directory: CacheDirectory, bytesNeeded: () => number): Promise<boolean> {
+    for (;;) {
+      const victims = this.#victims(directory, bytesNeeded());
+      if (victims === undefined) return false;
+      const exports = this.#deps.exports();
+      if (exports === undefined || victims.length === 0) {
+        await this.#deps.evict(victims);
+        return true;
+      }
+      const inUse = await exports.release(victims, "evict");
+      // Meanwhile somebody may have begun to read one.
+      const going = victims.filter((file) => isEvictable(this.#candidate(file)) && !inUse.has(file.id));
+      await this.#deps.evict(going);
+      if (going.length === victims.length) return true;
+    }
+  }
+
+  /** Gives up what no longer has room, because others fill the disk or the capacity was lowered: as much as may go. */
+  async shrinkToFit(): Promise<void> {
+    for (const directory of this.#deps.directories) {
+      if (directory.state === "failed" || directory.excessBytes === 0) continue;
+      const candidates = this.#candidates((file) => file.directory === directory);
+      const bytes = Math.min(
+        directory.excessBytes,
+        directory.reservedBytes - unevictableBytes(candidates) - this.#deps.stagedBytes(directory),
+      );
+      if (bytes <= 0) continue;
+      this.#deps.logger.warn("the cache has more than its room: files are evicted", {
+        directory: directory.path,
+        capacity: formatBytes(directory.capacityBytes),
+        excess: formatBytes(directory.excessBytes),
+      });
+      const leftBytes = directory.reservedBytes - bytes;
+      await this.evictFor(directory, () => directory.reservedBytes - leftBytes);
+    }
+  }
+
+  /** Files of other directories go with their model, but bring no space. */
+  #victims(directory: CacheDirectory, bytesNeeded: number): readonly CachedFile[] | undefined {
+    const ids = chooseEvictions(
+      this.#candidates((file) => file.directory === directory),
+      bytesNeeded,
+    );
+    return ids?.flatMap((id) => this.#deps.files.get(id) ?? []);
+  }
+
+  #candidates(counts: (file: CachedFile) => boolean): EvictionCandidate[] {
+    const files = [...this.#deps.files.values()];
+    const paths = files.map(({ descriptor }) => descriptor.path);
+    const roots = modelRoots(paths, this.#deps.hubRoot);
+    return files.map((file) => ({
+      id: file.id,
+      model: modelOf(file.descriptor.path, roots),
+      reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
+      lastAccessMs: file.lastAccessMs,
+      complete: file.isComplete,
+      ...this.#candidate(file),
+    }));
+  }
+
+  #candidate(file: CachedFile): Pick<EvictionCandidate, "pinned" | "open" | "protected"> {
+    const isHeld = file.isOpen || this.#deps.exports()?.isHeld(file.id) === true;
+    return { pinned: file.isPinned, open: isHeld, protected: file.isProtected };
+  }
+}

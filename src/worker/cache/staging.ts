@@ -1,0 +1,245 @@
+/**
+ * Staging area for file versions that are being written, through this worker or another one. A staged file has its
+ * space reserved but is invisible to readers, until it enters the cache (`adopt`, `keep`) or is discarded.
+ */
+
+import { present } from "../../base/assert.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import type { Mutex } from "../../base/mutex.ts";
+import { formatBytes } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import { BufferPool } from "../../io/system/aligned-buffer.ts";
+import { blocksPerFileMax, type IndexState } from "./block-index.ts";
+import { BufferPairs } from "./buffer-pairs.ts";
+import type { CacheDirectory } from "./cache-directory.ts";
+import type { CachedFile } from "./cached-file.ts";
+import { smallBytes } from "./index-file.ts";
+import type { CacheSpace } from "./space.ts";
+import { Spool } from "./spool.ts";
+import { WrittenFile, type WrittenFileOptions } from "./written-file.ts";
+
+export type StagingLimits = {
+  /** Concurrent writes through this worker that are cached, with two blocks in memory each. Further ones are not cached. */
+  readonly writtenAtOnceMax: number;
+  /** The same limit for copies of writes through other workers. */
+  readonly copiedAtOnceMax: number;
+  /** Concurrent `workers://` writes through this worker, and as many through others. Further ones wait. */
+  readonly keptAtOnceMax: number;
+  /** All staged files, including those that wait for a master to confirm them. */
+  readonly writtenFilesMax: number;
+};
+
+type Dependencies = {
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits: StagingLimits & { readonly blockSizeBytesMax: number };
+  /** The cache's admission lock. */
+  readonly admission: Mutex;
+  readonly space: CacheSpace;
+  readonly isCached: (id: FileVersionId) => boolean;
+  /** Adds a staged file to the cache. */
+  readonly add: (directory: CacheDirectory, state: IndexState) => CachedFile;
+  /** Removes a file from the cache; takes the admission lock. */
+  readonly remove: (file: CachedFile) => Promise<void>;
+  readonly onDiscarded: (id: FileVersionId) => void;
+};
+
+type Receiving = Omit<WrittenFileOptions, "directory"> & {
+  readonly path: string;
+  /** Replaces a staged copy of the same version. */
+  readonly replaces?: boolean;
+};
+
+export class Staging {
+  readonly #deps: Dependencies;
+  readonly #written = new Map<FileVersionId, WrittenFile>();
+  readonly #writeBuffers: Readonly<Record<"here" | "elsewhere", BufferPool>>;
+  /** For `workers://` files. Separate pools, so that copies never wait for writes through this worker. */
+  readonly #keptBuffers: Readonly<Record<"here" | "elsewhere", BufferPairs>>;
+  #isClosed = false;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    const { blockSizeBytesMax: bufferBytes, writtenAtOnceMax, copiedAtOnceMax } = this.#deps.limits;
+    const keptMax = { count: 0, clock: dependencies.clock };
+    this.#writeBuffers = {
+      here: new BufferPool({ bufferBytes, countMax: 2 * writtenAtOnceMax, keptMax }),
+      elsewhere: new BufferPool({ bufferBytes, countMax: 2 * copiedAtOnceMax, keptMax }),
+    };
+    const pairs = this.#deps.limits.keptAtOnceMax;
+    this.#keptBuffers = {
+      here: new BufferPairs({ bufferBytes, pairs, keptMax }),
+      elsewhere: new BufferPairs({ bufferBytes, pairs, keptMax }),
+    };
+  }
+
+  /**
+   * Takes a version that is written to its under store, through this worker (`here`) or another one; the caller adds its bytes, ends it, and
+   * then `adopt`s or `discard`s it. Undefined: it is not kept. Never rejects.
+   */
+  async receive(
+    id: FileVersionId,
+    path: string,
+    sizeBytes: number,
+    where: "here" | "elsewhere" = "here",
+  ): Promise<WrittenFile | undefined> {
+    const { blockSizeBytesMax: blockSizeBytes, writtenFilesMax } = this.#deps.limits;
+    // A small one is brought in sooner than this is done.
+    if (sizeBytes <= smallBytes || sizeBytes > blocksPerFileMax * blockSizeBytes) return undefined;
+    const pool = this.#writeBuffers[where];
+    if (pool.takenCount + 2 > pool.countMax || this.#written.size >= writtenFilesMax) return undefined;
+    const buffers = [present(pool.tryTake(), "a buffer"), present(pool.tryTake(), "another one")] as const;
+    const isCopy = where === "elsewhere";
+    const file = await this.#receive({ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy }).catch((error) => {
+      this.#deps.logger.info("a file is written and not kept", { id, path, error: toHeadpondError(error).message });
+      return undefined;
+    });
+    if (file === undefined) for (const buffer of buffers) pool.give(buffer);
+    return file;
+  }
+
+  /**
+   * As `receive`, of a file that is nowhere else: it waits for its turn, and `keep` or `discard` must follow. Throws what is in its way:
+   * `no-space`, `already-exists`, `overloaded`.
+   */
+  async receiveToKeep(
+    id: FileVersionId,
+    path: string,
+    sizeBytes: number,
+    where: "here" | "elsewhere",
+    signal?: AbortSignal,
+  ): Promise<WrittenFile> {
+    const { blockSizeBytesMax: blockSizeBytes } = this.#deps.limits;
+    if (sizeBytes > blocksPerFileMax * blockSizeBytes) {
+      throw new HeadpondError("invalid", `${path}: ${formatBytes(sizeBytes)} are more than one file may have`);
+    }
+    const { buffers, pool } = await this.#keptBuffers[where].take(signal);
+    try {
+      const isCopy = where === "elsewhere";
+      const file = await this.#receive({
+        ...{ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy },
+        replaces: true,
+      });
+      if (file !== undefined) return file;
+      throw new HeadpondError("already-exists", `${path}: ${id} is here, or is being written here`);
+    } catch (error) {
+      for (const buffer of buffers) pool.give(buffer);
+      throw error;
+    }
+  }
+
+  /**
+   * What was received has this content, and is held from now on and not let go of: durable when it resolves, and before any master knows that the
+   * file is complete. Throws when not all of it is here, or the disk fails.
+   */
+  async keep(descriptor: FileDescriptor): Promise<void> {
+    const file = await this.#deps.admission.run(() => this.promote({ ...descriptor, pinned: true }));
+    try {
+      await file?.completeWhole();
+      if (file?.isComplete === true) return;
+    } catch (error) {
+      if (file !== undefined) await this.#deps.remove(file);
+      throw error;
+    }
+    if (file !== undefined) await this.#deps.remove(file);
+    throw new HeadpondError("unavailable", `${descriptor.path}: not all of ${descriptor.id} could be stored`);
+  }
+
+  /** A body of unknown length, on the disk of this worker. Throws `no-space`. */
+  spool(id: FileVersionId, path: string, body: AsyncIterable<Uint8Array>): Promise<Spool> {
+    const { admission, space } = this.#deps;
+    return Spool.take(id, body, (bytes, same) =>
+      admission.run(async () => {
+        const directory = same ?? (await space.makeSpace(path, bytes));
+        if (same !== undefined && !(await space.evictFor(same, () => same.shortageFor(bytes)))) {
+          throw new HeadpondError("no-space", `${path}: ${same.path} has no room for more of it`);
+        }
+        directory.reserve(bytes);
+        return directory;
+      }),
+    );
+  }
+
+  /** Undefined: it is here already, or comes in another way. Throws `no-space`. */
+  #receive({ path, replaces = false, ...options }: Receiving): Promise<WrittenFile | undefined> {
+    const { id, sizeBytes, isCopy } = options;
+    return this.#deps.admission.run(async () => {
+      const other = this.#written.get(id);
+      // A writer that began anew: what came by its first worker is of no use any more.
+      if ((!isCopy || replaces) && other?.isCopy === true) await this.#drop(other);
+      if (this.#isClosed || this.#deps.isCached(id) || this.#written.has(id)) return undefined;
+      const directory = await this.#deps.space.makeSpace(path, sizeBytes);
+      directory.reserve(sizeBytes);
+      const file = new WrittenFile({ ...options, directory });
+      this.#written.set(id, file);
+      return file;
+    });
+  }
+
+  /** As far as it has come, if it is not known to be complete: for other workers that are to keep it, and for no reader. */
+  arriving(id: FileVersionId): WrittenFile | undefined {
+    return this.#written.get(id);
+  }
+
+  /** What was written and waits for its masters' word. */
+  *written(): IterableIterator<WrittenFile> {
+    for (const file of this.#written.values()) if (file.isWhole) yield file;
+  }
+
+  /** The same of one version. */
+  writtenAs(id: FileVersionId): WrittenFile | undefined {
+    const file = this.#written.get(id);
+    return file?.isWhole === true ? file : undefined;
+  }
+
+  /** A master says what the version has: what came of it is held from now on, if it is that. */
+  async adopt(descriptor: FileDescriptor): Promise<void> {
+    const file = await this.#deps.admission.run(() => this.promote(descriptor));
+    await file?.completeWhole();
+  }
+
+  /** The version will not be complete, or not by what came. */
+  async discard(file: WrittenFile): Promise<void> {
+    await this.#deps.admission.run(async () => {
+      if (this.#written.get(file.id) === file) await this.#drop(file);
+    });
+  }
+
+  /** Reserved for what is being written; of one directory, or of all. */
+  reservedBytes(directory?: CacheDirectory): number {
+    let bytes = 0;
+    for (const file of this.#written.values()) {
+      if (directory === undefined || file.directory === directory) bytes += file.sizeBytes;
+    }
+    return bytes;
+  }
+
+  /** Undefined: nothing came of this content. */
+  async promote(descriptor: FileDescriptor): Promise<CachedFile | undefined> {
+    const written = this.#written.get(descriptor.id);
+    if (written === undefined) return undefined;
+    const state = await written.seal(descriptor);
+    if (state === undefined) {
+      await this.#drop(written);
+      return undefined;
+    }
+    this.#written.delete(descriptor.id);
+    return this.#deps.add(written.directory, state);
+  }
+
+  /** Refuses new files, waits for running admissions, and drops all staged files. */
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    await this.#deps.admission.drained();
+    await Promise.all([...this.#written.values()].map((written) => written.drop()));
+  }
+
+  async #drop(written: WrittenFile): Promise<void> {
+    this.#written.delete(written.id);
+    this.#deps.onDiscarded(written.id);
+    await written.drop();
+  }
+}
