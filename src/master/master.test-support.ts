@@ -28,8 +28,8 @@ import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
 import type { Outside } from "./hooks/outbound-client.ts";
 import type { MasterLimits } from "./limits.ts";
 import { Master } from "./master.ts";
+import type { MasterOptions } from "./options.ts";
 import type { OpenUnderStore } from "./state/under-stores.ts";
-import type { MasterOptions } from "./wiring.ts";
 
 /** By which the workers of a test are parts of its cluster. */
 export const partToken = "known-to-all-parts-of-a-test-cluster";

@@ -12,8 +12,9 @@ import type { Role } from "../journal/journal.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers } from "../rpc/server.ts";
 import { type MasterLimits, masterLimits } from "./limits.ts";
+import type { MasterOptions } from "./options.ts";
 import type { NewestNotices } from "./state/notices.ts";
-import { type MasterOptions, type MasterParts, makeMaster } from "./wiring.ts";
+import { type MasterParts, makeMaster } from "./wiring.ts";
 
 const workerTickMs = 250;
 const barrierRetryMs = 20;
@@ -63,7 +64,7 @@ export class Master {
 
   /** Where its parts tell what others want to hear. */
   get notices(): NewestNotices {
-    return this.#parts.notices;
+    return this.#parts.state.notices;
   }
 
   /** `host:port` of both ports, as others should use them. */
@@ -105,7 +106,7 @@ export class Master {
 
   /** Starts the journal, and resolves when the master serves. */
   async start(): Promise<void> {
-    const { http, rpc, lists } = this.#parts;
+    const { http, rpc, workers } = this.#parts;
     const { journal, network, httpAddress, rpcAddress } = this.#options;
     this.#state = "starting";
     // Health can be asked while a long log is read.
@@ -116,7 +117,7 @@ export class Master {
     this.#listensSinceMs = this.#clock.monotonicMs();
     this.#ticking = this.#tick();
     this.#state = "open";
-    lists.refresh();
+    workers.lists.refresh();
     this.#logger.info("master serves", {
       rpc: formatAddress(this.#rpcAddress),
       http: formatAddress(this.#httpAddress),
@@ -152,20 +153,20 @@ export class Master {
   /** Ends requests, loops and connections. The journal and the namespace are left to whoever made them. */
   async close(): Promise<void> {
     if (this.#state === "closed") return;
-    const { lists, events, registry, rpc, http, orders, sync, stores, hooks } = this.#parts;
+    const { state, leader, workers, rpc, http, orders, hooks } = this.#parts;
     this.#state = "closed";
     this.#closing.abort(new HeadpondError("cancelled", "this master is closing"));
-    lists.close();
-    events.end(new HeadpondError("unavailable", "this master is closing: watch at another"));
-    for (const { sink } of registry.all()) sink?.end();
+    workers.lists.close();
+    state.events.end(new HeadpondError("unavailable", "this master is closing: watch at another"));
+    for (const { sink } of workers.registry.all()) sink?.end();
     await Promise.all([rpc.close(), http.close()]);
     orders.close();
     await this.#ticking;
     await this.#roleChange;
     await this.#stopLeading();
-    sync.close();
+    leader.sync.close();
     await hooks.close();
-    await stores.close();
+    await state.stores.close();
   }
 
   #roleChanged(role: Role): void {
@@ -182,22 +183,23 @@ export class Master {
       term = journal.status().term;
       if (!(await this.#catchUp()) || !(await this.#settleTime())) return;
     }
-    const { registry, lists, orders, budgets, egressBudgets, proposer } = this.#parts;
-    const { features, intents, jobs, upkeep, housekeeping, hooks } = this.#parts;
+    const { state, leader, workers, egress, replication, orders, originLimits, jobs, housekeeping, hooks } =
+      this.#parts;
+    const { features, proposer } = state;
     this.#leading = true;
-    registry.beginTerm(journal.status().term);
-    lists.refresh();
+    workers.registry.beginTerm(journal.status().term);
+    workers.lists.refresh();
     orders.pushRole();
     orders.pushMounts();
-    budgets.begin();
-    egressBudgets.forget();
+    originLimits.begin();
+    egress.budgets.forget();
     // One that stood by for a while knows the workers already: they report to all masters.
     const openMs = this.#listensSinceMs === undefined ? 0 : this.#clock.monotonicMs() - this.#listensSinceMs;
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
     features.start((level) => proposer.propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() }));
-    intents.start();
+    leader.intents.start();
     jobs.start();
-    upkeep.start();
+    replication.upkeep.start();
     housekeeping.start();
     hooks.start();
   }
@@ -220,9 +222,9 @@ export class Master {
 
   /** The cluster's time goes on from that of the state. False: this master leads no more. */
   async #settleTime(): Promise<boolean> {
-    const { leaderClock, pauses } = this.#parts;
+    const { state, pauses } = this.#parts;
     const { journal, namespace } = this.#options;
-    leaderClock.begin(namespace.nowMs);
+    state.leaderClock.begin(namespace.nowMs);
     // Housekeeping tries again what cannot be done now.
     await pauses.begin().catch((error: unknown) => this.#logger.warn("the time goes on without a step", { error }));
     return journal.role === "leader";
@@ -230,16 +232,17 @@ export class Master {
 
   async #stopLeading(): Promise<void> {
     if (!this.#leading) return;
-    const { orders, sync, upkeep, jobs, housekeeping, intents, features, hooks } = this.#parts;
+    const { state, leader, replication, orders, jobs, housekeeping, hooks } = this.#parts;
     this.#leading = false;
     orders.unsettle();
-    sync.close();
+    leader.sync.close();
     orders.pushRole();
-    await Promise.all([upkeep, jobs, housekeeping, intents, features, hooks].map((part) => part.stop()));
+    const running = [replication.upkeep, jobs, housekeeping, leader.intents, state.features, hooks];
+    await Promise.all(running.map((part) => part.stop()));
   }
 
   async #tick(): Promise<void> {
-    const { registry, lists } = this.#parts;
+    const { registry, lists } = this.#parts.workers;
     const { signal } = this.#closing;
     for (let tick = 1; !signal.aborted; tick++) {
       await this.#clock.sleep(workerTickMs, signal).catch(() => {});
@@ -253,7 +256,7 @@ export class Master {
 
   /** A standby knows the cluster's time, so that it can go on from it. */
   #followTime(looksAtClocks: boolean): void {
-    const { clocks, leaderClock } = this.#parts;
+    const { clocks, leaderClock } = this.#parts.state;
     const { journal, namespace } = this.#options;
     if (looksAtClocks) clocks.look();
     if (this.#leading || journal.role === "leader") return;

@@ -2,65 +2,20 @@
 
 import type { WorkerState } from "../base/cluster.ts";
 import type { OriginRateName } from "../base/origin-lease.ts";
-import type { Metrics } from "../io/metrics.ts";
-import type { Journal } from "../journal/journal.ts";
-import type { Namespace } from "../namespace/namespace.ts";
-import type { EgressBudgets } from "./egress/budgets.ts";
-import type { EgressTotals } from "./egress/totals.ts";
-import type { Jobs } from "./jobs/jobs.ts";
-import type { Intents } from "./leader/intents.ts";
-import type { WorkerOrders } from "./leader/worker-orders.ts";
-import type { OriginRateLimits } from "./origin/rate-limits.ts";
-import type { Automation } from "./policies/automation.ts";
-import type { WorkerStorageReplicas } from "./replication/worker-storage-replicas.ts";
-import type { EventLog } from "./state/events.ts";
-import type { LeaderClock } from "./state/leader-clock.ts";
-import type { MachineClocks } from "./state/machine-clocks.ts";
-import type { MetadataSync } from "./sync/sync.ts";
-import type { BlockMap } from "./workers/block-map.ts";
-import type { WorkerRegistry } from "./workers/worker-registry.ts";
-
-export type MeasuredParts = {
-  readonly namespace: Namespace;
-  readonly blockMap: BlockMap;
-  readonly registry: WorkerRegistry;
-  readonly orders: Pick<WorkerOrders, "listCounts">;
-  readonly sync: MetadataSync;
-  readonly jobs: Jobs;
-  readonly kept: Pick<WorkerStorageReplicas, "lost" | "lackingCount">;
-  readonly intents: Intents;
-  readonly events: EventLog;
-  readonly automation: Pick<Automation, "policies" | "counts">;
-  readonly budgets: OriginRateLimits;
-  readonly egressBudgets: Pick<EgressBudgets, "statuses">;
-  readonly egressTotals: Pick<EgressTotals, "all">;
-  readonly leaderClock: LeaderClock;
-  readonly clocks: Pick<MachineClocks, "off">;
-  readonly journal: Journal<unknown>;
-  readonly isLeading: () => boolean;
-  readonly notReady: () => string | undefined;
-};
+import type { MasterContext } from "./options.ts";
+import type { Components } from "./services/make-services.ts";
 
 const states: readonly WorkerState[] = ["registering", "live", "draining", "lost"];
 
-export function addMasterMetrics(metrics: Metrics, parts: MeasuredParts): void {
-  const {
-    namespace,
-    blockMap,
-    registry,
-    sync,
-    jobs,
-    intents,
-    events,
-    automation,
-    budgets,
-    leaderClock,
-    clocks,
-    journal,
-  } = parts;
-  metrics.gauge("headpond_master_leader", "1 while this master leads", () => (parts.isLeading() ? 1 : 0));
+export function addMasterMetrics(context: MasterContext, parts: Components): void {
+  const { metrics, namespace, journal, life } = context;
+  const { jobs, automation, originLimits } = parts;
+  const { events, leaderClock, clocks } = parts.state;
+  const { sync, intents } = parts.leader;
+  const { blockMap, registry } = parts.workers;
+  metrics.gauge("headpond_master_leader", "1 while this master leads", () => (life.isLeading() ? 1 : 0));
   metrics.gauge("headpond_master_ready", "1 while this master does its part, as /readyz says", () =>
-    parts.notReady() === undefined ? 1 : 0,
+    life.notReady() === undefined ? 1 : 0,
   );
   metrics.gauge(
     "headpond_master_members_unreachable",
@@ -136,30 +91,30 @@ export function addMasterMetrics(metrics: Metrics, parts: MeasuredParts): void {
   metrics.gauge(
     "headpond_master_lost_files",
     "Files that are nowhere but on workers, and that no live worker has whole, as the leader sees it",
-    () => (parts.isLeading() ? parts.kept.lost.files : 0),
+    () => (life.isLeading() ? parts.replication.kept.lost.files : 0),
   );
   metrics.gauge(
     "headpond_master_lacking_files",
     "Files that are nowhere but on workers, and have fewer copies than they should",
-    () => (parts.isLeading() ? parts.kept.lackingCount : 0),
+    () => (life.isLeading() ? parts.replication.kept.lackingCount : 0),
   );
   metrics.gauge("headpond_master_running_jobs", "Load jobs that run", () => jobs.runningCount);
   metrics.totalVector(
     "headpond_master_origin_throttles_total",
     "Times that an under store asked for less, and all workers together were given half of their requests",
     ["mount"],
-    () => budgets.states().map(({ mount, episodes }) => ({ labels: { mount }, value: episodes })),
+    () => originLimits.states().map(({ mount, episodes }) => ({ labels: { mount }, value: episodes })),
   );
   const limit = (name: string, help: string, of: OriginRateName): void =>
     metrics.gaugeVector(name, help, ["mount"], () =>
-      budgets.states().flatMap(({ mount, rates }) => {
+      originLimits.states().flatMap(({ mount, rates }) => {
         const value = rates[of];
         return value === undefined ? [] : [{ labels: { mount }, value }];
       }),
     );
   limit("headpond_master_origin_limit_bytes_per_second", "What workers may read together", "bytesPerSecond");
   limit("headpond_master_origin_limit_requests", "Reads that workers may have under way together", "requests");
-  addEgressMetrics(metrics, parts);
+  addEgressMetrics(context, parts);
   metrics.gauge("headpond_master_policies", "Policies of models", () => automation.policies.rules().length);
   metrics.totalVector(
     "headpond_master_versions_total",
@@ -176,24 +131,26 @@ export function addMasterMetrics(metrics: Metrics, parts: MeasuredParts): void {
 }
 
 /** Only a leader has them. */
-function addEgressMetrics(metrics: Metrics, { egressBudgets, egressTotals, isLeading }: MeasuredParts): void {
+function addEgressMetrics({ metrics, life }: MasterContext, { egress }: Components): void {
   const labels = ["mount", "from", "to", "way"];
   metrics.totalVector(
     "headpond_master_egress_bytes_total",
     "Bytes that moved between places, out of stores and into them, as workers told this master",
     labels,
-    () => egressTotals.all().map((total) => ({ labels: total.labels, value: total.bytes })),
+    () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.bytes })),
   );
   metrics.totalVector("headpond_master_egress_dollars_total", "What they cost by the prices of the time", labels, () =>
-    egressTotals.all().map((total) => ({ labels: total.labels, value: total.microDollars / 1e6 })),
+    egress.totals.all().map((total) => ({ labels: total.labels, value: total.microDollars / 1e6 })),
   );
   metrics.gaugeVector(
     "headpond_master_egress_budget_spent_ratio",
     "Part of a budget that is spent in its present day or month",
     ["budget"],
     () =>
-      isLeading()
-        ? egressBudgets.statuses().map(({ name, spent, limit }) => ({ labels: { budget: name }, value: spent / limit }))
+      life.isLeading()
+        ? egress.budgets
+            .statuses()
+            .map(({ name, spent, limit }) => ({ labels: { budget: name }, value: spent / limit }))
         : [],
   );
 }

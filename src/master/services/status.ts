@@ -1,49 +1,25 @@
 /** What masters say about themselves, their journal and the cluster. */
 
-import { type Address, isLoopback } from "../../base/address.ts";
+import { isLoopback } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { toHeadpondError } from "../../base/errors.ts";
-import type { ClusterId } from "../../base/ids.ts";
-import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk/disk.ts";
-import type { Network } from "../../io/network.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf } from "../../rpc/method.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { MasterContext } from "../options.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { MemberService } from "./members.ts";
 
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-/** What reads the whole log and says what is wrong with it. */
-export type VerifyJournal = () => Promise<{
-  readonly ok: boolean;
-  readonly entries: number;
-  readonly bytes: number;
-  readonly findings: readonly string[];
-}>;
-
 export type StatusServiceDependencies = {
+  readonly master: MasterContext;
   readonly leadership: Leadership;
   readonly registry: WorkerRegistry;
   readonly members: Pick<MemberService, "statuses">;
-  readonly clusterId: ClusterId;
-  readonly clusterName: string;
-  readonly version: string;
-  readonly nodeVersion: string;
-  readonly directory: string;
-  readonly disk: Disk;
-  readonly clock: Clock;
   readonly clocks: Pick<MachineClocks, "workerProblem">;
-  readonly verifyJournal: VerifyJournal;
-  readonly network: Pick<Network, "tls">;
-  /** What it listens on. */
-  readonly rpcAddress: Address;
-  readonly httpAddress: Address;
-  /** `host:port`, known once the master listens. */
-  readonly addresses: () => { readonly rpc: string; readonly http: string };
 };
 
 export class StatusService {
@@ -52,14 +28,15 @@ export class StatusService {
 
   constructor(dependencies: StatusServiceDependencies) {
     this.#deps = dependencies;
-    this.#startedMs = dependencies.clock.wallMs();
+    this.#startedMs = dependencies.master.clock.wallMs();
   }
 
   clusterStatus(): ClusterStatus {
-    const { leadership, registry, clusterId, clusterName, addresses, members, clocks } = this.#deps;
+    const { leadership, registry, members, clocks } = this.#deps;
+    const { clusterId, clusterName, life } = this.#deps.master;
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
-    const leader = role === "leader" ? addresses().rpc : leadership.journal.leaderAddress;
+    const leader = role === "leader" ? life.addresses().rpc : leadership.journal.leaderAddress;
     return {
       clusterId,
       name: clusterName,
@@ -78,7 +55,8 @@ export class StatusService {
   }
 
   #warnings(): Pick<ClusterStatus, "warnings"> {
-    const { leadership, registry, network, rpcAddress, httpAddress } = this.#deps;
+    const { leadership, registry } = this.#deps;
+    const { network, rpcAddress, httpAddress } = this.#deps.master;
     const workers = registry.statuses().map(({ data }) => ({
       host: data.replace(/:[^:]*$/, "").replace(/^\[|\]$/g, ""),
       port: 0,
@@ -102,7 +80,7 @@ export class StatusService {
   async journalVerify(): Promise<Reply<"journalVerify">> {
     const digest = this.#deps.leadership.namespace.digest();
     try {
-      const { ok, entries, bytes, findings } = await this.#deps.verifyJournal();
+      const { ok, entries, bytes, findings } = await this.#deps.master.verifyJournal();
       return { ok, entries, bytes, digest, findings: [...findings] };
     } catch (error) {
       return { ok: false, entries: 0, bytes: 0, digest, findings: [toHeadpondError(error).message] };
@@ -110,17 +88,17 @@ export class StatusService {
   }
 
   async serverInfo(): Promise<Reply<"serverInfo">> {
-    const { version, nodeVersion, directory, disk, clock, addresses, leadership } = this.#deps;
+    const { version, nodeVersion, directory, disk, clock, life } = this.#deps.master;
     const { freeBytes } = await disk.space(directory);
     return {
       version,
       node: nodeVersion,
       startedMs: this.#startedMs,
       wallMs: clock.wallMs(),
-      http: addresses().http,
+      http: life.addresses().http,
       directory,
       freeBytes,
-      clusterMs: leadership.proposer.nowMs(),
+      clusterMs: this.#deps.leadership.proposer.nowMs(),
     };
   }
 }

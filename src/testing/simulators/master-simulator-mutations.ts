@@ -235,7 +235,7 @@ export const masterMutations: readonly MasterMutation[] = [
     name: "a change is answered with the version of a later one",
     edits: [
       edit(
-        "master/namespace-service",
+        "master/services/namespace",
         "const own = intentId === undefined ? version : (status?.version ?? version);",
         "const own = status?.version ?? version;",
       ),

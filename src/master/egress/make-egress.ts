@@ -1,0 +1,32 @@
+/** Builds egress accounting: prices, budgets and the recorder of worker reports. */
+
+import { type Path } from "../../base/path.ts";
+import { type MasterContext } from "../options.ts";
+import { type StateParts } from "../state/make-state.ts";
+import { type WorkerParts } from "../workers/make-workers.ts";
+import { EgressBudgets } from "./budgets.ts";
+import { PriceStore } from "./price-store.ts";
+import { EgressRecorder } from "./recorder.ts";
+import { EgressTotals } from "./totals.ts";
+
+export type EgressParts = ReturnType<typeof makeEgress>;
+
+export function makeEgress(
+  { namespace, clock, logger }: MasterContext,
+  { proposer, notices }: StateParts,
+  { registry }: WorkerParts,
+  modelOf: (directory: Path) => Promise<{ model: Path; version: string }>,
+) {
+  const budgets = new EgressBudgets({ namespace, nowMs: () => proposer.nowMs(), clock, notices, logger });
+  const totals = new EgressTotals();
+  const recorder = new EgressRecorder({
+    namespace,
+    proposer,
+    modelOf,
+    budgets,
+    onRecorded: (rows) => totals.add(rows),
+    workerCount: () => registry.size,
+    clock,
+  });
+  return { prices: new PriceStore({ namespace, clock }), budgets, totals, recorder };
+}

@@ -1,0 +1,53 @@
+/** Builds the load job manager, with the prices and rate limits that its plans use. */
+
+import { ownNetwork, type PriceLocation } from "../../base/egress/prices.ts";
+import { type EgressParts } from "../egress/make-egress.ts";
+import { Leadership } from "../leader/leadership.ts";
+import { type LeaderParts } from "../leader/make-leadership.ts";
+import { WorkerOrders } from "../leader/worker-orders.ts";
+import { type ModelParts } from "../models/make-models.ts";
+import { type MasterContext } from "../options.ts";
+import { storedJobs } from "../state/job-document.ts";
+import { type StateParts } from "../state/make-state.ts";
+import { locationOfMount, originBudget } from "../state/mount-options.ts";
+import { type WorkerParts } from "../workers/make-workers.ts";
+import { Jobs } from "./jobs.ts";
+import { type LoadPrices } from "./load-price.ts";
+
+export function makeJobs(
+  { namespace, rates, clock, logger, limits }: MasterContext,
+  { proposer, slices }: StateParts,
+  { leadership }: LeaderParts,
+  { blockMap, registry }: WorkerParts,
+  { files }: ModelParts,
+  egress: EgressParts,
+  orders: WorkerOrders,
+): Jobs {
+  return new Jobs({
+    waitsFor: (path) => egress.budgets.waitsFor(path),
+    proposer,
+    blockMap,
+    registry,
+    files,
+    stored: () => storedJobs(namespace),
+    orders,
+    slices,
+    ...(rates === undefined ? {} : { rates }),
+    prices: () => loadPrices(leadership, egress),
+    originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,
+    clock,
+    logger,
+    limits: limits.jobs,
+    runLimits: limits.jobRuns,
+  });
+}
+
+function loadPrices(leadership: Leadership, { prices, budgets }: EgressParts): LoadPrices {
+  prices.table();
+  const stores = new Map<number, PriceLocation>(leadership.mounts().map((mount) => [mount.id, locationOfMount(mount)]));
+  return {
+    prices: prices.current,
+    storeOf: (mountId) => stores.get(mountId) ?? ownNetwork,
+    budgets: budgets.statuses(),
+  };
+}

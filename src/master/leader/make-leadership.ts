@@ -1,0 +1,37 @@
+/** Builds the leader's view of the namespace and its under stores: metadata sync, intents and leadership checks. */
+
+import { type MasterContext } from "../options.ts";
+import { type StateParts } from "../state/make-state.ts";
+import { NamespaceSyncView } from "../sync/view.ts";
+import { WorkerStorageSync } from "../sync/worker-storage-sync.ts";
+import { Intents } from "./intents.ts";
+import { Leadership } from "./leadership.ts";
+
+export type LeaderParts = ReturnType<typeof makeLeadership>;
+
+export function makeLeadership(context: MasterContext, { proposer, stores, slices }: StateParts) {
+  const { id, namespace, journal, alarm, clock, logger, limits, life } = context;
+  const sync = new WorkerStorageSync({
+    view: new NamespaceSyncView(namespace),
+    wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),
+    proposer,
+    storeOf: (mount) => stores.of(mount),
+    slices,
+    clock,
+    logger,
+    limits: limits.sync,
+  });
+  const intents = new Intents({ namespace, stores, sync, proposer, clock, logger, limits: limits.intents });
+  const leadership = new Leadership({
+    id,
+    namespace,
+    journal,
+    proposer,
+    sync,
+    intents,
+    clock,
+    takesOver: () => !life.isLeading(),
+    alarm: alarm ?? (() => undefined),
+  });
+  return { sync, intents, leadership };
+}

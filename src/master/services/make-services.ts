@@ -1,0 +1,207 @@
+/** Builds the RPC services and wraps them in middleware. A request passes audit, aliases and authorization, in order. */
+
+import { noAudit } from "../../base/auth/audit.ts";
+import { blockSizeBytesDefault } from "../../base/blocks.ts";
+import { type InodeId, type JobId } from "../../base/ids.ts";
+import { type Path } from "../../base/path.ts";
+import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
+import { Access } from "../auth/access.ts";
+import { AccessService } from "../auth/access-service.ts";
+import { recorded } from "../auth/audit-middleware.ts";
+import { guarded } from "../auth/auth-middleware.ts";
+import { WorkerOwners } from "../auth/worker-owners.ts";
+import { type EgressParts } from "../egress/make-egress.ts";
+import { masterHandlers } from "../handlers.ts";
+import { type Hooks } from "../hooks/make-hooks.ts";
+import { Jobs } from "../jobs/jobs.ts";
+import { type LeaderParts } from "../leader/make-leadership.ts";
+import { Pauses } from "../leader/pauses.ts";
+import { WorkerOrders } from "../leader/worker-orders.ts";
+import { type ModelParts } from "../models/make-models.ts";
+import { type MasterContext } from "../options.ts";
+import { OriginRateLimits } from "../origin/rate-limits.ts";
+import { AliasService } from "../policies/alias-service.ts";
+import { AliasStore } from "../policies/alias-store.ts";
+import { type Automation } from "../policies/automation.ts";
+import { PolicyService } from "../policies/policy-service.ts";
+import { RevisionTrees } from "../policies/revision-trees.ts";
+import { type ReplicationParts } from "../replication/make-replication.ts";
+import { type StateParts } from "../state/make-state.ts";
+import { type WorkerParts } from "../workers/make-workers.ts";
+import { aliased, pinnedReads } from "./alias-middleware.ts";
+import { BackupService } from "./backup.ts";
+import { DataService } from "./data.ts";
+import { DeadVersions } from "./dead-versions.ts";
+import { EgressService } from "./egress.ts";
+import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
+import { MemberService } from "./members.ts";
+import { MountService } from "./mounts.ts";
+import { NamespaceService } from "./namespace.ts";
+import { PriceService } from "./prices.ts";
+import { SecretService } from "./secrets.ts";
+import { SessionService } from "./sessions.ts";
+import { StatusService } from "./status.ts";
+import { WorkerService } from "./workers.ts";
+
+export type Components = {
+  readonly state: StateParts;
+  readonly leader: LeaderParts;
+  readonly workers: WorkerParts;
+  readonly models: ModelParts;
+  readonly egress: EgressParts;
+  readonly replication: ReplicationParts;
+  readonly orders: WorkerOrders;
+  readonly pauses: Pauses;
+  readonly originLimits: OriginRateLimits;
+  readonly jobs: Jobs;
+  readonly aliases: AliasStore;
+  readonly automation: Automation;
+  readonly hooks: Hooks;
+};
+
+export function makeServices(context: MasterContext, parts: Components) {
+  const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, life } = context;
+  const { orders, pauses, originLimits, jobs, aliases, automation, hooks } = parts;
+  const { proposer, features, stores, events, clocks, secrets, secretKeys } = parts.state;
+  const { leadership, sync, intents } = parts.leader;
+  const { blockMap, registry, lists, known, lastHolders } = parts.workers;
+  const { files, revisions, models } = parts.models;
+  const { prices, budgets, recorder } = parts.egress;
+  const { upkeep, copiers, keepers, kept } = parts.replication;
+  const data = new DataService({
+    id,
+    clock,
+    leadership,
+    files,
+    revisions,
+    blockMap,
+    registry,
+    jobs,
+    orders,
+    lastHolders,
+    known,
+  });
+  const housekeeping = new Housekeeping({
+    namespace,
+    followRoots: () => sync.followRoots(leadership.mounts()),
+    pauses,
+    proposer,
+    intents,
+    deadVersions: new DeadVersions({ namespace, blockMap, clock, limits: limits.deadVersions }),
+    orders,
+    data,
+    clock,
+    logger,
+    limits: limits.housekeeping,
+  });
+  const members = new MemberService({
+    id,
+    clusterId,
+    leadership,
+    clock,
+    clocks,
+    addresses: life.addresses,
+    trouble: life.trouble,
+    keptProblem: () => (leadership.leads ? kept.problem : undefined),
+  });
+  const namespaceService = new NamespaceService({
+    leadership,
+    blockMap,
+    blockSizeBytes: blockSizeBytesDefault,
+    onPinned: (path, pinned) => {
+      upkeep.pinsChanged();
+      data.pinned(path, pinned, life.closing).catch((error: unknown) => {
+        if (!life.closing.aborted) logger.warn("failed to send a pin change to the workers", { path, error });
+      });
+    },
+    onRemoved: () => housekeeping.removed(),
+  });
+  const mounts = new MountService({
+    leadership,
+    stores,
+    features,
+    secrets,
+    self: { id: clusterId, name: context.clusterName },
+    names: storeNames ?? { normalise: normaliseUnderStoreUri, redact: redactUnderStoreOptions },
+    onChanged: () => {
+      sync.forgetAbsent();
+      stores.retain(leadership.mounts());
+      orders.pushMounts();
+      housekeeping.removed();
+    },
+  });
+  const timeoutMs = limits.housekeeping.sessionTimeoutMs ?? housekeepingLimits.sessionTimeoutMs;
+  const access = new Access({ namespace, secrets: secretKeys, partToken, issuers, recovery, clock });
+  const owners = new WorkerOwners({ registry, access });
+  const policies = new PolicyService({ aliases, automation, upkeep, jobs, files, leadership, access });
+  const handlers = masterHandlers({
+    hooks: hooks.service,
+    access: new AccessService({ access, leadership, features, owners, secrets: secretKeys }),
+    leadership,
+    namespace: namespaceService,
+    data,
+    mounts,
+    sessions: new SessionService({ leadership, timeoutMs }),
+    jobs,
+    upkeep,
+    models,
+    aliases: new AliasService({
+      aliases,
+      leadership,
+      revisions,
+      access,
+      settled: () => orders.settled,
+      newestFor: (alias, signal) => automation.newestFor(alias, signal),
+    }),
+    policies,
+    events,
+    orders,
+    workers: new WorkerService({
+      leadership,
+      registry,
+      jobs,
+      budgets: originLimits,
+      clocks,
+      access,
+      owners,
+      prices,
+      aliases,
+      egress: recorder,
+      copiers,
+      keepers,
+    }),
+    backups: new BackupService({ id, clusterId, leadership, disk: context.disk, clock }),
+    status: new StatusService({ master: context, leadership, registry, members, clocks }),
+    members,
+    lists,
+    audit: context.audit,
+    egress: new EgressService({
+      leadership,
+      budgets,
+      modelAt: async (path) => (await models.holding(path))?.path,
+      onBudgets: () => orders.pushMounts(),
+    }),
+    prices: new PriceService({ leadership, registry, book: prices }),
+    secrets: new SecretService({
+      keys: secretKeys,
+      secrets,
+      hooks: hooks.book,
+      leadership,
+      features,
+    }),
+  });
+  const job = (id: JobId): Path => {
+    leadership.requireLeader();
+    return jobs.status(id).path;
+  };
+  const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
+  const trees = new RevisionTrees({ namespace, blockMap });
+  const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
+  const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
+  const audited = recorded(aliased(authorized, { aliases, leadership }), {
+    access,
+    audit: context.audit ?? noAudit,
+    rates: context.callerRates,
+  });
+  return { handlers: audited, housekeeping };
+}

@@ -1,0 +1,42 @@
+/** Builds the components that read and change the replicated state. */
+
+import { parseAddress } from "../../base/address.ts";
+import { SecretKeys } from "../../io/crypto/seal.ts";
+import { type MasterContext } from "../options.ts";
+import { EventLog } from "./events.ts";
+import { FeatureLevels } from "./feature-levels.ts";
+import { LeaderClock } from "./leader-clock.ts";
+import { MachineClocks } from "./machine-clocks.ts";
+import { MountSecrets } from "./mount-secrets.ts";
+import { NewestNotices } from "./notices.ts";
+import { Proposer } from "./proposer.ts";
+import { TimeSlices } from "./time-slices.ts";
+import { UnderStores } from "./under-stores.ts";
+
+export type StateParts = ReturnType<typeof makeState>;
+
+export function makeState(context: MasterContext) {
+  const { id, namespace, journal, openUnderStore, clock, logger, limits, life } = context;
+  const secretKeys = context.secrets ?? new SecretKeys();
+  const secrets = new MountSecrets(secretKeys);
+  const events = new EventLog({ namespace, limits: limits.events });
+  const hostOf = (address: string): string => parseAddress(address).host;
+  const clocks = new MachineClocks({
+    clock,
+    host: () => hostOf(life.addresses().rpc),
+    masters: () =>
+      (journal.cluster?.members() ?? []).flatMap(({ id: other, rpc, clockEpochMs: epochMs, reachable }) =>
+        other === id || rpc === undefined || epochMs === undefined || !reachable
+          ? []
+          : [{ host: hostOf(rpc), epochMs }],
+      ),
+    clusterMs: () => leaderClock.nowMs(),
+  });
+  const leaderClock: LeaderClock = new LeaderClock({ clock, clocks });
+  const features = new FeatureLevels({ namespace, journal, clock, logger });
+  const proposer = new Proposer({ journal, clock: leaderClock, features });
+  const slices = new TimeSlices({ clock });
+  const stores = new UnderStores({ open: openUnderStore, secrets, clock, logger });
+  const notices = new NewestNotices({ logger });
+  return { secretKeys, secrets, events, clocks, leaderClock, features, proposer, slices, stores, notices };
+}

@@ -1,0 +1,22 @@
+/** Builds the worker registry and the block map. Standbys maintain them too, so a new leader starts with both. */
+
+import { type MasterContext } from "../options.ts";
+import { storedJobs } from "../state/job-document.ts";
+import { type StateParts } from "../state/make-state.ts";
+import { BlockMap } from "./block-map.ts";
+import { KnownWorkers } from "./known-workers.ts";
+import { LastHolders } from "./last-holders.ts";
+import { MasterLists } from "./master-lists.ts";
+import { WorkerRegistry } from "./worker-registry.ts";
+
+export type WorkerParts = ReturnType<typeof makeWorkers>;
+
+export function makeWorkers(context: MasterContext, { proposer }: StateParts, leads: () => boolean) {
+  const { id, namespace, journal, clock, logger, limits, life, workerTimeoutMs } = context;
+  const blockMap = new BlockMap({ isKnown: (inodeId) => inodeId < namespace.nextInodeId });
+  const lossTimeoutMs = workerTimeoutMs === undefined ? {} : { lossTimeoutMs: workerTimeoutMs };
+  const registry = new WorkerRegistry({ blockMap, clock, logger, limits: { ...lossTimeoutMs, ...limits.workers } });
+  const lists = new MasterLists({ journal, id, leads, rpc: () => life.addresses().rpc });
+  const known = new KnownWorkers({ stored: () => storedJobs(namespace), proposer, registry, clock, logger });
+  return { blockMap, registry, lists, known, lastHolders: new LastHolders({ blockMap }) };
+}
