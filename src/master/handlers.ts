@@ -1,4 +1,4 @@
-/** One handler for each method of the master's service: which part answers what, and who has to lead for it. */
+/** Routes each RPC method of the master to its service, and marks the methods that need the leader. */
 
 import { parsePath, rootPath } from "../base/path.ts";
 import type { AuditLog } from "../io/audit-log.ts";
@@ -51,7 +51,7 @@ export type Services = {
   readonly secrets: SecretService;
   readonly egress: EgressService;
   readonly prices: PriceService;
-  /** Undefined: nothing is recorded. */
+  /** Undefined if auditing is off. */
   readonly audit: AuditLog | undefined;
 };
 
@@ -62,7 +62,7 @@ const watchIntervalMsDefault = 500;
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
   const { leadership, namespace, data, mounts, sessions, jobs, upkeep, models, events, orders, workers } = services;
   const { status, backups, members, lists, access, secrets, hooks } = services;
-  /** Only a leader answers it; any other master throws `not-leader`, or `overloaded` for the moment in which it takes over. */
+  /** Leader only. Other masters throw `not-leader`, or `overloaded` while they are taking over. */
   const leader =
     <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
     (request: Request, context: RequestContext): Answer => {
@@ -88,7 +88,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     unmount: leader((request) => mounts.unmount(request)),
     checkChain: leader((request, context) => mounts.checkChain(request, context)),
 
-    // Of a path under a mount only the leader answers what has to be looked up in the store.
+    // Under a mount, only the leader serves reads that need a lookup in the under store.
     stat: (request) => namespace.stat(request),
     list: (request, context) => namespace.list(request, context),
     mounts: (request) => namespace.mounts(request),
@@ -100,11 +100,11 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     holders: (request) => data.holders(request),
     location: (request) => data.location(request),
     workers: (request) => data.workers(request),
-    // It remembers for all workers what the store has answered.
+    // The leader caches the store's responses for all workers.
     authorize: leader((request, context) => mounts.authorize(request, context)),
     confirm: leader((request, context) => mounts.confirm(request, context)),
     signpost: leader((request, context) => mounts.signpost(request, context)),
-    // It looks at stores, and records what it found.
+    // Scans under stores and journals the result.
     revision: leader((request, context) => data.revision(request, context)),
 
     planLoad: leader((request, context) => jobs.plan(request, context.signal)),

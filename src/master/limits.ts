@@ -1,4 +1,4 @@
-/** Limits of a master in one place: its own, and those of its parts where they are not the parts' defaults. */
+/** Limits of the master itself, and overrides of its components' defaults. */
 
 import type { StoreLookLimits } from "./hooks/store-refresh.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
@@ -13,13 +13,13 @@ import type { SyncLimits } from "./sync/sync.ts";
 import type { WorkerRegistryLimits } from "./workers/worker-registry.ts";
 
 export type MasterLimits = {
-  /** A master that began to listen less than this ago waits for workers to register before it makes plans or lists of them. */
+  /** After it starts listening, a master waits this long for workers to register before it plans or lists them. */
   readonly settleMs: number;
-  /** It waits longer, but no longer than this, for workers that the cluster had when it was last led. */
+  /** Maximum wait for the workers that were registered under the previous leader. */
   readonly settleMaxMs: number;
-  /** Changes of the list of workers are sent together, this long after the first. */
+  /** Worker list changes are batched for this long. */
   readonly listDelayMs: number;
-  /** A leader that stops waits so long for another one to take over. */
+  /** A stopping leader waits this long for a successor. */
   readonly handOverMs: number;
   readonly workers: Partial<WorkerRegistryLimits>;
   readonly sync: Partial<SyncLimits>;

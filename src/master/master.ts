@@ -1,7 +1,7 @@
 /**
- * A master: the namespace driven by its journal, the workers that report to it, and the RPC and HTTP ports. This file leads its life:
- * it starts, follows the role of the journal, and stops. A leader runs jobs, intents and housekeeping; a standby only listens to the
- * workers, so that it knows what they hold the moment it leads. wiring.ts makes the parts.
+ * Lifecycle of a master: it starts, follows the journal's role, and stops. The leader runs jobs, intents and
+ * housekeeping. A standby only receives worker reports, so it knows their caches as soon as it is elected. wiring.ts
+ * builds the components.
  */
 
 import { type Address, formatAddress } from "../base/address.ts";
@@ -18,9 +18,9 @@ import { type MasterParts, makeMaster } from "./wiring.ts";
 
 const workerTickMs = 250;
 const barrierRetryMs = 20;
-/** The clocks of all machines are compared with every so many of the workers' ticks. */
+/** Machine clocks are compared once per this many worker ticks. */
 const clocksEveryTicks = 4;
-/** The state of a standby is live when it is no older. */
+/** A standby's state counts as live up to this age. */
 const liveMsMax = 5000;
 
 export class Master {
@@ -35,7 +35,7 @@ export class Master {
   #rpcAddress: Address;
   #httpAddress: Address;
   #leading = false;
-  /** Steps of the role run one after the other. */
+  /** Serializes role changes. */
   #roleChange: Promise<void> = Promise.resolve();
   #ticking: Promise<void> = Promise.resolve();
 
@@ -57,24 +57,24 @@ export class Master {
     options.journal.onRoleChange((role) => this.#roleChanged(role));
   }
 
-  /** One handler for each method, as the RPC server calls them: for those in the same process. */
+  /** The RPC handlers, for callers in the same process. */
   get handlers(): Handlers<MasterMethods> {
     return this.#parts.handlers;
   }
 
-  /** Where its parts tell what others want to hear. */
+  /** Notices that the master's components publish. */
   get notices(): NewestNotices {
     return this.#parts.state.notices;
   }
 
-  /** `host:port` of both ports, as others should use them. */
+  /** The advertised `host:port` of both ports. */
   get addresses(): { readonly rpc: string; readonly http: string } {
     const host = this.#options.advertisedHost;
     const at = (address: Address): string => formatAddress(host === undefined ? address : { ...address, host });
     return { rpc: at(this.#rpcAddress), http: at(this.#httpAddress) };
   }
 
-  /** Where it listens; with the real ports once it has started. */
+  /** The listen address, with the actual port once started. */
   get rpcAddress(): Address {
     return this.#rpcAddress;
   }
@@ -83,7 +83,7 @@ export class Master {
     return this.#httpAddress;
   }
 
-  /** Why it cannot serve; undefined: it can. */
+  /** The reason why this master cannot serve, if any. */
   get notReady(): string | undefined {
     if (this.#state !== "open") return `the master is ${this.#state === "closed" ? "closing" : "starting"}`;
     const trouble = this.#trouble();
@@ -109,7 +109,7 @@ export class Master {
     const { http, rpc, workers } = this.#parts;
     const { journal, network, httpAddress, rpcAddress } = this.#options;
     this.#state = "starting";
-    // Health can be asked while a long log is read.
+    // Health checks work while a long log is replayed.
     this.#httpAddress = await http.listen(httpAddress);
     await journal.start();
     await this.#roleChange;
@@ -126,8 +126,8 @@ export class Master {
   }
 
   /**
-   * A leader lets another master take over before it is closed, so that clients wait for a round trip and not for an election. Nothing to
-   * do for a standby, or when nobody else votes. Never throws: without a successor the others elect one.
+   * Transfers leadership before shutdown, so that clients wait for a round trip instead of an election. Does nothing on
+   * a standby or a sole voter. Never throws: if the transfer fails, the other masters hold an election.
    */
   async handOver(): Promise<void> {
     const { cluster, role } = this.#options.journal;
@@ -135,12 +135,12 @@ export class Master {
     if (cluster.members().filter(({ voter }) => voter).length < 2) return;
     const { handOverMs } = this.#limits;
     const startMs = this.#clock.monotonicMs();
-    const patience = new AbortController();
+    const timeout = new AbortController();
     const timer = this.#clock.timer(handOverMs, () => {
-      patience.abort(new HeadpondError("timeout", `nobody took over within ${handOverMs} ms`));
+      timeout.abort(new HeadpondError("timeout", `no master took over within ${handOverMs} ms`));
     });
     try {
-      await cluster.transferLeadership(undefined, patience.signal);
+      await cluster.transferLeadership(undefined, timeout.signal);
       const durationMs = Math.round(this.#clock.monotonicMs() - startMs);
       this.#logger.info("handed over before stopping", { durationMs });
     } catch (error) {
@@ -150,7 +150,7 @@ export class Master {
     }
   }
 
-  /** Ends requests, loops and connections. The journal and the namespace are left to whoever made them. */
+  /** Ends requests, loops and connections. The caller closes the journal and the namespace. */
   async close(): Promise<void> {
     if (this.#state === "closed") return;
     const { state, leader, workers, rpc, http, orders, hooks } = this.#parts;
@@ -178,7 +178,7 @@ export class Master {
   async #startLeading(): Promise<void> {
     if (this.#leading || this.#state === "closed") return;
     const { journal } = this.#options;
-    // Deposed and elected again while the time was settled, it needs a barrier of its new term.
+    // If the master was deposed and re-elected meanwhile, it needs a barrier in the new term.
     for (let term = -1; journal.status().term !== term; ) {
       term = journal.status().term;
       if (!(await this.#catchUp()) || !(await this.#settleTime())) return;
@@ -193,7 +193,7 @@ export class Master {
     orders.pushMounts();
     originLimits.begin();
     egress.budgets.forget();
-    // One that stood by for a while knows the workers already: they report to all masters.
+    // A master that has been a standby for a while already knows the workers, which report to all masters.
     const openMs = this.#listensSinceMs === undefined ? 0 : this.#clock.monotonicMs() - this.#listensSinceMs;
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
     features.start((level) => proposer.propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() }));
@@ -204,7 +204,7 @@ export class Master {
     hooks.start();
   }
 
-  /** Behind the first barrier the state has all that was ever acknowledged. False: this master leads no more. */
+  /** Waits until the state includes every acknowledged change. Returns false if leadership is lost. */
   async #catchUp(): Promise<boolean> {
     const { journal } = this.#options;
     const { signal } = this.#closing;
@@ -220,12 +220,12 @@ export class Master {
     return false;
   }
 
-  /** The cluster's time goes on from that of the state. False: this master leads no more. */
+  /** Resumes cluster time from the state's time. Returns false if leadership is lost. */
   async #settleTime(): Promise<boolean> {
     const { state, pauses } = this.#parts;
     const { journal, namespace } = this.#options;
     state.leaderClock.begin(namespace.nowMs);
-    // Housekeeping tries again what cannot be done now.
+    // Housekeeping retries on failure.
     await pauses.begin().catch((error: unknown) => this.#logger.warn("the time goes on without a step", { error }));
     return journal.role === "leader";
   }
@@ -249,16 +249,16 @@ export class Master {
       if (signal.aborted) return;
       registry.tick();
       this.#followTime(tick % clocksEveryTicks === 0);
-      // News come by events; this is for a term that changed without any.
+      // Events trigger most refreshes; this catches a term change without one.
       lists.refresh();
     }
   }
 
-  /** A standby knows the cluster's time, so that it can go on from it. */
-  #followTime(looksAtClocks: boolean): void {
+  /** A standby tracks cluster time so that it can continue from it when elected. */
+  #followTime(comparesClocks: boolean): void {
     const { clocks, leaderClock } = this.#parts.state;
     const { journal, namespace } = this.#options;
-    if (looksAtClocks) clocks.look();
+    if (comparesClocks) clocks.look();
     if (this.#leading || journal.role === "leader") return;
     const isLive = journal.leaderAddress !== undefined && (journal.cluster?.freshnessMs() ?? liveMsMax) < liveMsMax;
     leaderClock.follow(namespace.nowMs, isLive);

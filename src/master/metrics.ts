@@ -1,4 +1,4 @@
-/** What a master shows to Prometheus beside what its RPC server, journal and namespace show themselves. */
+/** Prometheus metrics of the master. The RPC server, journal and namespace register their own. */
 
 import type { WorkerState } from "../base/cluster.ts";
 import type { OriginRateName } from "../base/origin-lease.ts";
@@ -14,17 +14,17 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   const { sync, intents } = parts.leader;
   const { blockMap, registry } = parts.workers;
   metrics.gauge("headpond_master_leader", "1 while this master leads", () => (life.isLeading() ? 1 : 0));
-  metrics.gauge("headpond_master_ready", "1 while this master does its part, as /readyz says", () =>
+  metrics.gauge("headpond_master_ready", "1 while this master is ready, as reported by /readyz", () =>
     life.notReady() === undefined ? 1 : 0,
   );
   metrics.gauge(
     "headpond_master_members_unreachable",
-    "Other masters that are not heard of, or are refused",
+    "Other masters that are unreachable or refused",
     () => journal.cluster?.members().filter(({ reachable }) => !reachable).length ?? 0,
   );
   metrics.gaugeVector(
     "headpond_master_clock_off_ms",
-    "How far the clocks of machines are off that of most machines, of those that are",
+    "Offset from the majority clock, for each machine whose clock is skewed",
     ["machine"],
     () => clocks.off.map(({ host, offMs }) => ({ labels: { machine: host }, value: offMs })),
   );
@@ -64,24 +64,28 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   });
   metrics.total(
     "headpond_master_worker_lists_total",
-    "Lists of workers that this master told all workers as leader",
+    "Worker list updates that this master broadcast as leader",
     () => parts.orders.listCounts.told,
   );
   metrics.totalVector(
     "headpond_master_worker_list_questions_total",
-    "Workers that asked for what they lacked of a list: some of it, or the whole",
+    "Requests from workers for part or all of the worker list",
     ["lacked"],
     () =>
       (["some", "whole"] as const).map((lacked) => ({ labels: { lacked }, value: parts.orders.listCounts[lacked] })),
   );
   metrics.gauge("headpond_master_block_map_bytes", "Memory of the block map, estimated", () => blockMap.memoryBytes);
-  metrics.gauge("headpond_master_block_map_versions", "File versions that workers hold", () => blockMap.versionCount);
+  metrics.gauge("headpond_master_block_map_versions", "File versions cached on workers", () => blockMap.versionCount);
   metrics.gauge(
     "headpond_master_block_map_parked",
     "Versions reported that the namespace did not know",
     () => blockMap.parkedCount,
   );
-  metrics.total("headpond_master_block_map_refused_total", "Reports that found no room", () => blockMap.refusedCount);
+  metrics.total(
+    "headpond_master_block_map_refused_total",
+    "Cache reports refused because the block map was full",
+    () => blockMap.refusedCount,
+  );
   metrics.total("headpond_master_sync_rows_total", "Rows of under stores that were journaled", () => sync.rowCount);
   metrics.total(
     "headpond_master_sync_listings_total",
@@ -90,18 +94,16 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   );
   metrics.gauge(
     "headpond_master_lost_files",
-    "Files that are nowhere but on workers, and that no live worker has whole, as the leader sees it",
+    "workers:// files without a complete replica on a live worker (leader only)",
     () => (life.isLeading() ? parts.replication.kept.lost.files : 0),
   );
-  metrics.gauge(
-    "headpond_master_lacking_files",
-    "Files that are nowhere but on workers, and have fewer copies than they should",
-    () => (life.isLeading() ? parts.replication.kept.lackingCount : 0),
+  metrics.gauge("headpond_master_lacking_files", "Under-replicated workers:// files (leader only)", () =>
+    life.isLeading() ? parts.replication.kept.lackingCount : 0,
   );
-  metrics.gauge("headpond_master_running_jobs", "Load jobs that run", () => jobs.runningCount);
+  metrics.gauge("headpond_master_running_jobs", "Running load jobs", () => jobs.runningCount);
   metrics.totalVector(
     "headpond_master_origin_throttles_total",
-    "Times that an under store asked for less, and all workers together were given half of their requests",
+    "Times that an under store throttled requests and the cluster halved its concurrency",
     ["mount"],
     () => originLimits.states().map(({ mount, episodes }) => ({ labels: { mount }, value: episodes })),
   );
@@ -112,39 +114,42 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
         return value === undefined ? [] : [{ labels: { mount }, value }];
       }),
     );
-  limit("headpond_master_origin_limit_bytes_per_second", "What workers may read together", "bytesPerSecond");
-  limit("headpond_master_origin_limit_requests", "Reads that workers may have under way together", "requests");
+  limit("headpond_master_origin_limit_bytes_per_second", "Cluster-wide origin bandwidth limit", "bytesPerSecond");
+  limit("headpond_master_origin_limit_requests", "Cluster-wide limit of concurrent origin reads", "requests");
   addEgressMetrics(context, parts);
   metrics.gauge("headpond_master_policies", "Policies of models", () => automation.policies.rules().length);
   metrics.totalVector(
     "headpond_master_versions_total",
-    "Versions of models that policies have seen published, READY at all places, and fail on their way there",
+    "Model versions under a policy that were published, became READY on all targets, or failed to load",
     ["state"],
     () => Object.entries(automation.counts).map(([state, value]) => ({ labels: { state }, value })),
   );
   metrics.gauge("headpond_master_watchers", "Watchers of namespace changes", () => events.watcherCount);
   metrics.gauge(
     "headpond_master_clock_held_back_ms",
-    "How far the wall clock is off what is stamped",
+    "Difference between the wall clock and cluster time",
     () => leaderClock.heldBackMs,
   );
 }
 
-/** Only a leader has them. */
+/** Only the leader has these values. */
 function addEgressMetrics({ metrics, life }: MasterContext, { egress }: Components): void {
   const labels = ["mount", "from", "to", "way"];
   metrics.totalVector(
     "headpond_master_egress_bytes_total",
-    "Bytes that moved between places, out of stores and into them, as workers told this master",
+    "Bytes transferred between locations and to or from under stores, as reported to this master",
     labels,
     () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.bytes })),
   );
-  metrics.totalVector("headpond_master_egress_dollars_total", "What they cost by the prices of the time", labels, () =>
-    egress.totals.all().map((total) => ({ labels: total.labels, value: total.microDollars / 1e6 })),
+  metrics.totalVector(
+    "headpond_master_egress_dollars_total",
+    "Cost of the transferred bytes, at the prices then in effect",
+    labels,
+    () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.microDollars / 1e6 })),
   );
   metrics.gaugeVector(
     "headpond_master_egress_budget_spent_ratio",
-    "Part of a budget that is spent in its present day or month",
+    "Fraction of a budget spent in its current day or month",
     ["budget"],
     () =>
       life.isLeading()

@@ -1,7 +1,7 @@
 /**
- * What a master answers over RPC: to clients (namespace, data locations, jobs, models, status) and to workers
- * (registration, holdings). Mutations carry `origin` (session and sequence) and may carry `requestId`: a retry across any
- * failover is applied once. Paths in requests are plain strings; the master parses them.
+ * RPC contract of the master, for clients (namespace, data locations, jobs, models, status) and workers (registration,
+ * cache reports). Mutations carry `origin` (session and sequence) and may carry `requestId`, so a retry is applied once
+ * across any failover. Paths in requests are plain strings that the master parses.
  */
 
 import type { Static } from "typebox";
@@ -56,10 +56,10 @@ const PathText = Type.String({ minLength: 1, maxLength: 4096 });
 const Empty = Type.Object({});
 const MasterIdText = Type.String({ minLength: 1, maxLength: 63 });
 const AddressText = Type.String({ minLength: 1, maxLength: 300 });
-/** False: it was so already. */
+/** `changed` is false if the membership was already as requested. */
 const MembershipReply = Type.Object({ changed: Type.Boolean() });
 
-/** Who asks for a change, and for the how-manieth time of his own: the state keeps results above `acknowledged`. */
+/** Identifies a mutation by client session and sequence number. The state retains results above `acknowledged`. */
 export const Origin = Type.Object({
   sessionId: SessionIdSchema,
   /** From 1, one per mutation, never reused with other arguments. */
@@ -71,48 +71,48 @@ export type Origin = Static<typeof Origin>;
 
 const mutation = {
   origin: Type.Optional(Origin),
-  /** Unique in the cluster, kept for at least 10 minutes. */
+  /** Unique in the cluster; remembered for at least 10 minutes. */
   requestId: Type.Optional(Type.String({ minLength: 1, maxLength: 128 })),
 };
 
-/** How new the state must be that answers a read: see `ReadOptions`. */
+/** Required freshness of the state that serves a read. See `ReadOptions`. */
 export const Consistency = oneOf("linearizable", "stale", "local");
 export type Consistency = Static<typeof Consistency>;
 const read = {
   consistency: Type.Optional(Consistency),
-  /** Of `stale`: how old the state that answers may be; the masters have a default. */
+  /** For `stale`: the maximum age of the state. The masters have a default. */
   maxStaleMs: Type.Optional(Count),
 };
 export type ReadOptions = { readonly consistency?: Consistency; readonly maxStaleMs?: number };
 
-/** What a read of relaxed consistency was worth: the state as of `appliedIndex`. */
+/** Freshness of a read with relaxed consistency, which saw the state as of `appliedIndex`. */
 const ReadInfo = Type.Object({
   appliedIndex: Count,
-  /** The state held all that was acknowledged so long ago; absent: it is not known to have. */
+  /** The state included every change acknowledged up to this long ago. Absent if unknown. */
   staleMs: Type.Optional(Count),
 });
 export type ReadInfo = Static<typeof ReadInfo>;
 const readInfo = { read: Type.Optional(ReadInfo) };
 
-/** Names the list of workers in an answer. Whoever asks with the name of the list that he has gets it back with an empty list if that is still the one. */
+/** Identifies a worker list. If the request's tag is still current, the reply repeats it and sends an empty list. */
 const workersTag = { workersTag: Type.Optional(Type.String({ maxLength: 256 })) };
-/** Where access is on: what workers want to see of whoever reads this content (tickets.ts). */
+/** With access control on: the ticket that workers require from readers of this content (tickets.ts). */
 const ticket = { ticket: Type.Optional(Type.String()) };
 
-/** The inode that a mutation made or changed. */
+/** The inode that a mutation created or changed. */
 export const InodeRef = Type.Object({ inodeId: InodeIdSchema, version: Count, contentVersion: Count });
 export type InodeRef = Static<typeof InodeRef>;
 
 export const LoadRequest = Type.Object({
   path: PathText,
-  /** `all`, a number of workers, or a place selector. */
+  /** `all`, a number of workers, or a location selector. */
   to: Type.String({ minLength: 1, maxLength: 256 }),
   priority: Type.Optional(Type.Integer({ minimum: 0, maximum: 9 })),
   pin: Type.Optional(Type.Boolean()),
 });
 export type LoadRequest = Static<typeof LoadRequest>;
 
-/** What a look at an under store has found so far. `done`: this is the last word. */
+/** Progress of an under store scan. `done` marks the final message. */
 export const SyncProgress = Type.Object({
   directories: Count,
   files: Count,
@@ -127,19 +127,19 @@ export type SyncProgress = Static<typeof SyncProgress>;
 
 /** One applied change, for watchers. */
 export const ChangeEvent = Type.Object({
-  /** Of the entry in the log: `watch` goes on from it. */
+  /** Index of the log entry; `watch` can resume from it. */
   index: Count,
   timeMs: TimeMs,
   /** `created`, `completed`, `changed`, `removed`, `renamed`, `mounted`, `unmounted`. */
   kind: Type.String(),
   path: PathSchema,
-  /** Of `renamed`: where it went. */
+  /** For `renamed`: the new path. */
   to: Type.Optional(PathSchema),
   inodeId: Type.Optional(InodeIdSchema),
 });
 export type ChangeEvent = Static<typeof ChangeEvent>;
 
-/** The file that a `create` made, or found. */
+/** The file that `create` created or found. */
 export const CreatedFile = Type.Object({
   inodeId: InodeIdSchema,
   version: Count,
@@ -152,14 +152,14 @@ export const CreatedFile = Type.Object({
       mountId: MountIdSchema,
       key: Type.String(),
       ticket: Type.Optional(Type.String()),
-      /** Only `complete` makes the bytes visible, whatever became of them. */
+      /** The mount has no under store: uploaded bytes become visible only through `complete`. */
       hasNoStore: Type.Optional(Type.Boolean()),
     }),
   ),
 });
 export type CreatedFile = Static<typeof CreatedFile>;
 
-/** The present content of a file, and the live workers that hold blocks of it. */
+/** The current content of a file, and the live workers that cache blocks of it. */
 export const FileLocation = Type.Object({
   file: FileDescriptor,
   holders: Type.Array(Type.Object({ worker: WorkerAddress, blocks: Count, bytes: Count, complete: Type.Boolean() })),
@@ -167,22 +167,22 @@ export const FileLocation = Type.Object({
 });
 export type FileLocation = Static<typeof FileLocation>;
 
-/** What a `free` dropped, summed over workers, and how many files it left: pinned ones, and those that a load brings. */
+/** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
 export const FreedBytes = Type.Object({
   files: Count,
   bytes: Count,
   skippedPinned: Count,
   skippedLoading: Type.Optional(Count),
-  /** On a worker where a program has them open, or has linked them elsewhere: they go when that ends. */
+  /** Files that a program has open or has hard-linked on a worker. They are freed when that use ends. */
   skippedInUse: Type.Optional(Count),
 });
 export type FreedBytes = Static<typeof FreedBytes>;
 
-/** A checkpoint that was made: the state as of `index`. */
+/** A new checkpoint of the state as of `index`. */
 export const CheckpointResult = Type.Object({ index: Count, bytes: Count, durationMs: Type.Number() });
 export type CheckpointResult = Static<typeof CheckpointResult>;
 
-/** What reading the whole journal found; `findings` is empty when `ok`. */
+/** Result of verifying the whole journal. `findings` is empty when `ok`. */
 export const JournalVerification = Type.Object({
   ok: Type.Boolean(),
   entries: Count,
@@ -192,7 +192,7 @@ export const JournalVerification = Type.Object({
 });
 export type JournalVerification = Static<typeof JournalVerification>;
 
-/** The masters as the one that answers knows them; `removed`: ids of former ones, which are not used again. */
+/** The members known to the responding master. `removed` lists former ids, which cannot be reused. */
 export const MemberList = Type.Object({
   clusterId: ClusterIdSchema,
   members: Type.Array(MasterStatus),
@@ -201,7 +201,7 @@ export const MemberList = Type.Object({
 });
 export type MemberList = Static<typeof MemberList>;
 
-/** The master that answers: its software, clocks and disk. `http`: `host:port` of its status page. */
+/** Software, clocks and disk of the responding master. `http` is the `host:port` of its status page. */
 export const ServerInfo = Type.Object({
   version: Type.String(),
   node: Type.String(),
@@ -210,14 +210,14 @@ export const ServerInfo = Type.Object({
   http: Type.String(),
   directory: Type.String(),
   freeBytes: Count,
-  /** The cluster's time: what new entries are stamped with. */
+  /** Cluster time, with which new entries are stamped. */
   clusterMs: Type.Optional(TimeMs),
 });
 export type ServerInfo = Static<typeof ServerInfo>;
 
 const AuditRequest = Type.Object({
   caller: Type.Optional(Type.String({ maxLength: 1024 })),
-  /** Part of it. */
+  /** A substring of the target. */
   target: Type.Optional(Type.String({ maxLength: 4096 })),
   action: Type.Optional(Type.String({ maxLength: 64 })),
   refused: Type.Optional(Type.Boolean()),
@@ -247,30 +247,31 @@ export const SecretKeysRequest = Type.Object({
 });
 export type SecretKeysRequest = Static<typeof SecretKeysRequest>;
 
-/** Which keys a master has for secrets, the one that seals first; and of how many mounts the secrets are sealed by it, by older ones, or by none. */
+/** A master's secret keys (active key first), and how many mounts are encrypted by it, by older keys, or not at all. */
 export const SecretKeysReport = Type.Object({
   ids: Type.Array(Type.String()),
-  /** Where keys for it can be packed for. */
+  /** The recipient address for which other masters wrap keys. */
   address: Type.String(),
   sealed: Count,
   sealedByOthers: Count,
   plain: Count,
-  /** Of `make`: the new key's id. */
+  /** For `make`: the id of the new key. */
   made: Type.Optional(Type.String()),
-  /** Of `share`. */
+  /** For `share`: the wrapped keys. */
   parcel: Type.Optional(Type.String()),
-  /** Access keys of S3 clients, whose secrets are sealed, too; and how many of them by older keys. */
+  /** S3 access keys, whose secrets are also encrypted, and how many of them use an older key. */
   accessKeys: Type.Optional(Count),
   accessKeysByOthers: Type.Optional(Count),
-  /** Webhooks with sealed secrets, and how many of them by older keys. */
+  /** Webhooks with encrypted secrets, and how many of them use an older key. */
   hooks: Type.Optional(Count),
   hooksByOthers: Type.Optional(Count),
 });
 export type SecretKeysReport = Static<typeof SecretKeysReport>;
 
 /**
- * `history`: from the oldest checkpoint instead of the newest; `local`: what the master has, if no leader can be asked how much
- * there is; `stateOnly`: a checkpoint of now, alone.
+ * - `history`: start at the oldest checkpoint instead of the newest.
+ * - `local`: accept this master's log if no leader can confirm that it is complete.
+ * - `stateOnly`: send only a fresh checkpoint.
  */
 export const BackupRequest = Type.Object({
   history: Type.Optional(Type.Boolean()),
@@ -279,7 +280,7 @@ export const BackupRequest = Type.Object({
 });
 export type BackupRequest = Static<typeof BackupRequest>;
 
-/** Models that one worker shows as files, as far as masters are told. */
+/** Maximum number of models that a worker reports as exported files. */
 export const shownModelsMax = 10_000;
 
 export const masterService = service("headpond.master", 1, {
@@ -296,18 +297,18 @@ export const masterService = service("headpond.master", 1, {
   ),
   closeSession: unary("closeSession", Type.Object({ sessionId: SessionIdSchema }), Empty),
 
-  // Changes of the namespace.
+  // Namespace changes.
   create: unary(
     "create",
     Type.Object({
       path: PathText,
-      /** Fail with `already-exists` if there is one. */
+      /** Fail with `already-exists` if the file exists. */
       exclusive: Type.Optional(Type.Boolean()),
-      /** Make missing parents. */
+      /** Create missing parents. */
       recursive: Type.Optional(Type.Boolean()),
       mode: Type.Optional(Count),
       attributes: Type.Optional(Attributes),
-      /** Bytes follow (under a mount): the file stays incomplete until `complete`. Absent: an empty complete file. */
+      /** Under a mount: data follows, and the file stays incomplete until `complete`. Absent: an empty file. */
       forWriting: Type.Optional(Type.Boolean()),
       ...mutation,
     }),
@@ -327,8 +328,8 @@ export const masterService = service("headpond.master", 1, {
     InodeRef,
   ),
   /**
-   * The bytes of a `create` for writing will not come, and none of them can still reach the under store: as if it had not
-   * been asked for. Without effect when that content is complete or given up already; may be repeated.
+   * Undoes a `create` for writing. The caller guarantees that none of its bytes can still reach the under store.
+   * Idempotent; has no effect once the content is complete.
    */
   abandon: unary("abandon", Type.Object({ inodeId: InodeIdSchema, contentVersion: Count }), Empty),
   mkdir: unary(
@@ -385,7 +386,7 @@ export const masterService = service("headpond.master", 1, {
     "ttl",
     Type.Object({
       path: PathText,
-      /** From now; absent: no TTL any more. */
+      /** Counted from now. Absent: remove the TTL. */
       ttlMs: Type.Optional(Count),
       action: Type.Optional(TtlAction),
       ...mutation,
@@ -404,11 +405,12 @@ export const masterService = service("headpond.master", 1, {
     }),
     MountInfo,
   ),
-  /** `force`: also when files below it are nowhere else, or are being changed. */
+  /** `force`: unmount even if files below it have no other copy or are being changed. */
   unmount: unary("unmount", Type.Object({ path: PathText, ...mutation, force: Type.Optional(Type.Boolean()) }), Empty),
   /**
-   * Asked by a cluster that shows `path` of this one, or is about to: follows the mounts of further clusters there. `invalid` with
-   * `details.clusters`: they lead back to one that was `passed`, or are too many. Answers which cluster this is.
+   * Detects mount cycles. A cluster that mounts `path` of this one calls it, and it follows further cluster mounts
+   * there. Returns this cluster's identity. Throws `invalid` with `details.clusters` if the chain leads back to a
+   * cluster in `passed` or is too long.
    */
   checkChain: unary(
     "checkChain",
@@ -416,9 +418,9 @@ export const masterService = service("headpond.master", 1, {
     ClusterLink,
   ),
 
-  // Reads of the namespace.
+  // Namespace reads.
   stat: unary("stat", Type.Object({ path: PathText, ...read }), Type.Object({ status: FileStatus, ...readInfo })),
-  /** Children in the order of their names (UTF-8), or the whole tree, depth first. The stream's flow control pages it. */
+  /** Children in UTF-8 name order, or the whole tree depth first. Paged by the stream's flow control. */
   list: stream(
     "list",
     Type.Object({
@@ -431,7 +433,7 @@ export const masterService = service("headpond.master", 1, {
     Type.Object({ entries: Type.Array(FileStatus), ...readInfo }),
   ),
   mounts: unary("mounts", Type.Object(read), Type.Object({ mounts: Type.Array(MountInfo), ...readInfo })),
-  /** Of any master. Namespace changes from `fromIndex` on (absent: from now). `compacted` when they have been cut. */
+  /** Any master. Namespace changes from `fromIndex` (default: now). Throws `compacted` if they are gone. */
   watch: stream(
     "watch",
     Type.Object({ path: PathText, fromIndex: Type.Optional(Count) }),
@@ -439,7 +441,7 @@ export const masterService = service("headpond.master", 1, {
   ),
   sync: stream("sync", Type.Object({ path: PathText, recursive: Type.Optional(Type.Boolean()) }), SyncProgress),
 
-  // Data: which content, and where.
+  // Data locations.
   open: unary(
     "open",
     Type.Object({ path: PathText, ...read, ...workersTag }),
@@ -461,14 +463,14 @@ export const masterService = service("headpond.master", 1, {
         holders: Type.Array(WorkerIdSchema),
         ...readInfo,
         ...ticket,
-        /** Where else the same bytes are. */
+        /** Other sources of the same bytes. */
         places: Type.Optional(Type.Array(FileDescriptor)),
       }),
       2,
       {},
     ),
   ),
-  /** Of many versions at once: who holds any of them. Those that nobody holds are left out. */
+  /** The workers that cache any part of each version. Uncached versions are omitted. */
   holders: unary(
     "holders",
     Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: 1000 }), ...read }),
@@ -480,8 +482,8 @@ export const masterService = service("headpond.master", 1, {
   location: unary("location", Type.Object({ path: PathText, ...read }), FileLocation),
   workers: unary("workers", Type.Object(workersTag), Type.Object({ ...WorkerList.properties, ...workersTag })),
   /**
-   * Whether a caller with this token may have names or bytes at a path, as the under store of its mount judges: `unauthenticated`,
-   * `denied` or `not-found`. `notes`: what the store says of the place.
+   * Asks the mount's under store whether `token` may list or read a path. Throws `unauthenticated`, `denied` or
+   * `not-found`. `notes` holds the store's metadata about the path.
    */
   authorize: unary(
     "authorize",
@@ -492,24 +494,24 @@ export const masterService = service("headpond.master", 1, {
     }),
     Type.Object({ notes: Type.Record(Type.String(), Type.String()) }),
   ),
-  /** Whether the under store of a path really gives the content that it names `etag` there, with the digest that it tells. */
+  /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */
   confirm: unary(
     "confirm",
     Type.Object({ path: PathText, etag: Type.String({ maxLength: 1024 }) }),
     Type.Object({ isThere: Type.Boolean() }),
   ),
-  /** The files of a directory tree now (`main`, `HEAD`) or at a commit that is still known; else `not-found`. */
+  /** The files of a tree now (`main`, `HEAD`) or at a retained commit. Throws `not-found` otherwise. */
   revision: unary(
     "revision",
     Type.Object({
       path: PathText,
       revision: Type.String({ maxLength: 256 }),
-      /** A commit whose files the client has: they are not sent again. */
+      /** A commit whose file list the client already has. */
       known: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
       ...Revision.properties,
-      /** It is the commit that the client knows, and `files` is empty. */
+      /** The commit equals `known`, and `files` is empty. */
       unchanged: Type.Optional(Type.Boolean()),
     }),
   ),
@@ -527,7 +529,7 @@ export const masterService = service("headpond.master", 1, {
   watchJob: stream("watchJob", Type.Object({ id: JobIdSchema, intervalMs: Type.Optional(Count) }), JobStatus),
   cancelJob: unary("cancelJob", Type.Object({ id: JobIdSchema }), JobStatus),
   retryJob: unary("retryJob", Type.Object({ id: JobIdSchema }), JobStatus),
-  /** Empties a worker, or (`cancel`) lets it be filled again; asking again says how far it is. */
+  /** Drains a worker, or returns it to service (`cancel`). Calling it again reports progress. */
   drain: unary("drain", Type.Object({ worker: WorkerIdSchema, cancel: Type.Optional(Type.Boolean()) }), DrainStatus),
   drains: unary("drains", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
   models: unary(
@@ -535,56 +537,56 @@ export const masterService = service("headpond.master", 1, {
     Type.Object({
       path: Type.Optional(PathText),
       limit: Type.Optional(Count),
-      /** Only what is READY on this worker, and only that place of it. */
+      /** Only models that are READY on this worker, with only this worker's entry. */
       readyOn: Type.Optional(WorkerIdSchema),
     }),
     Type.Object({ models: Type.Array(ModelStatus) }),
   ),
 
-  // Versions of models.
-  /** Those at or below `path`, and those of a model there. */
+  // Model versions.
+  /** Aliases at or below `path`, and those of the model at `path`. */
   aliases: unary(
     "aliases",
     Type.Object({
       path: Type.Optional(PathText),
-      /** Of each only so many switches, the newest ones; absent: all that are known. */
+      /** Maximum history entries per alias, keeping the newest. Absent: all. */
       historyMax: Type.Optional(Count),
     }),
     Type.Object({ aliases: Type.Array(Alias) }),
   ),
-  /** Lets an alias (`/models/acme/chat@prod`) lead to a version, for everybody at once. May be repeated. */
+  /** Atomically points an alias (`/models/acme/chat@prod`) at a version. Idempotent. */
   setAlias: unary(
     "setAlias",
     Type.Object({
       path: PathText,
       /** A directory with a model, or another alias. */
       target: PathText,
-      /** Of what was overwritten at `target`: at least 7 digits. Absent: what is there now. */
+      /** An earlier commit of `target` (at least 7 digits). Absent: its current content. */
       commit: Type.Optional(Type.String({ maxLength: 64 })),
-      /** Only if nobody else has switched it; 0: if there is none. */
+      /** Switch only if the alias has this version; 0 requires that it does not exist. */
       ifVersion: Type.Optional(Count),
-      /** Not before the version is READY where the present one is. */
+      /** Wait until the new version is READY wherever the current one is. */
       whenReady: Type.Optional(Type.Boolean()),
     }),
     Alias,
   ),
   removeAlias: unary("removeAlias", Type.Object({ path: PathText }), Empty),
-  /** Of the models at or below `path` that policies or aliases care for. */
+  /** Versions of the models at or below `path` that policies or aliases manage. */
   versions: unary(
     "versions",
     Type.Object({ path: Type.Optional(PathText) }),
     Type.Object({ versions: Type.Array(VersionStatus) }),
   ),
   policies: unary("policies", Empty, Type.Object({ policies: Type.Array(PolicyStatus) })),
-  /** May be repeated. `invalid`, and `already-exists` for a pattern of another policy. */
+  /** Idempotent. Throws `invalid`, or `already-exists` if another policy has the pattern. */
   setPolicy: unary(
     "setPolicy",
     Type.Object({ name: StoredPolicy.properties.name, ...Policy.properties, ifVersion: Type.Optional(Count) }),
     StoredPolicy,
   ),
-  /** Loads that run for it are cancelled; what is cached stays. */
+  /** Cancels the policy's running loads. Cached data stays. */
   removePolicy: unary("removePolicy", Type.Object({ name: StoredPolicy.properties.name }), Empty),
-  /** What policies would do now, as they are, or with one more, or without one. Changes nothing. */
+  /** Dry run of the current policies, optionally with one added or removed. */
   planPolicies: unary(
     "planPolicies",
     Type.Object({
@@ -599,44 +601,46 @@ export const masterService = service("headpond.master", 1, {
   journalStatus: unary("journalStatus", Empty, JournalStatusSchema),
   journalCheckpoint: unary("journalCheckpoint", Empty, CheckpointResult),
   journalVerify: unary("journalVerify", Empty, JournalVerification),
-  /** A step of a move to another journal, of the master that is asked (docs/migration.md). */
+  /** Runs one step of a journal migration on the responding master (docs/migration.md). */
   journalMove: unary("journalMove", JournalMoveSchema, MoveReportSchema),
-  /** Of any master. */
+  /** Any master. */
   journalBackup: stream("journalBackup", BackupRequest, BackupItem),
-  /** Of any master: who the masters are and who leads, as it sees them; at once, and again whenever that changes. */
+  /** Any master. Streams its view of the members and the leader: immediately, then on every change. */
   masters: stream("masters", Empty, MasterList),
-  // Membership. All but `members` are for the leader; each may be repeated.
-  /** The masters, as the one that is asked knows them; `removed`: ids of former ones, which are not used again. */
+  // Membership. All methods are idempotent, and all but `members` need the leader.
   members: unary("members", Empty, MemberList),
-  /** Lets a master join as a learner, which receives the log and does not vote; it must have an empty disk, and its id be new. */
+  /** Adds a learner, which receives the log but does not vote. It needs an empty disk and a new id. */
   addMember: unary("addMember", Type.Object({ id: MasterIdText, address: AddressText }), MembershipReply),
-  /** Lets a learner vote, once it has caught up: waits for that. */
+  /** Waits until a learner has caught up, then makes it a voter. */
   promoteMember: unary("promoteMember", Type.Object({ id: MasterIdText }), MembershipReply),
   removeMember: unary("removeMember", Type.Object({ id: MasterIdText }), MembershipReply),
-  /** Hands leadership to a voter, the most advanced one if none is named; answers when it leads. */
+  /** Transfers leadership to a voter (default: the most up-to-date one). Replies once that voter leads. */
   transferLeadership: unary(
     "transferLeadership",
     Type.Object({ id: Type.Optional(MasterIdText) }),
     Type.Object({ leader: Type.Optional(Type.String()) }),
   ),
-  /** Of any master: the newest `limit` of what it has recorded, the oldest first. */
+  /** Any master. Its newest `limit` audit entries, oldest first. */
   audit: unary("audit", AuditRequest, Type.Object({ entries: Type.Array(AuditedEntry) })),
   /**
-   * A step of a change of the keys that seal secrets, of the master that is asked (docs/security.md). `make`: a new one, which does not seal yet; `share`: all keys,
-   * packed for the master that has the address `to`; `take`: such a parcel; `use`: the key `id` seals from now on; `seal`: all mounts by that key, of the leader;
-   * `forget`: all keys but `id`.
+   * Runs one step of a secret key rotation on the responding master (docs/security.md).
+   * - `make`: generate a key, not yet active.
+   * - `share`: wrap all keys for the master with address `to`. `take`: import such wrapped keys.
+   * - `use`: make key `id` the active key.
+   * - `seal`: re-encrypt all secrets with the active key (leader only).
+   * - `forget`: delete all keys but `id`.
    */
   secretKeys: unary("secretKeys", SecretKeysRequest, SecretKeysReport),
-  /** Effective configuration of the master, secrets left out: what `doctor` compares. */
+  /** Facts about the master that `doctor` compares. Contains no secrets. */
   serverInfo: unary("serverInfo", Empty, ServerInfo),
 
   // Webhooks.
   hooks: unary("hooks", Empty, Type.Object({ hooks: Type.Array(HookStatus) })),
-  /** Makes one; without `hook`: removes it. */
+  /** Creates a webhook, or removes it if `hook` is absent. */
   setHook: unary("setHook", Type.Object({ name: HookName, hook: Type.Optional(NewHook), ...mutation }), Empty),
-  /** Sends a message to a receiver, or looks at the stores that a webhook is for. */
+  /** Sends a test message (outgoing webhook) or rescans the webhook's under stores (incoming webhook). */
   testHook: unary("testHook", Type.Object({ name: HookName }), HookTest),
-  /** From a master that has heard of changes in under stores; answered when they have been looked at. */
+  /** Sent by a master that was notified of under store changes. Replies when the rescan is done. */
   lookAtStores: unary(
     "lookAtStores",
     Type.Object({ hook: HookName, looks: Type.Array(StoreLook, { maxItems: storeLooksMax }) }),
@@ -644,7 +648,7 @@ export const masterService = service("headpond.master", 1, {
   ),
 
   // Access.
-  /** Of any master. `unauthenticated`: the credential is unknown, expired or taken back. */
+  /** Any master. Throws `unauthenticated` if the credential is unknown, expired or revoked. */
   identify: unary("identify", CredentialSchema, IdentificationSchema),
   access: unary("access", Empty, AccessState),
   changeAccess: unary(
@@ -653,13 +657,13 @@ export const masterService = service("headpond.master", 1, {
     Type.Object({ version: Count }),
   ),
 
-  /** What moved between places, and what it cost. Absent: this month until now, by model. */
+  /** Traffic between locations and its cost. Default: the current month, grouped by model. */
   egress: unary(
     "egress",
     Type.Object({
       by: Type.Optional(Type.Array(EgressGrouping, { maxItems: 8 })),
       sinceMs: Type.Optional(TimeMs),
-      /** Before this. */
+      /** Exclusive. */
       untilMs: Type.Optional(TimeMs),
       /** Models and mounts at or below it. */
       path: Type.Optional(PathText),
@@ -667,45 +671,46 @@ export const masterService = service("headpond.master", 1, {
     EgressStatement,
   ),
   egressBudgets: unary("egressBudgets", Empty, Type.Object({ budgets: Type.Array(BudgetStatus) })),
-  /** In the place of the budget of that name, if there is one. */
+  /** Creates or replaces the budget of that name. */
   setEgressBudget: unary("setEgressBudget", Type.Object({ ...EgressBudget.properties, ...mutation }), BudgetStatus),
   removeEgressBudget: unary(
     "removeEgressBudget",
     Type.Object({ name: Type.String({ minLength: 1, maxLength: 63 }), ...mutation }),
     Empty,
   ),
-  // What bytes cost between places.
+  // Transfer prices between locations.
   prices: unary("prices", Empty, PriceState),
-  /** Links that are set take the place of those with the same ends; the others stay. */
+  /** Replaces the links with the same endpoints and leaves the others. */
   changePrices: unary("changePrices", Type.Object({ ...PriceChange.properties, ...mutation }), PriceState),
 
   // Workers.
-  /** Registers the worker and streams orders to it; the worker is lost some time after the stream has broken. */
+  /** Registers the worker and streams orders to it. The worker counts as lost some time after the stream breaks. */
   attachWorker: stream(
     "attachWorker",
     Type.Object({
       address: WorkerAddress,
-      /** Drawn at random at each start of the process. */
+      /** Random; changes with each start of the process. */
       incarnation: Type.String({ minLength: 8, maxLength: 64 }),
       capacityBytes: Count,
       version: Type.String({ maxLength: 64 }),
-      /** It understands `workers-changed`; else it gets the whole list of workers at each change. */
+      /** The worker understands `workers-changed`. Otherwise it gets the full worker list on each change. */
       takesChanges: Type.Optional(Type.Boolean()),
-      /** It can be told to keep a file that is nowhere else, and says of each holding whether it is pinned. */
+      /** The worker can store `workers://` files, and reports whether each cached file is pinned. */
       keeps: Type.Optional(Type.Boolean()),
     }),
     WorkerOrder,
   ),
   /**
-   * Batches of what the worker holds: first everything (`last` ends it), then changes. At most 1,000 versions a batch. A worker that has attached
-   * again, to a master that has everything (`nextSequence` of `welcome`), goes on with changes, and says so by `last` of the first.
+   * Reports cached blocks in batches of at most 1,000 versions: first a full report (ended by `last`), then changes. If
+   * a worker reattaches to a master that still has its report (`nextSequence` of `welcome`), it continues with changes
+   * and signals this by setting `last` on the first batch.
    */
   reportHoldings: unary(
     "reportHoldings",
     Type.Object({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
-      /** From 0 in each full report; a gap is answered by the order `report-all`. */
+      /** Starts at 0 in each full report. A gap triggers the order `report-all`. */
       sequence: Count,
       full: Type.Boolean(),
       last: Type.Boolean(),
@@ -720,37 +725,37 @@ export const masterService = service("headpond.master", 1, {
       incarnation: Type.String(),
       usedBytes: Count,
       capacityBytes: Count,
-      /** Of the cache: reserved for what no eviction may take as things are (pinned, read, being loaded). */
+      /** Cache bytes that cannot be evicted now: pinned, being read or being loaded. */
       keptBytes: Type.Optional(Count),
-      /** The largest file that it could take: a file lies whole in one of its cache directories. */
+      /** The largest file that fits. A file is stored in a single cache directory. */
       fileBytesMax: Type.Optional(Count),
       originBytes: Count,
-      /** Measured lately, 0 if not: bytes per second from under stores, and from peers. */
+      /** Recent throughput from under stores and from peers, in bytes per second; 0 if not measured. */
       originRate: Type.Number(),
       peerRate: Type.Number(),
       problems: Type.Array(Type.String(), { maxItems: 100 }),
-      /** What its wall clock shows. */
+      /** The worker's wall clock. */
       wallMs: Type.Optional(TimeMs),
-      /** Bytes of blocks that have begun to come and are not held yet. */
+      /** Bytes received for blocks that are not complete yet. */
       arriving: Type.Optional(Type.Array(Type.Object({ id: FileVersionIdSchema, bytes: Count }), { maxItems: 100 })),
-      /** All models that it shows as ordinary files; absent: the same as before. */
+      /** All models that the worker exports as ordinary files. Absent: unchanged. */
       shown: Type.Optional(Type.Array(ShownModel, { maxItems: shownModelsMax })),
       limit: Type.Optional(WorkerLimit),
-      /** Of the prices that it has heard of. */
+      /** Version of the worker's price table. */
       pricesVersion: Type.Optional(Count),
     }),
     Type.Object({
       workersVersion: Count,
-      /** The next one is early enough after so long: a master with thousands of workers would do little else. Absent: after a second. */
+      /** Delay before the next heartbeat (default 1 s). Limits the load from thousands of workers. */
       nextMs: Type.Optional(Count),
       access: Type.Optional(AccessUpdates),
-      /** Of a leader, when the worker knows others. */
+      /** Sent by the leader when the worker's table is out of date. */
       prices: Type.Optional(PriceTableSchema),
-      /** Names the state of all aliases: another one when somebody has switched one. */
+      /** Tag of all aliases; changes whenever an alias is switched. */
       aliases: Type.Optional(Type.String()),
     }),
   ),
-  /** What the worker wants of under stores, answered by what it may take of each and until when. Only a leader answers. */
+  /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */
   leaseOrigins: unary(
     "leaseOrigins",
     Type.Object({
@@ -760,29 +765,29 @@ export const masterService = service("headpond.master", 1, {
     }),
     Type.Object({ leases: Type.Array(OriginLease) }),
   ),
-  /** What the worker's meter has counted. In the ledger when it is answered, however often it is told. Only a leader answers. */
+  /** Leader only. Reports metered traffic, which is in the ledger when the call returns. Idempotent. */
   reportEgress: unary(
     "reportEgress",
     Type.Object({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
       meter: Type.String({ minLength: 1, maxLength: 100 }),
-      /** Absent: there is nothing to tell. */
+      /** Absent if there is nothing to report. */
       report: Type.Optional(EgressReport),
       demands: Type.Optional(Type.Array(BudgetDemand, { maxItems: 200 })),
     }),
     Type.Object({
-      /** One for each demand whose budget there is. */
+      /** One for each demand whose budget exists. */
       allowances: Type.Optional(Type.Array(BudgetAllowance)),
-      /** The cluster's time. */
+      /** Cluster time. */
       clusterMs: TimeMs,
-      /** The next one is early enough after so long. */
+      /** Delay before the next report. */
       nextMs: Type.Optional(Count),
     }),
   ),
   /**
-   * Workers that are to hold a file, too, which is written through the asking one now: those that a replica target or a policy wants to have
-   * it, as far as bytes cost nothing on the way there. Each can take it from the one before it. Only a leader answers.
+   * Leader only. Chooses additional workers for a file that is being written through the caller: those that a replica
+   * target or policy requires, if the transfer is free of charge. Each can copy from its predecessor.
    */
   copiers: unary(
     "copiers",
@@ -790,15 +795,16 @@ export const masterService = service("headpond.master", 1, {
     Type.Object({ workers: Type.Array(WorkerIdSchema) }),
   ),
   /**
-   * The same of a file that is nowhere else: `workers` may keep it, best ones first; `wanted` of them are to, and its writer is answered when `needed` of them
-   * do, beside the asking one. Throws `unavailable` when there are not enough. Only a leader answers.
+   * Leader only. Like `copiers`, for a `workers://` file. `workers` lists candidates, best first. `wanted` of them
+   * should store the file, and the write is acknowledged once `needed` have, in addition to the caller. Throws
+   * `unavailable` if there are too few.
    */
   keepers: unary(
     "keepers",
     Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
     Type.Object({ workers: Type.Array(WorkerIdSchema), needed: Count, wanted: Count }),
   ),
-  /** What the under store of a mount says of where the bytes of a content are (`UnderStore.signpost`), asked once for all workers. Only a leader answers. */
+  /** Leader only. Resolves the download location of a content (`UnderStore.signpost`) once for all workers. */
   signpost: unary(
     "signpost",
     Type.Object({ mountId: MountIdSchema, key: Type.String(), etag: Type.String({ maxLength: 1024 }) }),
@@ -822,11 +828,11 @@ export const masterService = service("headpond.master", 1, {
     }),
     Empty,
   ),
-  /** What a worker lacks of the list of workers that `workers-changed` told of. Only a leader answers. */
+  /** Leader only. The part of the worker list that the caller lacks after a `workers-changed` order. */
   workerChanges: unary(
     "workerChanges",
     Type.Object({
-      /** Of the list that the worker has (`ListedWorkers.partSums`); absent: it wants the whole. */
+      /** Checksums of the worker's list (`ListedWorkers.partSums`). Absent: send the full list. */
       partSums: Type.Optional(BytesSchema),
     }),
     Type.Object({

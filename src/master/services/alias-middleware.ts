@@ -1,9 +1,9 @@
 /**
- * Lets requests go through aliases: whoever asks for `/models/acme/chat@prod/config.json` gets that file of the version that `prod` is, under
- * the name that he asked for. It stands before the rules of access, so that rights are judged by where an alias leads. A version that was
- * overwritten at its path is read from the commit that the state has kept (`pinnedReads`, behind those rules).
+ * Resolves aliases in request paths. A request for `/models/acme/chat@prod/config.json` gets that file of the version
+ * that `prod` points to, under the requested name. This runs before authorization, so permissions apply to the target.
+ * If the version was overwritten in place, `pinnedReads` (after authorization) serves it from the retained commit.
  *
- * Nothing is changed through an alias: it is not the alias that would change.
+ * Writes through an alias are refused, because they would change the target and not the alias.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -24,13 +24,13 @@ import type { DataService } from "./data.ts";
 type Key = keyof MasterMethods;
 type Handler = (request: { readonly path: string }, context: RequestContext) => unknown;
 
-/** They only need the right path. */
+/** Methods that only need their path rewritten. */
 const followed = ["authorize", "confirm", "watch", "sync"] as const satisfies readonly Key[];
 const refused = [
   ...(["create", "mkdir", "remove", "setAttributes", "pin", "ttl", "replicas", "mount", "unmount"] as const),
 ] as const satisfies readonly Key[];
 
-/** Which commit a request is about. On no wire: it lives between `aliased` and `pinnedReads`. */
+/** Carries a request's commit from `aliased` to `pinnedReads`. Never serialized. */
 const pinned: unique symbol = Symbol("the commit that an alias leads to");
 type Pinned = { readonly [pinned]?: { readonly root: Path; readonly commit: string } };
 
@@ -68,11 +68,11 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
   ): Request & Pinned => {
     const { target } = alias;
     const { commit } = target;
-    // Where versions lie side by side, the directory is the version.
+    // If versions are separate directories, the path alone identifies the version.
     const isOverwritten = commit !== undefined && alias.path.startsWith(`${target.path}@`);
     return { ...request, path, ...(isOverwritten ? { [pinned]: { root: target.path, commit } } : {}) };
   };
-  /** As the asker called it. */
+  /** Rewrites a status to the path that the client used. */
   const shown = (status: FileStatus, { alias }: Followed): FileStatus => ({
     ...status,
     path: movedPath(status.path, alias.target.path, alias.path),
@@ -141,7 +141,7 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
   };
 }
 
-/** Clients of the Hub name versions as revisions: by an alias, by the name of a directory, by a commit. */
+/** Resolves a Hub revision, which may be an alias, a version directory or a commit. */
 async function revision(
   request: RequestOf<MasterMethods["revision"]>,
   context: RequestContext,
@@ -161,7 +161,7 @@ async function revision(
   }
   const named = isNewest ? undefined : aliases.named(path, asked);
   if (named !== undefined) {
-    // Who names a commit gets that one, whatever the directory of the version holds by now.
+    // A request for a commit gets that commit, even if the version's directory has changed since.
     const newest = named.path === path ? (named.commit ?? "main") : "main";
     const meant = named.commit === asked ? asked : newest;
     return handlers.revision({ ...request, path: named.path, revision: meant }, context);
@@ -184,19 +184,19 @@ export type PinnedDependencies = {
   readonly policies: Pick<PolicyService, "labelled">;
 };
 
-/** Answers what is asked of a commit that an alias leads to, whatever lies at its path now. */
+/** Serves requests for the commit that an alias points to, regardless of the current content of its path. */
 export function pinnedReads(
   handlers: Handlers<MasterMethods>,
   { trees, leadership, data, models, policies }: PinnedDependencies,
 ): Handlers<MasterMethods> {
-  type Asked = { readonly path: string } & Pinned;
-  const fileOf = (request: Asked): FileDescriptor | undefined => {
+  type PinnedRequest = { readonly path: string } & Pinned;
+  const fileOf = (request: PinnedRequest): FileDescriptor | undefined => {
     const at = request[pinned];
     const path = request.path as Path;
     return at === undefined ? undefined : trees.file(at.root, at.commit, relativePath(path, at.root));
   };
-  /** What is not in its store any more is only held on to. */
-  const requireCurrent = async (request: Asked, context: RequestContext, why: string): Promise<void> => {
+  /** An overwritten commit is gone from its under store, so it can be neither loaded nor freed. */
+  const requireCurrent = async (request: PinnedRequest, context: RequestContext, why: string): Promise<void> => {
     const at = request[pinned];
     if (at === undefined) return;
     const now = await handlers.revision({ path: at.root, revision: "main", known: at.commit }, context);
@@ -261,8 +261,8 @@ export function pinnedReads(
 }
 
 function unchangeable({ path, target }: Alias): HeadpondError {
-  const cure = "change what is there, or switch the alias (headpond alias set)";
-  return new HeadpondError("invalid", `${path} is an alias and leads to ${target.path}: ${cure}`);
+  const remedy = "change what is there, or switch the alias (headpond alias set)";
+  return new HeadpondError("invalid", `${path} is an alias and leads to ${target.path}: ${remedy}`);
 }
 
 function after<T>(wait: Promise<void> | undefined, then: () => Promise<T>): Promise<T> {

@@ -1,6 +1,6 @@
 /**
- * A backup of the journal as a stream, from any master: a checkpoint that it has, and what was committed behind it. Nothing waits for
- * it and nothing is copied first; a standby serves it as well as the leader.
+ * Streams a journal backup from any master: a checkpoint and the entries committed after it. It blocks no writes and
+ * makes no temporary copy.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -31,20 +31,20 @@ export class BackupService {
     this.#deps = dependencies;
   }
 
-  /** Everything that was acknowledged before the call is in it. `compacted` if the log is cut meanwhile: try again. */
+  /** Includes everything acknowledged before the call. Throws `compacted` if the log is truncated meanwhile; retry. */
   async *backup(
     { history = false, local = false, stateOnly = false }: RequestOf<MasterMethods["journalBackup"]>,
     signal: AbortSignal,
   ): AsyncGenerator<BackupItem> {
     const { leadership, clusterId, id, disk, clock } = this.#deps;
     await this.#upToDate(local);
-    // A journal whose log was cut for another master's checkpoint has none of its own that the log goes on from. And who takes the state
-    // alone goes on with another log, which may have been cut behind an old checkpoint.
+    // After installing another master's checkpoint, a journal has no checkpoint of its own at the start of its log. A
+    // state-only backup needs a fresh one too: its user continues with another log, which may not reach far back.
     const hasNone = leadership.journal.checkpoints.length === 0 && leadership.journal.status().firstIndex > 1;
     if (stateOnly || hasNone) await leadership.journal.checkpoint();
     const { checkpoints } = leadership.journal;
     const checkpoint = history ? checkpoints[0] : checkpoints.at(-1);
-    // Opened before anything else is waited for: a file that is open outlives its name.
+    // Open before the next await: an open file stays readable after it is deleted.
     const file = checkpoint === undefined ? undefined : await disk.open(checkpoint.path, "read");
     try {
       const from = (checkpoint?.index ?? 0) + 1;
@@ -69,7 +69,7 @@ export class BackupService {
     try {
       await this.#deps.leadership.journal.readBarrier();
     } catch (error) {
-      // With no leader to ask, what is here may still be the best there is; only who says so gets it.
+      // Without a leader the local log may be incomplete, so it is served only on request.
       if (!local || !isHeadpondError(error, "not-leader", "unavailable", "timeout")) throw error;
     }
   }

@@ -1,8 +1,8 @@
 /**
- * Finds file versions that workers hold and nobody can read any more: replaced contents that no kept revision names, and
- * removed files, unless another file has the same bytes. They are freed after a grace time, and only by a leader that has committed something in its term: it
- * has all that was ever acknowledged, so what it does not know is dead, not news that has not arrived. Contents that are
- * still being written are newer than what the namespace shows, and are left alone until their writers give them up.
+ * Finds cached file versions that can no longer be read: replaced contents that no retained revision names, and removed
+ * files, unless another file shares the bytes. They are freed after a grace period, and only by a leader that has
+ * committed an entry in its term. Such a leader has every acknowledged change, so an unknown version is really dead.
+ * Contents that are still being written are newer than the namespace and stay until their writers abandon them.
  */
 
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -13,7 +13,7 @@ import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
 export type DeadVersionLimits = {
   readonly sliceVersions: number;
   readonly graceMs: number;
-  /** Versions found dead and not freed yet; more are found in later rounds. */
+  /** Maximum dead versions awaiting their grace period. Later rounds find the rest. */
   readonly waitingMax: number;
 };
 
@@ -26,7 +26,6 @@ export class DeadVersions {
   readonly #limits: DeadVersionLimits;
   /** Monotonic times when they were found dead. */
   readonly #found = new Map<FileVersionId, number>();
-  /** Of the last step. */
   #justFound = new Map<WorkerId, FileVersionId[]>();
   #cursor = 0;
 
@@ -46,7 +45,7 @@ export class DeadVersions {
     return this.#found.size;
   }
 
-  /** What the last step has found dead: nobody need keep it for the grace time, should its room be wanted. */
+  /** Versions found dead in the last step. Workers may evict them before the grace period ends. */
   get justFound(): ReadonlyMap<WorkerId, readonly FileVersionId[]> {
     return this.#justFound;
   }
@@ -56,7 +55,7 @@ export class DeadVersions {
     this.#cursor = 0;
   }
 
-  /** Looks at the next slice; returns what is to be freed now. */
+  /** Scans the next slice and returns the versions to free now. */
   step(): Map<WorkerId, FileVersionId[]> {
     const nowMs = this.#clock.monotonicMs();
     const orders = new Map<WorkerId, FileVersionId[]>();
@@ -72,20 +71,20 @@ export class DeadVersions {
       if (foundMs === undefined) {
         if (this.#found.size >= this.#limits.waitingMax) continue;
         this.#found.set(version.id, nowMs);
-        this.#tellHolders(version, this.#justFound);
+        this.#addForHolders(version, this.#justFound);
         continue;
       }
       if (nowMs - foundMs < this.#limits.graceMs) continue;
-      // Told again after another grace time, if the workers still have it then.
+      // The order is repeated after another grace period if the workers still have the version.
       this.#found.set(version.id, nowMs);
-      this.#tellHolders(version, orders);
+      this.#addForHolders(version, orders);
     }
-    // Versions that are gone from the map are not visited any more: whole rounds forget them.
+    // The scan never visits versions that left the block map, so forget them after each full round.
     if (next === 0) this.#forgetUnmapped();
     return orders;
   }
 
-  #tellHolders(version: MappedVersion, orders: Map<WorkerId, FileVersionId[]>): void {
+  #addForHolders(version: MappedVersion, orders: Map<WorkerId, FileVersionId[]>): void {
     for (const id of this.#blockMap.holders(version.inodeId, version.contentVersion)) {
       const list = orders.get(id);
       if (list === undefined) orders.set(id, [version.id]);

@@ -1,4 +1,4 @@
-/** Answers what moved between places, and what it cost. */
+/** Serves egress statements (traffic between locations and its cost) and manages egress budgets. */
 
 import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
@@ -12,23 +12,23 @@ import { budgetPrefix, budgetsMax, type EgressBudgets } from "../egress/budgets.
 import { egressStatement } from "../egress/reports.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 
-/** What cost a millisecond to sum up may be ten milliseconds old: a small ledger is always looked at anew. */
-const rememberedPerCost = 10;
+/** A statement is cached for this many times its computation time, so a small ledger is always current. */
+const cacheTimeFactor = 10;
 
 type Mutation = Parameters<typeof stampOf>[0];
 
 export type EgressServiceDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "barrier" | "proposer" | "mountOf" | "mounts" | "clock">;
   readonly budgets: EgressBudgets;
-  /** The model that holds a directory, or is it. */
+  /** The model at or above a directory. */
   readonly modelAt: (path: Path) => Promise<Path | undefined>;
-  /** Workers have to hear of it. */
+  /** Called after a budget changes, to notify the workers. */
   readonly onBudgets: () => void;
 };
 
 export class EgressService {
   readonly #deps: EgressServiceDependencies;
-  /** Pages ask the same again and again. */
+  /** The last statement. Status pages repeat the same request. */
   #last: { readonly key: string; readonly statement: EgressStatement; readonly untilMs: number } | undefined;
 
   constructor(dependencies: EgressServiceDependencies) {
@@ -51,7 +51,7 @@ export class EgressService {
     if (this.#last?.key === key && startMs < this.#last.untilMs) return this.#last.statement;
     const statement = egressStatement(leadership.namespace, { by, sinceMs, untilMs, path: parsePath(path) });
     const endMs = clock.monotonicMs();
-    this.#last = { key, statement, untilMs: endMs + rememberedPerCost * (endMs - startMs) };
+    this.#last = { key, statement, untilMs: endMs + cacheTimeFactor * (endMs - startMs) };
     return statement;
   }
 

@@ -1,7 +1,7 @@
 /**
- * What the leader does beside requests, in bounded slices: follows the roots of under stores, frees rows of removed trees, ends TTLs and sessions, gives up
- * files whose writers never came back, frees dead versions on workers. Only while it leads, and sessions only when it
- * has led for as long as they last: their clients could not renew them before.
+ * Background work of the leader, in bounded slices: follows under store roots, reclaims rows of removed trees, expires
+ * TTLs and sessions, aborts abandoned writes, and frees dead versions on workers. Sessions expire only after the master
+ * has led for a full session timeout, because clients could not renew them earlier.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -17,12 +17,12 @@ import type { DeadVersions } from "./dead-versions.ts";
 
 export type HousekeepingLimits = {
   readonly intervalMs: number;
-  /** Rows of one slice. */
+  /** Rows per slice. */
   readonly sliceRows: number;
-  /** Slices of one kind in one interval. */
+  /** Slices of each kind per interval. */
   readonly slicesMax: number;
   readonly sessionTimeoutMs: number;
-  /** How often is looked for what nobody announced. */
+  /** Interval of the sweep for work that no event triggers. */
   readonly sweepIntervalMs: number;
 };
 
@@ -38,7 +38,7 @@ export type HousekeepingDependencies = {
   readonly namespace: Namespace;
   readonly proposer: Proposer;
   readonly pauses: Pick<Pauses, "look">;
-  /** Of mounts that are switched as a whole: begins to look whether they are. */
+  /** Starts a check for root changes of mounts that switch atomically. */
   readonly followRoots: () => void;
   readonly intents: Intents;
   readonly deadVersions: DeadVersions;
@@ -69,12 +69,12 @@ export class Housekeeping {
   }
 
   async stop(): Promise<void> {
-    this.#stopping?.abort(new HeadpondError("cancelled", "this master leads no more"));
+    this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
     await this.#loop;
   }
 
-  /** Something was removed: its rows are waiting. */
+  /** Schedules reclaiming the rows of a removal. */
   removed(): void {
     this.#reclaimIsDue = true;
   }
@@ -98,14 +98,14 @@ export class Housekeeping {
         }
         if (this.#reclaimIsDue) await this.#reclaim(signal);
         const dead = this.#deps.deadVersions.step();
-        // What was pinned with its path is not any more: at once, because somebody may want its room.
+        // Unpin dead versions immediately, so that their space can be reused.
         this.#deps.orders.pin(this.#deps.deadVersions.justFound, false);
         this.#deps.orders.pin(dead, false);
         this.#deps.orders.free(dead);
       } catch (error) {
         if (signal.aborted) return;
         if (!isHeadpondError(error)) throw error;
-        logger.warn("housekeeping: a step failed, it is tried again", { error });
+        logger.warn("housekeeping: a step failed and will be retried", { error });
       }
     }
   }
@@ -144,7 +144,7 @@ export class Housekeeping {
   }
 }
 
-/** It was removed before it could be freed: the sweep of dead versions does that. */
+/** The path was removed before it could be freed; the dead version sweep frees it. */
 function ignoreGone(error: unknown): void {
   if (!isHeadpondError(error, "not-found")) throw error as Error;
 }

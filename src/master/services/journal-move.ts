@@ -1,4 +1,4 @@
-/** The steps of a move of the journal (docs/migration.md), as whoever drives it asks each master for them. */
+/** Runs the steps of a journal migration (docs/migration.md) that the migrating client requests from each master. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalMoves } from "../../journal/journal.ts";
@@ -37,7 +37,7 @@ function parse<T extends object>(text: string): T {
     const value = JSON.parse(text) as unknown;
     if (typeof value === "object" && value !== null && !Array.isArray(value)) return value as T;
   } catch {
-    // Said below.
+    // Reported below.
   }
   throw new HeadpondError("invalid", `${text.slice(0, 80)} is no JSON object`);
 }

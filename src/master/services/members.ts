@@ -1,7 +1,6 @@
 /**
- * The masters themselves, as RPC shows and changes them: who they are and how far they have come, joining, promotion, removal,
- * handing over. Changes are for the leader. Each may be asked for again when its outcome is not known: what is so already is
- * answered with `changed: false`.
+ * Membership RPCs: member status, joining, promotion, removal and leadership transfer. Changes need the leader. They
+ * are idempotent: a change that is already in effect returns `changed: false`.
  */
 
 import { formatAddress, parseAddressSetting } from "../../base/address.ts";
@@ -22,18 +21,18 @@ export type MemberServiceDependencies = {
   readonly leadership: Leadership;
   readonly clusterId: ClusterId;
   readonly id: MasterId;
-  /** `host:port`, as others should use it; known once the master listens. */
+  /** The advertised `host:port` addresses, known once the master listens. */
   readonly addresses: () => { readonly rpc: string; readonly http: string };
   readonly clock: Clock;
   readonly clocks: Pick<MachineClocks, "problemOf" | "ownProblem">;
-  /** Why this master cannot do its part; undefined: it can. */
+  /** The reason why this master is unhealthy, if any. */
   readonly trouble: () => string | undefined;
-  /** What is wrong with files that are nowhere but on workers, as far as this master looks after them. */
+  /** The current problem with `workers://` files, if this master manages them. */
   readonly keptProblem: () => string | undefined;
 };
 
-/** A digest costs as much as has changed since the last one: pages that refresh themselves do not get a new one each time. */
-const digestKeptMs = 250;
+/** A digest costs time in proportion to the changes since the last one, so status pages share a cached one. */
+const digestCacheMs = 250;
 
 export class MemberService {
   readonly #deps: MemberServiceDependencies;
@@ -49,7 +48,7 @@ export class MemberService {
     return { clusterId, members: this.statuses(), removed, commitIndex: leadership.journal.status().commitIndex };
   }
 
-  /** Every master; of the local journal this one. */
+  /** All masters; with the local journal, only this one. */
   statuses(): MasterStatus[] {
     const { leadership, id, addresses, clocks, trouble, keptProblem } = this.#deps;
     const { role, commitIndex } = leadership.journal.status();
@@ -66,7 +65,7 @@ export class MemberService {
       const status = statusOf(member, commitIndex);
       if (member.id === id) return { ...status, ...own };
       const refused = member.reachable ? undefined : member.refused;
-      const awaited = member.awaited === true && refused === undefined ? neverCame(member) : undefined;
+      const awaited = member.awaited === true && refused === undefined ? neverJoined(member) : undefined;
       return { ...status, ...troubleOf(refused, [clocks.problemOf(member.clockEpochMs), awaited]) };
     });
   }
@@ -93,7 +92,7 @@ export class MemberService {
         `${id} was removed, and ids are not used again: give the master at ${address} an empty directory and a new master.id`,
       );
     }
-    // The others would dial it, be refused by whoever is there, and never find the new one.
+    // The other masters would dial the existing member, be refused, and never find the new one.
     const taken = members.find((member) => member.address === address);
     if (taken !== undefined) {
       throw new HeadpondError(
@@ -146,7 +145,7 @@ export class MemberService {
     const { leadership, clock } = this.#deps;
     const { index } = leadership.namespace.applied;
     const nowMs = clock.monotonicMs();
-    if (this.#digest.index !== index && nowMs - this.#digest.atMs >= digestKeptMs) {
+    if (this.#digest.index !== index && nowMs - this.#digest.atMs >= digestCacheMs) {
       this.#digest = { atMs: nowMs, index, text: leadership.namespace.digest() };
     }
     return { digestIndex: this.#digest.index, digest: this.#digest.text };
@@ -164,7 +163,7 @@ export class MemberService {
   }
 }
 
-/** A removal that the voters who are left cannot decide would end all changes until the dead ones are back. */
+/** Refuses a removal that would leave no live majority, which would block all changes. */
 function refuseWithoutMajority(members: readonly JournalMember[], removed: JournalMember): void {
   const left = members.filter(({ id, voter }) => voter && id !== removed.id);
   if (left.length === 0) {
@@ -179,7 +178,7 @@ function refuseWithoutMajority(members: readonly JournalMember[], removed: Journ
   );
 }
 
-/** What a master listens on is often none. */
+/** Rejects wildcard listen addresses, which other masters cannot dial. */
 function reachable(text: string): string {
   const address = parseAddressSetting(text);
   if (address.host === "0.0.0.0" || address.host === "::" || address.port === 0) {
@@ -196,7 +195,7 @@ function memberOf(cluster: JournalCluster, id: string): JournalMember {
   throw new HeadpondError("not-found", `${id} is no member of the cluster: there are ${known}`);
 }
 
-function neverCame({ id, address }: JournalMember): string {
+function neverJoined({ id, address }: JournalMember): string {
   return `it was added and has never come: start it, or \`headpond cluster remove ${id}\` if ${address} is not the address of its journal`;
 }
 

@@ -1,4 +1,4 @@
-/** Mounting and unmounting: a mount is checked against its under store before it becomes one. */
+/** Mount RPCs. A new mount is checked against its under store before it is journaled. */
 
 import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
@@ -23,7 +23,7 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 type Options = Readonly<Record<string, string>>;
 
-/** How URIs and options of under stores are written and shown; `under-store/open.ts` in production. */
+/** Normalizes and redacts under store URIs and options; `under-store/open.ts` in production. */
 export type StoreNames = {
   readonly normalise: (uri: string) => string;
   /** Options with plain secrets replaced by `***`. */
@@ -41,10 +41,10 @@ export type MountServiceDependencies = {
   readonly self: ClusterLink;
 };
 
-/** A question goes from cluster to cluster: each leaves the one before it time to answer. */
+/** A chain check passes from cluster to cluster. Each uses only part of the remaining time, so its caller can reply. */
 const chainTimeoutMs = 3000;
 const chainTimePart = 0.8;
-/** Inodes that are counted to say what a forced unmount would lose. */
+/** Maximum inodes counted to report what a forced unmount would lose. */
 const countedMax = 100_000;
 const countedAtOnce = 500;
 
@@ -78,14 +78,14 @@ export class MountService {
     locationOfStore({ uri, options });
     const redacted = this.#names.redact(uri, storeOptions(options));
     const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
-    // Refuses a sealed text before the store is asked.
+    // Rejects already encrypted values before contacting the store.
     this.#secrets.seal({ path, options, secretOptions });
     const facts = await this.#stores.check(path, { uri, options }, this.#self, context.signal);
     const command: Mount = {
       kind: "mount",
       path,
       uri,
-      // By the key of now: the store may have taken long, and the one before may be forgotten.
+      // Encrypt again: the check may have been slow, and the earlier key may have been deleted since.
       options: this.#secrets.seal({ path, options, secretOptions }),
       secretOptions,
       readOnly: request.readOnly ?? false,
@@ -112,7 +112,7 @@ export class MountService {
     return { notes: { ...notes } };
   }
 
-  /** A store that cannot be asked tells the truth. */
+  /** Stores without `confirm` are trusted. */
   async confirm({ path: text, etag }: Request<"confirm">, { signal }: RequestContext): Promise<Reply<"confirm">> {
     const path = parsePath(text);
     const mount = this.#leadership.mountOf(path);
@@ -128,19 +128,19 @@ export class MountService {
     return text === undefined ? {} : { text };
   }
 
-  /** The mounts of other clusters that `path` shows are asked in turn, each for the way behind it. */
+  /** Forwards the check to each cluster that is mounted within `path`. */
   async checkChain(request: Request<"checkChain">, context: RequestContext): Promise<Reply<"checkChain">> {
     const leadership = this.#leadership;
     const chain = chainWith(request.passed, this.#self);
     for (const { path, mount } of leadership.mountsWithin(parsePath(request.path))) {
       if (!isClusterUri(mount.uri)) continue;
-      // Whoever asked must still hear of it.
+      // Leave time to reply to the caller.
       const timeoutMs = Math.min(chainTimeoutMs, context.remainingMs() * chainTimePart);
       try {
         const store = await this.#stores.of(mount);
         await store.checkChain?.(keyOf(mount, path), chain, { signal: context.signal, timeoutMs });
       } catch (error) {
-        // A cluster that does not answer passes nothing on, either; one that cannot be asked is too old to have such mounts.
+        // An unreachable cluster forwards nothing, and one without this method is too old to have cluster mounts.
         if (isChainError(error)) throw error;
       }
     }
@@ -158,14 +158,14 @@ export class MountService {
       force,
       ...stampOf(request, leadership.proposer.nowMs()),
     });
-    // What a store around it has at this name was hidden until now.
+    // The mount was hiding whatever the enclosing mount has at this path.
     const around = leadership.mountOf(path);
     if (around !== undefined) leadership.sync.refreshLater(path, around);
     this.#onChanged();
     return {};
   }
 
-  /** The namespace refuses it, too: here it is said what would be lost. */
+  /** The namespace refuses this too; checking here lets the error say what would be lost. */
   #refuseLoss(path: Path): void {
     const mount = this.#leadership.mountOf(path);
     if (mount?.path !== path || !isWorkerStorage(mount)) return;
@@ -185,7 +185,7 @@ export class MountService {
   }
 }
 
-/** There is no store that they could be about. */
+/** Refuses options that only apply to mounts with an under store. */
 function refuseStoreOptions(options: Options): void {
   const [name] = Object.keys(options).filter((option) => !Object.hasOwn(storeOptions(options), option));
   if (name === undefined) return;

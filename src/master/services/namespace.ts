@@ -1,7 +1,7 @@
 /**
- * Changes and reads of the namespace over RPC. A change: its form is checked, what the under store has at its path is looked
- * up, the leader's time is stamped, it is proposed, and (under a mount) its intent is driven before the answer. `create` and
- * `stat` outside mounts are the hot paths: no await before the proposal, no object that is not needed.
+ * Namespace RPCs. For a change, the service validates the request, looks the path up in the under store, stamps the
+ * leader's time and proposes the command. Under a mount it also executes the intent before it replies. `create` and
+ * `stat` outside mounts are hot paths: no await before the proposal, and no needless allocation.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -20,11 +20,11 @@ import type { BlockMap } from "../workers/block-map.ts";
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-/** Its last fields are set when it has them. */
-type CreateUnderWay = Omit<Create, "origin" | "requestId"> & { origin?: Origin; requestId?: string };
+/** A `Create` whose optional fields are assigned after construction. */
+type CreateDraft = Omit<Create, "origin" | "requestId"> & { origin?: Origin; requestId?: string };
 
 const listPageRows = 500;
-/** Of new inodes, when a request does not say. */
+/** Default modes of new inodes. */
 const fileMode = 0o644;
 const directoryMode = 0o755;
 const noAttributes = Object.freeze({});
@@ -34,7 +34,7 @@ export type NamespaceServiceDependencies = {
   readonly leadership: Leadership;
   readonly blockMap: BlockMap;
   readonly blockSizeBytes: number;
-  /** After inodes have gone or were pinned: workers are told. */
+  /** Called after a pin change or a removal, to notify the workers. */
   readonly onPinned: (path: Path, pinned: boolean) => void;
   readonly onRemoved: () => void;
 };
@@ -81,20 +81,20 @@ export class NamespaceService {
         ...(digest === undefined ? {} : { digest }),
         ...stampOf(request, proposer.nowMs()),
       });
-      // Another write began meanwhile, and its bytes may have reached the store after these.
-      if (!isAlone) await this.#lookAtStore(inodeId).catch(() => {});
+      // A concurrent write may have reached the store after this one.
+      if (!isAlone) await this.#refreshFromStore(inodeId).catch(() => {});
       return { inodeId, version: done.version, contentVersion };
     } catch (error) {
       if (!isHeadpondError(error, "version-mismatch")) throw error;
-      // A later write has taken its place. But what the store was given last is what it has.
-      const present = await this.#lookAtStore(inodeId).catch(() => undefined);
+      // A later write superseded this one, but the store may still have received this one last.
+      const present = await this.#refreshFromStore(inodeId).catch(() => undefined);
       if (present?.etag !== etag) throw error;
       return refOf(present);
     }
   }
 
-  /** Of two writes at once the masters cannot tell whose bytes came last: the store can. */
-  async #lookAtStore(inodeId: InodeId): Promise<FileStatus | undefined> {
+  /** Only the under store knows which of two concurrent writes arrived last. */
+  async #refreshFromStore(inodeId: InodeId): Promise<FileStatus | undefined> {
     const { namespace, sync } = this.#leadership;
     const path = namespace.get(inodeId)?.path as Path | undefined;
     const mount = path === undefined ? undefined : this.#leadership.mountOf(path);
@@ -102,7 +102,7 @@ export class NamespaceService {
     return namespace.get(inodeId);
   }
 
-  /** A writer whose bytes did not get anywhere gives its intent up, so that nobody has to wait until it is old. */
+  /** Ends the intent of a failed write, so that other writers need not wait for it to expire. */
   async abandon(request: Request<"abandon">): Promise<Reply<"abandon">> {
     const { namespace, proposer } = this.#leadership;
     const { inodeId, contentVersion } = request;
@@ -149,7 +149,7 @@ export class NamespaceService {
     const mount = leadership.mountOf(path);
     if (mount !== undefined) {
       await leadership.sync.beforeRead(path, mount, status);
-      // Whether a directory is empty is only known once it was listed.
+      // A directory is only known to be empty after it has been listed.
       if (request.recursive !== true && leadership.namespace.find(path)?.kind === "directory") {
         await leadership.sync.beforeList(path, mount);
       }
@@ -239,7 +239,8 @@ export class NamespaceService {
     const path = parsePath(request.path);
     await leadership.beforeChange(path);
     const { min, max } = request;
-    if (min > max) throw new HeadpondError("invalid", `${path}: at least ${min} replicas are more than at most ${max}`);
+    if (min > max)
+      throw new HeadpondError("invalid", `${path}: the minimum replica count (${min}) exceeds the maximum (${max})`);
     const done = await leadership.proposer.propose({
       kind: "replicas",
       path,
@@ -271,7 +272,7 @@ export class NamespaceService {
       yield { entries: [this.#withCached(status)] };
       return;
     }
-    // Nothing may come between the last look at a mount and the first page: a root that it has just moved to is empty.
+    // No await between the last mount check and the first page: a root that has just been switched is still empty.
     for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path); ) {
       roots = leadership.rootsWithin(path);
       if (request.recursive === true) await this.#syncTree(path, context.signal);
@@ -326,22 +327,22 @@ export class NamespaceService {
         `${path} is under no mount, and no mount is below it: there is nothing to sync`,
       );
     }
-    const sum = { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0 };
+    const totals = { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0 };
     for (const each of mounts) {
-      let last = { ...sum, done: false };
+      let last = { ...totals, done: false };
       for await (const progress of leadership.sync.sync(each.path, each.mount, recursive, context.signal)) {
-        last = { ...addUp(sum, progress), done: false };
+        last = { ...addUp(totals, progress), done: false };
         yield last;
       }
-      Object.assign(sum, last);
+      Object.assign(totals, last);
     }
-    yield { ...pick(sum), done: true };
+    yield { ...pick(totals), done: true };
   }
 
-  /** One object of one shape: the spread of a stamp into it made three quarters of a kilobyte of garbage a create. */
+  /** Builds the command without a spread, which would allocate about 750 bytes of garbage per create. */
   #createCommand(request: Request<"create">, path: Path): Create {
     const { origin, requestId } = request;
-    const command: CreateUnderWay = {
+    const command: CreateDraft = {
       kind: "create",
       timeMs: this.#leadership.proposer.nowMs(),
       path,
@@ -374,7 +375,7 @@ export class NamespaceService {
       const hasNoStore = mountId !== undefined && isWorkerStorage(leadership.mountById(mountId));
       return hasNoStore && reply.target !== undefined ? { ...reply, target: { ...reply.target, hasNoStore } } : reply;
     }
-    // An empty file under a mount: nobody else will write it.
+    // No client uploads an empty file, so the master writes it to the under store.
     const info = await this.#leadership.intents.writeEmpty(intentId, context.remainingMs());
     const completed = await leadership.proposer.propose({
       kind: "complete",
@@ -434,7 +435,7 @@ export class NamespaceService {
     if (mount !== undefined) await this.#leadership.beforeList(path, mount, signal);
   }
 
-  /** Directories that were never listed are, before their children are shown. Of trees with mounts only the leader knows. */
+  /** Lists directories that were never listed. Only the leader can do this for trees with mounts. */
   async #syncTree(path: Path, signal: AbortSignal): Promise<void> {
     const leadership = this.#leadership;
     const mounts = leadership.mountsWithin(path);
@@ -448,8 +449,8 @@ export class NamespaceService {
   }
 
   /**
-   * With the version that the change itself made: others may have changed the inode since, and who was told their version could
-   * undo their change with `ifVersion`. Only a change that waited for its under store made its last version later.
+   * Returns the version that this change produced. With a later version, the client could undo another client's change
+   * through `ifVersion`. Only a change that waited for its under store produces its final version later.
    */
   #refOf({ inodeId, version, intentId }: InodeDone): InodeRef {
     const status = this.#leadership.namespace.get(inodeId);
@@ -475,9 +476,16 @@ function refOf({ inodeId, version, contentVersion }: FileStatus): InodeRef {
   return { inodeId, version, contentVersion };
 }
 
-type Sum = { directories: number; files: number; added: number; changed: number; removed: number; skipped: number };
+type SyncTotals = {
+  directories: number;
+  files: number;
+  added: number;
+  changed: number;
+  removed: number;
+  skipped: number;
+};
 
-function addUp(a: Sum, b: Sum): Sum {
+function addUp(a: SyncTotals, b: SyncTotals): SyncTotals {
   return {
     directories: a.directories + b.directories,
     files: a.files + b.files,
@@ -488,6 +496,6 @@ function addUp(a: Sum, b: Sum): Sum {
   };
 }
 
-function pick({ directories, files, added, changed, removed, skipped }: Sum): Sum {
+function pick({ directories, files, added, changed, removed, skipped }: SyncTotals): SyncTotals {
   return { directories, files, added, changed, removed, skipped };
 }

@@ -1,6 +1,5 @@
 /**
- * Looks at the table of prices and changes it. The leader makes one change after the other, each on what the one before left: two people
- * who set different links at once keep both.
+ * Reads and changes the price table. The leader serializes changes, so concurrent edits of different links both apply.
  */
 
 import { checkDollarsPerGb, parseLocationPattern } from "../../base/egress/price-input.ts";
@@ -35,7 +34,7 @@ export class PriceService {
     return this.#state();
   }
 
-  /** Repeating it changes nothing more. Throws `invalid`, and `version-mismatch` when `ifVersion` is not the table's. */
+  /** Idempotent. Throws `invalid`, or `version-mismatch` if `ifVersion` is not the table's version. */
   async change(request: Request<"changePrices">): Promise<Reply<"changePrices">> {
     const { leadership, book } = this.#deps;
     const change = checked(request);
@@ -46,7 +45,7 @@ export class PriceService {
       if (change.ifVersion !== undefined && change.ifVersion !== table.version) {
         throw new HeadpondError(
           "version-mismatch",
-          `somebody has changed the prices meanwhile: they have version ${table.version}, not ${change.ifVersion}`,
+          `the prices were changed concurrently: they have version ${table.version}, not ${change.ifVersion}`,
           { details: { version: table.version } },
         );
       }
@@ -74,7 +73,7 @@ export class PriceService {
   }
 }
 
-/** Patterns as `Prices` reads them, whoever has written them. Throws `invalid`. */
+/** Validates a change and normalizes its patterns. Throws `invalid`. */
 function checked({
   set = [],
   remove = [],

@@ -1,6 +1,7 @@
 /**
- * The keys that seal secrets, as whoever changes them asks each master (docs/security.md): who has which; a new one; the keys of one master for another, packed so that
- * nobody between them can read them; and the secrets of all mounts, access keys and webhooks sealed anew. Each step may be repeated.
+ * Steps of a secret key rotation (docs/security.md): report keys, generate one, transfer wrapped keys between masters
+ * so that the client cannot read them, and re-encrypt the secrets of mounts, access keys and webhooks. Every step can
+ * be repeated.
  */
 
 import { keyOfSealed } from "../../base/auth/sealed.ts";
@@ -14,7 +15,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { FeatureLevels } from "../state/feature-levels.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 
-/** Of one command. */
+/** Access keys per command. */
 const accessKeysAtOnce = 500;
 
 export type SecretServiceDependencies = {
@@ -29,7 +30,7 @@ export class SecretService {
   readonly #deps: SecretServiceDependencies;
   readonly #receiver = new Receiver();
 
-  /** The first key of all, until it is used: in the file it would seal at once, before other masters have it. */
+  /** The cluster's first key, until `use`. In the key file it would be active before other masters have it. */
   #first: SecretKey | undefined;
 
   constructor(dependencies: SecretServiceDependencies) {
@@ -66,7 +67,7 @@ export class SecretService {
         await this.#seal(signal);
         return this.#report();
       case "forget":
-        // What others have sealed anew is known here, too.
+        // Catch up with re-encryption that the leader has committed.
         await this.#deps.leadership.barrier({});
         this.#checkSealed();
         await keys.replace([this.#key(id)]);
@@ -106,13 +107,13 @@ export class SecretService {
     };
   }
 
-  /** Those of S3 clients, whose secrets are needed to check what they sign. */
+  /** S3 access keys. Their secrets are stored because signatures cannot be verified without them. */
   #accessKeys(): { readonly id: string; readonly sealed: string }[] {
     const { credentials } = this.#deps.leadership.namespace.policy;
     return [...credentials.values()].flatMap(({ id, sealed }) => (sealed === undefined ? [] : [{ id, sealed }]));
   }
 
-  /** What is sealed by a key that is forgotten is lost. */
+  /** Deleting a key that is still in use would lose the secrets that it encrypts. */
   #checkSealed(): void {
     const { sealedByOthers, accessKeysByOthers = 0, hooksByOthers = 0 } = this.#report();
     if (sealedByOthers + accessKeysByOthers + hooksByOthers === 0) return;
@@ -138,7 +139,7 @@ export class SecretService {
         if (!isHeadpondError(error, "not-found")) throw error;
       });
     }
-    // Nobody replaces one meanwhile, or his new secret would be overwritten by the old one.
+    // Exclusive, so that a concurrently replaced secret is not overwritten with the old one.
     await leadership.proposer.alone(async (propose) => {
       const old = this.#accessKeys().filter(({ sealed }) => keyOfSealed(sealed) !== keys.id);
       for (let at = 0; at < old.length; at += accessKeysAtOnce) {

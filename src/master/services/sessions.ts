@@ -1,4 +1,4 @@
-/** Sessions of clients: opened, renewed and closed by journaled commands, so that any leader knows them. */
+/** Client sessions. Opening, renewing and closing are journaled, so every new leader knows them. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";

@@ -1,4 +1,4 @@
-/** What masters say about themselves, their journal and the cluster. */
+/** Status RPCs: the cluster, the journal and this master. */
 
 import { isLoopback } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";

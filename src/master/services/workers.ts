@@ -1,4 +1,4 @@
-/** What workers tell a master and ask of it. Every master listens, leader or not; what to do they hear from `master/leader/worker-orders.ts`. */
+/** RPCs that workers call. Standbys accept reports too. Orders to workers are in `master/leader/worker-orders.ts`. */
 
 import { parseAddress } from "../../base/address.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
