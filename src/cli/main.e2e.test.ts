@@ -313,7 +313,7 @@ test("a worker that cannot start says why and ends", { timeout: 60_000 }, async 
     await writeFile(join(directory, "worker.yaml"), `worker: { dirs: [{ path: ${cache}, capacity: 1GiB }] }`);
     const { code, stderr } = await runCli(["worker", "--config", "worker.yaml"], directory);
     assert.equal(code, 4);
-    assert.match(stderr, /no cache directory is usable: .*cache: failed \(ENOTDIR\).*mend it, or name another one/);
+    assert.match(stderr, /no cache directory is usable: .*cache: failed \(ENOTDIR\).*repair it, or set another one/);
   } finally {
     await rm(directory, { recursive: true, force: true });
   }

@@ -9,7 +9,7 @@ import type { WorkerReport, WorkerStatus } from "./status.ts";
 export type WorkerAdminOptions = {
   readonly metrics: Metrics;
   readonly status: Pick<WorkerStatus, "report">;
-  /** Throws for who may not see the status: it names files. Absent: everybody may. */
+  /** Throws if the client may not see the status, which names files. Absent: open to all. */
   readonly admits?: ((request: HttpRequest) => Promise<void>) | undefined;
 };
 
@@ -26,7 +26,7 @@ export class WorkerAdmin {
 
   async serve(request: HttpRequest, response: HttpResponse): Promise<void> {
     if (request.method !== "GET" && request.method !== "HEAD") {
-      throw new HeadpondError("unsupported", `${request.method} ${request.path}: this port is only read`);
+      throw new HeadpondError("unsupported", `${request.method} ${request.path}: this port is read-only`);
     }
     switch (request.path) {
       case "/healthz":
@@ -46,12 +46,12 @@ export class WorkerAdmin {
   }
 }
 
-/** Why nothing can be served; undefined: something can. */
+/** The reason why the worker cannot serve anything, if any. */
 function unreadiness({ capacityBytes, problems, masters, files }: WorkerReport): string | undefined {
   if (capacityBytes === 0) return `no cache directory is in service: ${problems.join("; ")}`;
   if (files === 0 && !masters.some((master) => master.attached)) {
     const reasons = masters.map(({ name, problem = "no answer yet" }) => `${name}: ${problem}`);
-    return `nothing is held and not attached to any master (${reasons.join("; ")})`;
+    return `the cache is empty and the worker is not attached to any master (${reasons.join("; ")})`;
   }
   return undefined;
 }

@@ -1,6 +1,6 @@
 /**
- * Which part of a worker is its limit while bytes move: the one to make faster if loads are to be. Looks once a second, and names what has been full in most
- * of the last looks. Nothing is a limit of a worker that has little to do.
+ * Identifies the resource that limits a worker's throughput. Samples once a second and names the resource that was
+ * saturated in most recent samples. A mostly idle worker has no bottleneck.
  */
 
 import type { WorkerLimit } from "../base/cluster.ts";
@@ -10,23 +10,23 @@ import type { MachineLoad } from "../io/system/machine-load.ts";
 export type BottleneckOptions = {
   readonly clock: Clock;
   readonly machine: { read(): MachineLoad };
-  /** Of everything that comes in and goes out. */
+  /** Total bytes received and sent. */
   readonly movedBytes: () => number;
-  /** Blocks wait for their turn to be written. */
+  /** Blocks are queued for writing. */
   readonly waitsForDisk: () => boolean;
-  /** Blocks are on their way from under stores. */
+  /** Blocks are being read from under stores. */
   readonly readsOrigin: () => boolean;
 };
 
-const lookMs = 900;
-const looksKept = 5;
+const sampleMs = 900;
+const samplesMax = 5;
 const busyBytesPerSecond = 1e6;
-/** From so much of it on, a part is full: the rest is lost between its turns. */
+/** A resource counts as saturated from this utilization on; the rest is lost to scheduling. */
 const fullShare = 0.85;
 
 export class Bottleneck {
   readonly #options: BottleneckOptions;
-  readonly #looks: (WorkerLimit | undefined)[] = [];
+  readonly #samples: (WorkerLimit | undefined)[] = [];
   #atMs: number;
   #movedBytes = 0;
 
@@ -35,17 +35,17 @@ export class Bottleneck {
     this.#atMs = options.clock.monotonicMs();
   }
 
-  /** Undefined: it has little to do, or no part is full. */
+  /** Undefined if the worker is mostly idle or nothing is saturated. */
   limit(): WorkerLimit | undefined {
     const nowMs = this.#options.clock.monotonicMs();
-    if (nowMs - this.#atMs >= lookMs) this.#looks.push(this.#look(nowMs));
-    if (this.#looks.length > looksKept) this.#looks.shift();
-    const last = this.#looks.at(-1);
-    const count = this.#looks.filter((look) => look === last).length;
-    return count > this.#looks.length / 2 ? last : undefined;
+    if (nowMs - this.#atMs >= sampleMs) this.#samples.push(this.#sample(nowMs));
+    if (this.#samples.length > samplesMax) this.#samples.shift();
+    const last = this.#samples.at(-1);
+    const count = this.#samples.filter((sample) => sample === last).length;
+    return count > this.#samples.length / 2 ? last : undefined;
   }
 
-  #look(nowMs: number): WorkerLimit | undefined {
+  #sample(nowMs: number): WorkerLimit | undefined {
     const { machine, movedBytes, waitsForDisk, readsOrigin } = this.#options;
     const { thread, processors, card } = machine.read();
     const bytes = movedBytes();

@@ -34,30 +34,30 @@ export type WorkerLimits = {
   readonly allowances: AllowanceLimits;
   readonly egressReports: ReporterLimits;
   readonly written: WrittenVersionsLimits;
-  /** So long after its end a file that is nowhere else waits for those that copy it before one more is asked. */
+  /** How long a finished `workers://` write waits for its replicas before it asks one more worker. */
   readonly keepHelpAfterMs: number;
   readonly scrub: ScrubLimits;
   readonly files: ModelFilesLimits;
   /** Of the data port. */
   readonly http: Partial<HttpLimits>;
-  /** Stored blocks that stay in memory beside those on their way, so that who waited for them need not read the disk. */
+  /** Stored blocks that stay in memory, so that the readers that waited for them need no disk read. */
   readonly warmBlocksMax: number;
-  /** Blocks beyond all those that readers have got and a slow disk has not: their memory is taken when it is needed, and given back. */
+  /** Extra blocks that readers have received but a slow disk has not yet written. Allocated on demand. */
   readonly surgeBlocksMax: number;
-  /** Blocks that readers and peers may be sent from without a copy, at once: what they hold up is not there for blocks on their way in. */
+  /** Blocks lent to sockets for zero-copy sends at once; their buffers are unavailable for fills. */
   readonly lentBlocksMax: number;
-  /** Pieces of all bodies on their way out, and the size of one; a stream that finds none uses 64 KiB of its own. */
+  /** Number and size of pooled send buffers. A stream that gets none allocates 64 KiB. */
   readonly piecesMax: number;
   readonly pieceBytes: number;
   /** Connections of the data port. */
   readonly connectionsMax: number;
   /** Connections to each other worker. */
   readonly peerConnectionsMax: number;
-  /** The same for questions, which are short. */
+  /** The same for control requests. */
   readonly peerControlConnectionsMax: number;
   readonly readerStreamsMax: number;
   readonly peerStreamsMax: number;
-  /** Whole files whose digests are computed at once, on as many threads. */
+  /** File digests computed concurrently, one thread each. */
   readonly digestThreadsMax: number;
   /** Objects written through at once. */
   readonly writesMax: number;

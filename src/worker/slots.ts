@@ -1,4 +1,4 @@
-/** A bounded number of things at once, with a queue in which a waiting reader comes before a load job. */
+/** A counting semaphore with a bounded priority queue, in which readers go before load jobs. */
 
 import { assert } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
@@ -39,7 +39,7 @@ export class Slots {
     return this.#waiters.size;
   }
 
-  /** From now on so many at once, 0 for none; what runs already goes on. */
+  /** 0 admits nothing. Work that is already running continues. */
   setLimit(limit: number): void {
     this.#limit = limit;
     while (this.#taken < this.#limit && this.#waiters.size > 0) {
@@ -48,12 +48,14 @@ export class Slots {
     }
   }
 
-  /** Nobody waits any more. */
   rejectWaiters(error: Error): void {
     for (const waiter of [...this.#waiters]) waiter.reject(error);
   }
 
-  /** Runs `work` as soon as there is a slot. `urgency` is asked whenever one is free: it may rise while we wait. Rejects with the signal's reason, or `overloaded` when the queue is full. */
+  /**
+   * Runs `work` when a slot is free. `priority` is evaluated each time a slot frees up, since it may rise during the
+   * wait. Rejects with the signal's reason, or `overloaded` if the queue is full.
+   */
   async run<T>(priority: () => Priority, signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
     const give = await this.take(priority, signal);
     try {
@@ -63,7 +65,7 @@ export class Slots {
     }
   }
 
-  /** The same in two steps; resolves with what gives the slot back, once however often it is called. */
+  /** Like `run`, but resolves with an idempotent function that releases the slot. */
   async take(priority: () => Priority, signal: AbortSignal | undefined): Promise<() => void> {
     await this.#take(priority, signal);
     let given = false;

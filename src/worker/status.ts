@@ -1,4 +1,4 @@
-/** What a worker says about itself: to the masters that it is attached to, and at `/v1/status`. */
+/** The worker's status, as reported to the masters and at `/v1/status`. */
 
 import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
 import type { PriceView } from "../base/egress/prices.ts";
@@ -26,7 +26,7 @@ export type WorkerReport = CacheUsage & {
   readonly data: string;
   readonly http: string;
   readonly problems: readonly string[];
-  /** READY models that are there as ordinary files; absent: `worker.files` is off. */
+  /** READY models that are exported as ordinary files; absent if `worker.files` is off. */
   readonly shown?: readonly ShownModel[];
   readonly masters: readonly {
     readonly name: string;
@@ -51,7 +51,7 @@ export type WorkerStatusDependencies = {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
-  /** Where others reach it now. */
+  /** The currently advertised address. */
   readonly address: () => WorkerAddress;
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
@@ -68,10 +68,10 @@ export type WorkerStatusDependencies = {
   readonly bottleneck: Bottleneck | undefined;
 };
 
-/** Problems that one heartbeat names. */
-const problemsToldMax = 100;
-/** File versions on their way in that one heartbeat names. */
-const arrivingToldMax = 100;
+/** Problems per heartbeat. */
+const problemsReportedMax = 100;
+/** Incoming file versions per heartbeat. */
+const arrivingReportedMax = 100;
 
 export class WorkerStatus implements WorkerView {
   readonly id: WorkerId;
@@ -127,16 +127,16 @@ export class WorkerStatus implements WorkerView {
     return {
       usedBytes,
       capacityBytes,
-      // The leader knows what loads take.
+      // The leader accounts for the space of loads itself.
       keptBytes: cache.keptBytes((file) => loads.isLoading(file)),
       fileBytesMax: cache.fileBytesMax,
       originBytes: metrics.origin.totalBytes,
       originRate: metrics.origin.rate(),
       peerRate: metrics.peerIn.rate(),
-      problems: this.#problems().slice(0, problemsToldMax),
+      problems: this.#problems().slice(0, problemsReportedMax),
       ...(files === undefined ? {} : { shown: files.shown() }),
       ...(limit === undefined ? {} : { limit }),
-      ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingToldMax) }),
+      ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,
     };
   }
@@ -156,9 +156,9 @@ export class WorkerStatus implements WorkerView {
     if (written !== undefined) return holdingOf(written);
     const originBytes = metrics.originBytesOf(id);
     if (file === undefined || (file.heldBytes === 0 && file.blockCount > 0 && originBytes === 0)) return undefined;
-    // READY rests on it: bytes that may not be those of the under store are not the whole of anything.
+    // READY depends on this, so a file is not complete until its digest is verified.
     const complete = file.isComplete && !digests.isPending(file);
-    // Masters take all blocks of a complete file for held, and half a fleet may report at the same moment.
+    // A complete file needs no bitmap, which matters when half a fleet reports at once.
     const pinned = complete && file.isPinned ? { pinned: true } : {};
     return {
       id,

@@ -547,7 +547,7 @@ function tellOfCache(
     },
     onTouched: (file) => scrub.hurry(file),
     onEvicted: () => metrics.evicted(),
-    onForsaken: (id) => links.noteChange(id, { gone: true }),
+    onDiscarded: (id) => links.noteChange(id, { gone: true }),
     withdraw: () => links.reported(),
     isNowhereElse: (file) => isNowhereElse(file, stores),
   });

@@ -1,6 +1,6 @@
 /**
- * A worker: block cache, fetcher, data port and links to the masters. This file leads its life: it starts, obeys masters, and stops. It goes
- * on serving what it holds while no master can be reached, and finishes the fetches that run. wiring.ts makes the parts.
+ * The worker's life cycle: start, executing the masters' orders, and shutdown. Without a master, the worker keeps
+ * serving cached data and finishes running fetches. wiring.ts builds the components.
  */
 
 import { type Address, formatAddress } from "../base/address.ts";
@@ -27,7 +27,7 @@ import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
 export class Worker {
   readonly id: WorkerId;
   readonly cache: BlockCache;
-  /** READY models as files; undefined: they are not shown. */
+  /** Exports READY models as files; undefined if that is off. */
   readonly files: ModelFiles | undefined;
   readonly members: Members;
   readonly fetcher: Fetcher;
@@ -81,7 +81,7 @@ export class Worker {
     }
   }
 
-  /** Where the data port really listens. */
+  /** The bound address of the data port. */
   get dataAddress(): Address {
     return this.#dataAddress;
   }
@@ -109,18 +109,18 @@ export class Worker {
     return this.#parts.status.report();
   }
 
-  /** From now on READY models are shown as files, where that is wanted. */
+  /** Starts exporting READY models as files, if that is enabled. */
   showModels(catalogue: ModelCatalogue): void {
     const { links } = this.#parts;
     this.files?.start(catalogue, { reported: () => links.reported(), onShown: () => links.beat() });
   }
 
-  /** Attaches anew, because `address()` has changed: masters learn it when a worker attaches. */
+  /** Reattaches after `address()` has changed: masters learn the address on attach. */
   announce(): void {
     for (const link of this.#parts.links.all()) link.reattach();
   }
 
-  /** Finishes what readers wait for, within the limit `closeGraceMs`, then stops; what is held is made durable. */
+  /** Lets readers finish for up to `closeGraceMs`, then stops and makes the cache durable. */
   async close(): Promise<void> {
     const { links, scrub, loads, claims, server, http, fetcher, origins, digests, reports } = this.#parts;
     const { written, copies, bulk, control, stores, egress, egressReports } = this.#parts;
@@ -149,7 +149,7 @@ export class Worker {
     const { server, http, links, status, digests } = this.#parts;
     this.#dataAddress = await server.listen(this.#options.data);
     this.#httpAddress = await http.listen(this.#options.http);
-    this.#logger.info("the worker listens", {
+    this.#logger.info("the worker is listening", {
       data: formatAddress(this.#dataAddress),
       http: formatAddress(this.#httpAddress),
     });
@@ -184,7 +184,7 @@ export class Worker {
         return;
       case "free": {
         const bytes = await this.cache.free(order.versions);
-        this.#logger.info("freed by order", { versions: order.versions.length, bytes });
+        this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes });
         return;
       }
       case "pin":
@@ -198,7 +198,7 @@ export class Worker {
 
 type Opened = { readonly cache: BlockCache; readonly files: ModelFiles | undefined; readonly book: EgressStore };
 
-/** In the first cache directory that works. */
+/** Opens the egress store in the first working cache directory. */
 function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
   const directory = cache.directories.find(({ state }) => state !== "failed");
   const { path } = directory ?? (directories[0] as { path: string });
@@ -219,7 +219,7 @@ async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<
   return { cache, files };
 }
 
-/** The given one, or the one that is kept; kept from now on in all directories. */
+/** Prefers the configured id, then the stored one, and stores the result in all directories. */
 async function resolveId({ id, incarnation }: WorkerOptions, cache: BlockCache): Promise<WorkerId> {
   const kept = cache.directories.find((directory) => directory.identity.workerId !== undefined)?.identity.workerId;
   const chosen = id ?? kept ?? `worker-${incarnation.slice(0, 8)}`;

@@ -1,9 +1,8 @@
 /**
- * The blocks that this worker holds, over several cache directories. A file version lives whole in one of them; its
- * space is reserved before the first byte moves. What it holds is the truth for this worker: after a start it is what
- * recovery could trust.
+ * The worker's block cache, spread over several cache directories. A file version lives entirely in one directory, and
+ * its space is reserved before the first byte is written. After a restart the cache holds what recovery could verify.
  *
- * Leaves out: where bytes come from (`fetch/fetcher.ts`), who reads them (`serve/reader.ts`).
+ * Eviction is in space.ts, writes in progress in staging.ts, fetching in `fetch/` and reading in `serve/`.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -18,7 +17,7 @@ import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { emptyIndexState, type IndexState } from "./block-index.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";
 import { CachedFile, type FileChange, type MarkLimits } from "./cached-file.ts";
-import { bindDirectories, dropSuperseded, type KnowsContent, refusalOf, sortOut } from "./former-cluster.ts";
+import { bindDirectories, dropSuperseded, type KnowsContent, reconcile, refusalOf } from "./former-cluster.ts";
 import type { IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
 import { PassingFile } from "./passing-file.ts";
@@ -29,16 +28,16 @@ import { Staging, type StagingLimits } from "./staging.ts";
 
 export type BlockCacheLimits = MarkLimits &
   StagingLimits & {
-    /** Largest block of a file that is accepted; fill buffers have this size. */
+    /** Largest accepted block size; fill buffers have this size. */
     readonly blockSizeBytesMax: number;
-    /** Data files kept open though nobody reads them now. */
+    /** Data files that stay open without a reader. */
     readonly idleOpenFilesMax: number;
-    /** Files without room that are read through at once: each needs some blocks in memory. */
+    /** Concurrent pass-through reads of files that do not fit; each needs a few blocks in memory. */
     readonly passingFilesMax: number;
   };
 
 export const blockCacheLimits: BlockCacheLimits = {
-  // A sync makes a slow disk stop for some tenths of a second; a kill loses what was not marked, and it is fetched again.
+  // A sync stalls a slow disk for some tenths of a second. A kill loses unmarked blocks, which are fetched again.
   markBlocks: 256,
   markDelayMs: 2000,
   blockSizeBytesMax: 4 * 1024 * 1024,
@@ -50,51 +49,50 @@ export const blockCacheLimits: BlockCacheLimits = {
   writtenFilesMax: 256,
 };
 
-/** How often the room of the file systems is looked at. */
-const lookMs = 10_000;
+/** Interval between checks of the file systems' free space. */
+const spaceCheckMs = 10_000;
 
 export type BlockCacheOptions = {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly directories: readonly CacheDirectoryOptions[];
-  /** Of the caches in this process; absent: there is no other. */
+  /** Shared by all caches in this process; absent if this is the only one. */
   readonly room?: SharedRoom;
-  /** Where the repositories of the Hub are; the usual place, if absent. */
+  /** Mount path of the Hub repositories, if not the default. */
   readonly hubRoot?: Path | undefined;
-  /** Made when it is known what the cache holds, before anything is given up; absent: its files have no other names. */
+  /** Called after recovery and before any eviction; absent if cached files have no other hard links. */
   readonly openExports?: (cache: BlockCache) => Promise<CacheExports | undefined>;
   readonly limits?: Partial<BlockCacheLimits>;
 };
 
-/** `gone`: nothing of it is held any more. */
+/** `gone`: the version has left the cache entirely. */
 export type CacheChange = FileChange | { readonly gone: true };
 
 export type CacheEvents = {
-  /** Every change of what is held. */
   readonly onChange: (file: CachedFile, change: CacheChange) => void;
-  /** Every block that did not match its checksum. */
+  /** A block did not match its checksum. */
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
-  /** Somebody else has written into its data file: it may be damaged anywhere. */
+  /** Another process wrote to the data file, so any block may be damaged. */
   readonly onTouched: (file: CachedFile) => void;
   readonly onEvicted: (file: CachedFile) => void;
-  /** What was written as this version is not held, after all. */
-  readonly onForsaken: (id: FileVersionId) => void;
+  /** A staged write of this version was discarded. */
+  readonly onDiscarded: (id: FileVersionId) => void;
   /**
-   * These versions are not held any more as far as anybody is told, and their bytes are still there: resolves when whoever may have
-   * said that they are READY here has heard it, or cannot be waited for. Must not reject.
+   * Called after versions were reported as gone and before their bytes are deleted. Resolves when the masters, which
+   * may have called them READY here, have received the report or cannot be waited for. Must not reject.
    */
   readonly withdraw: (files: readonly CachedFile[]) => Promise<void>;
-  /** Whether the file has no store that would give it again, as far as is known. */
+  /** Whether the file is known to have no under store to fetch it from. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
 };
 
-const unheard: CacheEvents = {
+const noListener: CacheEvents = {
   onChange: () => {},
   onDamaged: () => {},
   onTouched: () => {},
   onEvicted: () => {},
-  onForsaken: () => {},
+  onDiscarded: () => {},
   withdraw: () => Promise.resolve(),
   isNowhereElse: () => false,
 };
@@ -112,24 +110,24 @@ export class BlockCache {
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #directories: readonly CacheDirectory[];
-  #events = unheard;
+  #events = noListener;
   readonly #files = new Map<FileVersionId, CachedFile>();
-  /** Directories with files of an earlier life, until a master has said that it is of their cluster. */
+  /** Directories with recovered files, until a master confirms that they belong to its cluster. */
   readonly #unclaimed = new Set<CacheDirectory>();
-  /** Of a former cluster, until it is known what its ids mean in this one: nobody gets them. */
-  #doubted: ReadonlySet<CachedFile> = new Set();
-  /** Open data files without users, in the order in which they fell idle. */
+  /** Files of a former cluster. They are not served until the masters confirm what their ids mean now. */
+  #unconfirmed: ReadonlySet<CachedFile> = new Set();
+  /** Open data files without users, longest idle first. */
   readonly #idle = new Set<CachedFile>();
-  /** To be freed, but still read. */
+  /** To be freed when the last reader leaves. */
   readonly #freedWhenIdle = new Set<CachedFile>();
-  /** Being read, but not kept. */
+  /** Pass-through files: being read, but not cached. */
   readonly #passing = new Map<FileVersionId, PassingFile>();
   readonly #space: CacheSpace;
   #exports: CacheExports | undefined;
   #usedBytes = 0;
-  #lookTimer: Timer | undefined;
+  #spaceCheckTimer: Timer | undefined;
   #isClosed = false;
-  /** Admissions, one after another: two must not be promised the same space. */
+  /** Serializes admissions and removals, so that no space is reserved twice. */
   readonly #admission = new Mutex();
 
   private constructor(options: BlockCacheOptions) {
@@ -139,8 +137,8 @@ export class BlockCache {
     const room = options.room ?? new SharedRoom(options.disk);
     this.#directories = options.directories.map((directory) => new CacheDirectory(directory, { ...options, room }));
     for (const directory of this.#directories) {
-      directory.onFailed = () => this.#takeOut(directory);
-      directory.onFull = () => this.#lookSoon(0);
+      directory.onFailed = () => this.#onDirectoryFailed(directory);
+      directory.onFull = () => this.#scheduleSpaceCheck(0);
     }
     this.#space = new CacheSpace({
       clock: options.clock,
@@ -162,8 +160,8 @@ export class BlockCache {
       space: this.#space,
       isCached: (id) => this.#files.has(id),
       add: (directory, state) => this.#addStaged(directory, state),
-      remove: (file) => this.#removeInTurn([file]),
-      onDiscarded: (id) => this.#events.onForsaken(id),
+      remove: (file) => this.#remove([file]),
+      onDiscarded: (id) => this.#events.onDiscarded(id),
     });
   }
 
@@ -174,15 +172,15 @@ export class BlockCache {
       for (const directory of cache.#directories) await directory.open();
       for (const directory of cache.#latestFirst()) {
         if (directory.state !== "failed") await cache.#recover(directory);
-        if (directory.state !== "failed") await directory.takeRoom();
+        if (directory.state !== "failed") await directory.joinSharedSpace();
       }
       cache.#exports = await options.openExports?.(cache);
       await cache.#space.shrinkToFit();
-      cache.#lookSoon(lookMs);
+      cache.#scheduleSpaceCheck(spaceCheckMs);
       if (cache.#directories.every((directory) => directory.state === "failed")) {
         throw new HeadpondError(
           "unavailable",
-          `no cache directory is usable: ${cache.problems().join("; ")}; mend it, or name another one in worker.dirs`,
+          `no cache directory is usable: ${cache.problems().join("; ")}; repair it, or set another one in worker.dirs`,
         );
       }
     } catch (error) {
@@ -192,31 +190,31 @@ export class BlockCache {
     return cache;
   }
 
-  /** One listener: it hears of everything from now on. */
+  /** Sets the cache's only listener. */
   listen(events: Partial<CacheEvents>): void {
-    this.#events = { ...unheard, ...events };
+    this.#events = { ...noListener, ...events };
   }
 
   get directories(): readonly CacheDirectory[] {
     return this.#directories;
   }
 
-  /** Clear states of trouble, for status and masters. */
+  /** For the status page and the masters. */
   problems(): readonly string[] {
     return this.#directories.flatMap((directory) => directory.problem ?? []);
   }
 
-  /** The version if anything is known of it here, also when it holds no block yet. */
+  /** Also returns a version that has no cached block yet. */
   get(id: FileVersionId): CachedFile | undefined {
     const file = this.#files.get(id);
-    return file === undefined || this.#doubted.has(file) ? undefined : file;
+    return file === undefined || this.#unconfirmed.has(file) ? undefined : file;
   }
 
   list(): IterableIterator<CachedFile> {
     return this.#files.values();
   }
 
-  /** Present bytes; capacity of the directories that are in service. */
+  /** Capacity and reservations count only the directories in service. */
   usage(): CacheUsage {
     const healthy = this.#directories.filter((directory) => directory.state !== "failed");
     return {
@@ -227,24 +225,21 @@ export class BlockCache {
     };
   }
 
-  /** No larger file fits: each lies whole in one directory. */
+  /** The largest file that fits, since a file cannot span directories. */
   get fileBytesMax(): number {
     const healthy = this.#directories.filter((directory) => directory.state !== "failed");
     return Math.max(0, ...healthy.map(({ capacityBytes }) => capacityBytes));
   }
 
-  /**
-   * Reserved for what no eviction may take as things are, what is `except`ed left out: nobody should count on that space. A moment old
-   * where it is costly.
-   */
+  /** Reserved space that eviction cannot free now; see `CacheSpace.unevictableBytes`. */
   keptBytes(except: (file: CachedFile) => boolean = () => false): number {
     return this.#space.unevictableBytes(except);
   }
 
   /**
-   * The version, with its whole size reserved: others are evicted if that is needed and enough. Throws `no-space`, or
-   * `version-mismatch` when the id names another content here. A caller that goes on using it calls `acquire` or `protect` in
-   * the same turn.
+   * Returns the version with its full size reserved, evicting others if that is necessary and sufficient. Throws
+   * `no-space`, or `version-mismatch` if the id is cached with different content. A caller that uses the file must call
+   * `acquire` or `protect` in the same event-loop tick.
    */
   async open(descriptor: FileDescriptor): Promise<CachedFile> {
     const known = this.#known(descriptor);
@@ -253,13 +248,13 @@ export class BlockCache {
     if (blockSizeBytes === 0 || blockSizeBytes % directAlignmentBytes !== 0) {
       throw new HeadpondError(
         "invalid",
-        `${descriptor.path}: blocks of ${blockSizeBytes} bytes are no multiple of 4096`,
+        `${descriptor.path}: the block size (${blockSizeBytes} bytes) is not a multiple of 4096`,
       );
     }
     if (blockSizeBytes > this.limits.blockSizeBytesMax) {
       throw new HeadpondError(
         "invalid",
-        `${descriptor.path}: blocks of ${blockSizeBytes} bytes, this worker takes ${this.limits.blockSizeBytesMax} at most`,
+        `${descriptor.path}: the block size (${blockSizeBytes} bytes) exceeds this worker's limit (${this.limits.blockSizeBytesMax})`,
       );
     }
     const file = await this.#admission.run(() => this.#known(descriptor) ?? this.#admit(descriptor));
@@ -267,7 +262,7 @@ export class BlockCache {
     return file;
   }
 
-  /** As `open`; when there is no room for it, one that is read through and not kept. Throws `no-space` when too many of those are read already. */
+  /** Like `open`, but falls back to a pass-through file. Throws `no-space` beyond `passingFilesMax` of those. */
   async openOrPass(descriptor: FileDescriptor): Promise<CachedFile> {
     try {
       return await this.open(descriptor);
@@ -287,7 +282,7 @@ export class BlockCache {
         },
       });
       this.#passing.set(descriptor.id, file);
-      this.#logger.info("there is no room for a file: it is read through, and not kept", {
+      this.#logger.info("no cache space for a file: serving it without caching", {
         id: descriptor.id,
         path: descriptor.path,
       });
@@ -296,8 +291,8 @@ export class BlockCache {
   }
 
   /**
-   * Drops versions by wish; those that are pinned or protected stay, and one that is read goes when its last reader has
-   * left. Returns the bytes that were dropped now.
+   * Frees versions on request. Pinned and protected ones stay; one that is being read is freed after its last reader.
+   * Returns the bytes freed immediately.
    */
   async free(ids: readonly FileVersionId[]): Promise<number> {
     const wanted = ids.flatMap((id) => this.#files.get(id) ?? []).filter((file) => !file.isPinned && !file.isProtected);
@@ -318,63 +313,64 @@ export class BlockCache {
       bytes += file.heldBytes;
       going.push(file);
     }
-    await this.#removeInTurn(going);
+    await this.#remove(going);
     return bytes;
   }
 
-  /** What was to be freed and was held elsewhere goes, if it no longer is. */
+  /** Retries the deferred frees of files that are no longer in use. */
   freeAgain(): void {
     const idle = [...this.#freedWhenIdle].filter((file) => !file.isOpen && !this.#exports?.isHeld(file.id));
-    // A disk that fails takes its directory out of service itself.
+    // A failing disk takes its directory out of service by itself.
     if (idle.length > 0) this.free(idle.map(({ id }) => id)).catch(() => {});
   }
 
-  /** It is wanted again: what was freed before, and is still read, stays. */
+  /** Cancels a deferred free. */
   revokeFree(file: CachedFile): void {
     this.#freedWhenIdle.delete(file);
   }
 
   /**
-   * Why this cache must not serve a cluster: file version ids mean something only within one, and it holds files of another. Undefined: it
-   * may, also one that was restored from its own. What it holds stays: a wrong address looks the same as a new cluster.
+   * The reason why the cache must not serve this cluster, if any: it holds files of another cluster, and version ids
+   * are only valid within one. A cluster restored from its own is accepted. The files are not deleted, because a wrong
+   * master address looks the same as a new cluster.
    */
   refusal(clusterId: string): string | undefined {
     const unclaimed = [...this.#unclaimed];
     return refusalOf({ clusterId, hasLeft: this.hasLeft(clusterId), unclaimed, files: this.#files });
   }
 
-  /** It belonged to that cluster before this was restored as another one. */
+  /** Whether the cache belonged to that cluster before a restore. */
   hasLeft(clusterId: string): boolean {
     return this.#directories.some((directory) => directory.hasLeft(clusterId));
   }
 
-  /** The cluster that its file version ids belong to; undefined: it serves none yet. */
+  /** The cluster that the cached version ids belong to; undefined until the cache is bound. */
   get clusterId(): string | undefined {
     return this.#directories.find(({ state }) => state !== "failed")?.identity.clusterId;
   }
 
   /**
-   * From now on it serves this cluster. If it holds files of one that this cluster was restored from, `knows` says which of them go on. Throws `invalid` when it must not
-   * serve it, and what `knows` throws; durable when it resolves.
+   * Durably binds the cache to the cluster. After a restore, `knows` decides which files of the former cluster stay.
+   * Throws `invalid` if the cache must not serve the cluster, and whatever `knows` throws.
    */
   async bindCluster(clusterId: string, knows: KnowsContent): Promise<void> {
     const refusal = this.refusal(clusterId);
     if (refusal !== undefined) throw new HeadpondError("invalid", refusal);
-    await this.#sortOut(clusterId, knows);
+    await this.#reconcile(clusterId, knows);
     await bindDirectories(this.#directories, clusterId);
-    this.#doubted = new Set();
+    this.#unconfirmed = new Set();
     this.#unclaimed.clear();
   }
 
-  /** Until it has succeeded nothing of them is given out: the same id may name another content now. */
-  async #sortOut(clusterId: string, knows: KnowsContent): Promise<void> {
+  /** Files of the former cluster are not served until this succeeds: their ids may now name different content. */
+  async #reconcile(clusterId: string, knows: KnowsContent): Promise<void> {
     const isFormer = ({ directory: { identity } }: CachedFile): boolean =>
       identity.clusterId !== undefined && identity.clusterId !== clusterId;
     const files = [...this.#files.values()].filter(isFormer);
     if (files.length === 0) return;
-    this.#doubted = new Set(files);
+    this.#unconfirmed = new Set(files);
     await this.#admission.run(async () => {
-      await sortOut(files, knows, {
+      await reconcile(files, knows, {
         logger: this.#logger,
         withdraw: async (unknown) => void (await this.#exports?.release(unknown, "evict")),
         drop: async (file) => {
@@ -387,10 +383,10 @@ export class BlockCache {
     });
   }
 
-  /** Everything present is made durable first. */
+  /** Makes all present blocks durable first. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    this.#lookTimer?.clear();
+    this.#spaceCheckTimer?.clear();
     await this.staging.close();
     await Promise.all([...this.#files.values()].map((file) => file.close()));
     await Promise.all(this.#directories.map((directory) => directory.close()));
@@ -399,8 +395,8 @@ export class BlockCache {
   #known(descriptor: FileDescriptor): CachedFile | undefined {
     const file = this.#files.get(descriptor.id);
     if (file === undefined) return undefined;
-    if (this.#doubted.has(file)) {
-      const why = `the masters were restored, and have not said yet what ${descriptor.id} means`;
+    if (this.#unconfirmed.has(file)) {
+      const why = `the masters were restored and have not yet confirmed version ${descriptor.id}`;
       throw new HeadpondError("unavailable", `${descriptor.path}: ${why}`);
     }
     const held = file.descriptor;
@@ -411,7 +407,7 @@ export class BlockCache {
     ) {
       throw new HeadpondError(
         "version-mismatch",
-        `${descriptor.path}: ${descriptor.id} is held with ${held.sizeBytes} bytes and etag ${held.etag}, not ${descriptor.sizeBytes} and ${descriptor.etag}`,
+        `${descriptor.path}: ${descriptor.id} is cached with ${held.sizeBytes} bytes and etag ${held.etag}, not ${descriptor.sizeBytes} and ${descriptor.etag}`,
       );
     }
     return file;
@@ -426,7 +422,7 @@ export class BlockCache {
 
   #addStaged(directory: CacheDirectory, state: IndexState): CachedFile {
     const file = this.#add(directory, state);
-    // The index of one that is whole says so, and tells of it.
+    // A complete file is reported when its index is written.
     const { durable } = state;
     for (let block = 0 as BlockIndex; block < durable.length && !durable.isFull; block++) {
       if (durable.has(block)) this.#events.onChange(file, { added: block });
@@ -438,19 +434,19 @@ export class BlockCache {
     for (const victim of victims) {
       this.#logger.info("evicted", { id: victim.id, path: victim.descriptor.path, bytes: victim.heldBytes });
     }
-    await this.#takeOff(this.#forget(victims));
+    await this.#withdrawAndErase(this.#forget(victims));
     for (const victim of victims) this.#events.onEvicted(victim);
   }
 
-  #lookSoon(delayMs: number): void {
-    this.#lookTimer?.clear();
+  #scheduleSpaceCheck(delayMs: number): void {
+    this.#spaceCheckTimer?.clear();
     if (this.#isClosed) return;
-    this.#lookTimer = this.#clock.timer(delayMs, () => {
-      const looked = Promise.all(this.#directories.map((directory) => directory.lookAround())).then(() =>
+    this.#spaceCheckTimer = this.#clock.timer(delayMs, () => {
+      const checked = Promise.all(this.#directories.map((directory) => directory.refreshCapacity())).then(() =>
         this.#admission.run(() => this.#space.shrinkToFit()),
       );
-      // A disk that fails takes its directory out of service; there is nobody else to tell.
-      looked.catch(() => {}).finally(() => this.#lookSoon(lookMs));
+      // A failing disk takes its directory out of service, so the error needs no other handling.
+      checked.catch(() => {}).finally(() => this.#scheduleSpaceCheck(spaceCheckMs));
     });
   }
 
@@ -469,7 +465,7 @@ export class BlockCache {
           this.#events.onChange(changed, change);
         },
         onDamaged: (changed, block) => {
-          this.#logger.error("a block on disk is damaged: dropped, to be fetched again", {
+          this.#logger.error("a block on disk is damaged: dropped, and will be fetched again", {
             id: changed.id,
             path: changed.descriptor.path,
             block,
@@ -478,7 +474,7 @@ export class BlockCache {
           this.#events.onDamaged(changed, block);
         },
         onTouched: (changed) => {
-          this.#logger.warn("somebody else has written into a cached file: all of it is compared again", {
+          this.#logger.warn("another process modified a cached file: verifying all of its blocks again", {
             id: changed.id,
             path: changed.descriptor.path,
             file: changed.dataPath,
@@ -488,8 +484,8 @@ export class BlockCache {
         isNowhereElse: (asked) => this.#events.isNowhereElse(asked),
         onUnusable: (lost, error) => {
           const { id, dataPath } = lost;
-          this.#logger.warn("a cached file was taken away from the worker: dropped", { id, file: dataPath, error });
-          this.#removeInTurn([lost]).catch(() => {});
+          this.#logger.warn("a cached file is no longer accessible: dropped", { id, file: dataPath, error });
+          this.#remove([lost]).catch(() => {});
         },
         onIdle: (idle) => this.#noteIdle(idle),
       },
@@ -508,11 +504,11 @@ export class BlockCache {
     directory.hold(bytes);
   }
 
-  /** Not held any more from this moment; off the disk among the admissions: none may find the old file under its name. */
-  #removeInTurn(files: readonly CachedFile[]): Promise<void> {
+  /** Forgets the files now and deletes them under the admission lock, so that no admission finds the old file. */
+  #remove(files: readonly CachedFile[]): Promise<void> {
     const forgotten = this.#forget(files);
     if (forgotten.length === 0) return Promise.resolve();
-    return this.#admission.run(() => this.#takeOff(forgotten));
+    return this.#admission.run(() => this.#withdrawAndErase(forgotten));
   }
 
   #forget(files: readonly CachedFile[]): readonly CachedFile[] {
@@ -522,13 +518,13 @@ export class BlockCache {
       this.#idle.delete(file);
       this.#freedWhenIdle.delete(file);
       this.#usedBytes -= file.heldBytes;
-      file.directory.letGo(file.heldBytes);
+      file.directory.noteDeleted(file.heldBytes);
       this.#events.onChange(file, { gone: true });
     }
     return held;
   }
 
-  async #takeOff(forgotten: readonly CachedFile[]): Promise<void> {
+  async #withdrawAndErase(forgotten: readonly CachedFile[]): Promise<void> {
     await this.#events.withdraw(forgotten);
     for (const file of forgotten) await this.#erase(file);
   }
@@ -542,8 +538,8 @@ export class BlockCache {
     file.directory.release(file.descriptor.sizeBytes);
   }
 
-  /** A directory has failed: its files are out of service, and masters hear of it. */
-  #takeOut(directory: CacheDirectory): void {
+  /** Takes the files of a failed directory out of service and reports them as gone. */
+  #onDirectoryFailed(directory: CacheDirectory): void {
     for (const file of [...this.#files.values()]) {
       if (file.directory !== directory) continue;
       this.#files.delete(file.id);
@@ -553,7 +549,7 @@ export class BlockCache {
     }
   }
 
-  /** A directory that was away while the masters were restored has files of the former cluster. */
+  /** Directories of the current cluster first: one that was offline during a restore has files of the former one. */
   #latestFirst(): readonly CacheDirectory[] {
     const isFormer = ({ identity: { clusterId } }: CacheDirectory): boolean =>
       clusterId !== undefined && this.#directories.some((other) => other.hasLeft(clusterId));
@@ -564,7 +560,7 @@ export class BlockCache {
     try {
       const { files, findings } = await recoverDirectory(directory);
       for (const finding of findings)
-        this.#logger.warn("recovery found something", { directory: directory.path, finding });
+        this.#logger.warn("cache recovery found a problem", { directory: directory.path, finding });
       let bytes = 0;
       for (const { state, indexEnd, place } of files) {
         const known = this.#files.get(state.descriptor.id);
@@ -573,10 +569,12 @@ export class BlockCache {
           continue;
         }
         if (known !== undefined) {
-          // An older release, which knows no packs, has brought it in once more.
+          // An older release without pack support has cached it a second time.
           if (place !== undefined) await place.free();
           else
-            this.#logger.warn("a version lies in two directories: the second is ignored", { id: state.descriptor.id });
+            this.#logger.warn("a version is in two cache directories: ignoring the second", {
+              id: state.descriptor.id,
+            });
           continue;
         }
         bytes += this.#add(directory, state, indexEnd, place).heldBytes;
@@ -595,23 +593,23 @@ export class BlockCache {
 
   #noteIdle(file: CachedFile): void {
     this.#idle.delete(file);
-    // Whoever asks for the other names looks at the file for it, and leaves it idle again: `freeAgain` has its own time.
+    // Checking a file's links opens it and leaves it idle again, so with exports only `freeAgain` frees files.
     if (this.#exports === undefined && this.#freedWhenIdle.delete(file) && !file.isPinned && !file.isProtected) {
       // `remove` takes the directory out of service itself when its disk fails.
-      this.#removeInTurn([file]).catch(() => {});
+      this.#remove([file]).catch(() => {});
       return;
     }
     this.#idle.add(file);
     for (const oldest of this.#idle) {
       if (this.#idle.size <= this.limits.idleOpenFilesMax) return;
       this.#idle.delete(oldest);
-      // A descriptor that cannot be closed is of no use to anybody; the disk's own trouble shows elsewhere.
+      // A failed close needs no handling: a disk fault also shows elsewhere.
       oldest.closeHandles().catch(() => {});
     }
   }
 }
 
-/** Another file with the same bytes has an etag of its own. What is held may be from before its digest was known. */
+/** Files with identical bytes have different etags. The cached descriptor may predate the digest. */
 function isSameDigest(held: FileDescriptor, { digest }: FileDescriptor): boolean {
   return digest?.algorithm === "sha256" && (held.digest === undefined || held.digest.value === digest.value);
 }

@@ -1,10 +1,9 @@
 /**
- * The index file of one cached file version: which blocks are durable, and their checksums. An append-only sequence of
- * records, each with a CRC that covers the CRC before it, so that a record which was flipped, cut, moved or brought over from another
- * index ends what is trusted (docs/formats/block-cache.md). Reading stops at the first record that is not whole: less
- * is trusted then, never more.
+ * Format of the index file of a cached file version, which lists the durable blocks and their checksums
+ * (docs/formats/block-cache.md). Records are only appended. Each CRC covers the previous one, so reading stops at the
+ * first record that is corrupt, truncated, moved or from another index: damage can only reduce what is trusted.
  *
- * Pure: bytes in, state out. When a record may be written (only after fdatasync of the data) is `cached-file.ts`'s business.
+ * Pure. cached-file.ts ensures that a record is written only after the data's fdatasync.
  */
 
 import { Compile } from "typebox/schema";
@@ -16,24 +15,23 @@ import { crc32 } from "../../io/hash/hash.ts";
 
 export const indexMagic = "HPBLKIX1";
 export const checksumBytes = 8;
-/** Longest payload of a record: blocks of a file of 4 TiB in 4 MiB blocks, in one record. */
+/** Largest record payload: fits all blocks of a 4 TiB file with 4 MiB blocks. */
 const recordBytesMax = 16 * 1024 * 1024;
-/** Blocks that one descriptor may have; bounds memory against a hostile or damaged descriptor. */
+/** Bounds the memory that a hostile or damaged descriptor can claim. */
 export const blocksPerFileMax = 1024 * 1024;
 
 const recordType = { header: 1, blocks: 2, dropped: 3, complete: 4, digestVerified: 5, pinned: 6, stale: 7 } as const;
 const checkDescriptor = Compile(FileDescriptor);
 
-/** All that an index says. */
 export type IndexState = {
   readonly descriptor: FileDescriptor;
   /** Blocks whose bytes were durable before their record was written. */
   readonly durable: BlockBitmap;
-  /** 8 bytes for each block, meaningful where `durable` has it. */
+  /** 8 bytes per block; valid for the blocks in `durable`. */
   readonly checksums: Uint8Array;
   digestVerified: boolean;
   pinned: boolean;
-  /** The under store no longer has this content: what is missing will never come. */
+  /** The under store no longer has this content, so missing blocks cannot be fetched. */
   stale: boolean;
 };
 
@@ -67,11 +65,11 @@ export function checksumOf(state: IndexState, block: BlockIndex): Uint8Array {
   return state.checksums.subarray(block * checksumBytes, (block + 1) * checksumBytes);
 }
 
-/** Writes records one after another; `chain` is the CRC of the last one. */
+/** Encodes consecutive records; `chain` is the CRC of the last one. */
 export class IndexEncoder {
   #chain: number;
 
-  /** `chain`: of the index that is continued; absent: a new one. */
+  /** Pass the `chain` of an existing index to append to it. */
   constructor(chain = crc32(indexMagic)) {
     this.#chain = chain;
   }
@@ -108,7 +106,7 @@ export class IndexEncoder {
     }
   }
 
-  /** A whole index that says `state` in the fewest records. */
+  /** Encodes `state` as a complete index with the fewest records. */
   whole(state: IndexState): Uint8Array {
     const header = this.#frame(recordType.header, Buffer.from(JSON.stringify(state.descriptor)));
     const parts: Uint8Array[] = [Buffer.from(indexMagic), header];
@@ -135,22 +133,22 @@ export class IndexEncoder {
   }
 }
 
-/** The length is covered too: a flipped one must not make a record out of two. */
+/** Covers the length too, so that a corrupt length cannot merge two records. */
 function chainedCrc(previous: number, length: Uint8Array, payload: Uint8Array): number {
   return crc32(payload, crc32(length, previous));
 }
 
 export type DecodedIndex = {
-  /** Absent: not even the header is whole, nothing can be trusted. */
+  /** Undefined if even the header is damaged. */
   readonly state: IndexState | undefined;
-  /** Bytes from the start that are whole records; an appender goes on there. */
+  /** Length of the valid prefix, where appending continues. */
   readonly validBytes: number;
   readonly chain: number;
   /** What is wrong, for the log. */
   readonly finding: string | undefined;
 };
 
-/** Whether it is an index of another format than this one. */
+/** Whether the bytes are an index of another format version. */
 export function isOtherFormat(bytes: Uint8Array): boolean {
   const magic = Buffer.from(bytes.subarray(0, indexMagic.length)).toString("latin1");
   return magic !== indexMagic && /^HPBLKIX[0-9A-Z]$/.test(magic);
@@ -167,7 +165,8 @@ export function decodeIndex(bytes: Uint8Array): DecodedIndex {
     chain,
     finding,
   });
-  if (buffer.subarray(0, position).toString("latin1") !== indexMagic) return stop("it does not begin as an index does");
+  if (buffer.subarray(0, position).toString("latin1") !== indexMagic)
+    return stop("it does not start with the index magic");
   while (position < buffer.length) {
     const rest = buffer.length - position;
     const at = `the record at byte ${position}`;
@@ -188,7 +187,7 @@ export function decodeIndex(bytes: Uint8Array): DecodedIndex {
   return stop(state === undefined ? "it has no header" : undefined);
 }
 
-/** The state after one record, or what is wrong with it. */
+/** Returns the state after the record, or a description of the defect. */
 function applyRecord(state: IndexState | undefined, payload: Buffer): IndexState | string {
   const type = payload.readUInt8(0);
   const body = payload.subarray(1);
@@ -199,7 +198,7 @@ function applyRecord(state: IndexState | undefined, payload: Buffer): IndexState
   if (state === undefined) return "records before the header";
   switch (type) {
     case recordType.blocks:
-      if (body.length % 12 !== 0) return `${body.length} bytes are no list of blocks`;
+      if (body.length % 12 !== 0) return `${body.length} bytes are not a list of blocks`;
       for (let at = 0; at < body.length; at += 12) {
         const block = body.readUInt32LE(at) as BlockIndex;
         if (block >= state.durable.length) return `block ${block} is not among ${state.durable.length}`;
@@ -208,7 +207,7 @@ function applyRecord(state: IndexState | undefined, payload: Buffer): IndexState
       }
       return state;
     case recordType.dropped:
-      if (body.length % 4 !== 0) return `${body.length} bytes are no list of blocks`;
+      if (body.length % 4 !== 0) return `${body.length} bytes are not a list of blocks`;
       for (let at = 0; at < body.length; at += 4) state.durable.delete(body.readUInt32LE(at) as BlockIndex);
       state.digestVerified = false;
       return state;
@@ -232,7 +231,7 @@ function applyRecord(state: IndexState | undefined, payload: Buffer): IndexState
 function parseHeader(body: Buffer): IndexState | string {
   try {
     const descriptor: unknown = JSON.parse(body.toString("utf8"));
-    if (!checkDescriptor.Check(descriptor)) return "its header is no file descriptor";
+    if (!checkDescriptor.Check(descriptor)) return "its header is not a file descriptor";
     return emptyIndexState(descriptor);
   } catch (error) {
     return `its header cannot be read: ${error instanceof Error ? error.message : String(error)}`;

@@ -1,4 +1,6 @@
-/** Pairs of buffers for files that must be taken: whoever finds none waits for his turn, instead of going without. */
+/**
+ * Pool of buffer pairs for writes that must be stored: when it is empty, callers wait instead of skipping the cache.
+ */
 
 import { present } from "../../base/assert.ts";
 import { BufferPool, type BufferPoolOptions } from "../../io/system/aligned-buffer.ts";
@@ -6,7 +8,7 @@ import { Slots } from "../slots.ts";
 
 export type BufferPair = {
   readonly buffers: readonly [Buffer, Buffer];
-  /** Takes each of them back, once. */
+  /** Each buffer must be returned here exactly once. */
   readonly pool: Pick<BufferPool, "give">;
 };
 
@@ -16,18 +18,18 @@ export class BufferPairs {
 
   constructor({ pairs, ...options }: Omit<BufferPoolOptions, "countMax"> & { readonly pairs: number }) {
     this.#pool = new BufferPool({ ...options, countMax: 2 * pairs });
-    this.#turns = new Slots({ name: "files that are written and kept", limit: pairs });
+    this.#turns = new Slots({ name: "write slots for workers:// files", limit: pairs });
   }
 
   /** Rejects with the signal's reason, or `overloaded`. */
   async take(signal: AbortSignal | undefined): Promise<BufferPair> {
-    const endTurn = await this.#turns.take(() => 0, signal);
+    const releaseSlot = await this.#turns.take(() => 0, signal);
     const buffers = [present(this.#pool.tryTake(), "a buffer"), present(this.#pool.tryTake(), "another one")] as const;
     let left = buffers.length;
     const give = (buffer: Buffer): void => {
       this.#pool.give(buffer);
       left--;
-      if (left === 0) endTurn();
+      if (left === 0) releaseSlot();
     };
     return { buffers, pool: { give } };
   }

@@ -1,9 +1,10 @@
 /**
- * One cache directory: a capacity, a lock, an identity, and a state. `failed`: its disk let us down; its files are out of
- * service and nothing new goes there, but the worker lives on. `full`: the file system said so before the capacity was used up;
- * fills stop until it has room again, reads do not. How much it may hold changes with what others write there (shared-room.ts).
+ * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error) its files are out
+ * of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below the capacity) fills
+ * stop until there is space again, and reads continue. The capacity follows the free space (shared-room.ts).
  *
- * Layout: `headpond-cache.json` (identity), `lock`, `versions/<fileVersionId>.data` and `.index`, `packs/<number>.pack` (packs.ts).
+ * Layout: `headpond-cache.json` (identity), `lock`, `versions/<fileVersionId>.data` and `.index`,
+ * `packs/<number>.pack`.
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
@@ -15,32 +16,32 @@ import type { Logger } from "../../io/logger.ts";
 import { Packs } from "./packs.ts";
 import { SharedRoom, type Tenant } from "./shared-room.ts";
 
-/** After the file system was full, it is looked at again this much later, and fills go on once it has room. */
+/** Interval at which a full file system is checked for free space. */
 const fullRetryMs = 5000;
-/** Room for a few blocks: with less, fills would stop again at once. */
+/** Free space needed to resume fills; with less they would stop again at once. */
 const fullFreeBytes = 16 * MiB;
-/** With less than this of what it was given, an operator should know. */
+/** Below this fraction of the configured capacity, the directory reports a problem. */
 const shortShare = 0.9;
-/** Reads that fail before the disk counts as failed; one that fails costs only its block. */
+/** Read errors before the disk counts as failed. A single error only costs its block. */
 const readErrorsMax = 3;
 
 export type CacheIdentity = {
   readonly format: 1;
   readonly workerId?: string;
-  /** File version ids mean something only within one cluster. */
+  /** File version ids are only valid within one cluster. */
   readonly clusterId?: string;
-  /** Clusters that it belonged to before they were restored as another one: it never goes back. */
+  /** Clusters that it belonged to before a restore; it never rejoins them. */
   readonly formerClusterIds?: readonly string[];
 };
 
 export type CacheDirectoryState = "healthy" | "full" | "failed";
 
-/** Without a capacity it takes its share of what there is. */
+/** Without a capacity, the directory gets a share of the file system's free space. */
 export type CacheDirectoryOptions = { readonly path: string; readonly capacityBytes?: number | undefined };
 
 export type CacheDirectoryDependencies = {
   readonly disk: Disk;
-  /** Of all caches in the process; absent: there is no other. */
+  /** Shared by all caches in the process; absent if this is the only one. */
   readonly room?: SharedRoom;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -66,12 +67,12 @@ export class CacheDirectory implements Tenant {
   #excessBytes = 0;
   #reservedBytes = 0;
   #heldBytes = 0;
-  /** Given up since the last look at the room, and between that and the one before. */
+  /** Bytes released since the last space check, and in the interval before it. */
   #left: readonly [number, number] = [0, 0];
   #failure: string | undefined;
-  /** The flush of names that runs, or ran last; never rejects. */
+  /** The running or latest directory sync; never rejects. */
   #syncing: Promise<unknown> = Promise.resolve();
-  /** The one that begins then. */
+  /** The sync queued behind it. */
   #nextSync: Promise<void> | undefined;
   /** Set while the file system is full. */
   #full: Timer | undefined;
@@ -97,7 +98,7 @@ export class CacheDirectory implements Tenant {
     this.#logger = logger.child({ directory: options.path });
   }
 
-  /** Where files lie that restored masters did not know (`former-cluster.ts`): for people, who take them away. */
+  /** Holds files that restored masters did not know (former-cluster.ts), until an operator removes them. */
   get setAsidePath(): string {
     return `${this.path}/set-aside`;
   }
@@ -115,7 +116,6 @@ export class CacheDirectory implements Tenant {
     return this.#full === undefined ? "healthy" : "full";
   }
 
-  /** What an operator should know; undefined: nothing. */
   get problem(): string | undefined {
     if (this.#failure !== undefined) return `${this.path}: ${this.#failure}; its files are out of service`;
     if (this.state === "full") return `${this.path}: no space, fills stopped`;
@@ -124,20 +124,20 @@ export class CacheDirectory implements Tenant {
       return this.#hasSetAside ? aside : undefined;
     }
     const capacity = this.givenBytes === undefined ? "the cache" : `a capacity of ${formatBytes(this.givenBytes)}`;
-    return `${this.path}: the file system has room for ${formatBytes(this.#capacityBytes)} of ${capacity}: others fill it, or it is smaller`;
+    return `${this.path}: the file system has room for ${formatBytes(this.#capacityBytes)} of ${capacity}: other programs fill it, or it is too small`;
   }
 
-  /** Much less than it was given; a little is always kept free. */
+  /** Well below the configured capacity; the reserve alone does not count. */
   get #isShort(): boolean {
     return this.givenBytes !== undefined && this.#capacityBytes < this.givenBytes * shortShare;
   }
 
-  /** What it may hold as things are: never more than it was given, nor than there is. */
+  /** The lesser of the configured capacity and the available space. */
   get capacityBytes(): number {
     return this.#capacityBytes;
   }
 
-  /** What it holds beyond that and is to give up. */
+  /** Bytes above the capacity that must be evicted. */
   get excessBytes(): number {
     return this.#excessBytes;
   }
@@ -146,7 +146,7 @@ export class CacheDirectory implements Tenant {
     return this.#heldBytes + this.#left[0] + this.#left[1];
   }
 
-  /** Space promised to file versions, whether their bytes are there yet or not. */
+  /** Space reserved for file versions, written or not. */
   get reservedBytes(): number {
     return this.#reservedBytes;
   }
@@ -155,29 +155,29 @@ export class CacheDirectory implements Tenant {
     return Math.max(0, this.capacityBytes - this.#reservedBytes);
   }
 
-  /** What has to go before so many bytes more may be promised. */
+  /** Bytes that must be evicted before `bytes` more can be reserved. */
   shortageFor(bytes: number): number {
     return Math.max(0, this.#reservedBytes + bytes - this.#capacityBytes);
   }
 
-  /** Blocks came in. */
+  /** Counts bytes written to disk. */
   hold(bytes: number): void {
     this.#heldBytes += bytes;
   }
 
-  /** They are about to leave the disk. */
-  letGo(bytes: number): void {
+  /** Counts bytes that are about to be deleted. */
+  noteDeleted(bytes: number): void {
     this.#heldBytes -= bytes;
     this.#left = [this.#left[0] + bytes, this.#left[1]];
   }
 
-  setRoom(capacityBytes: number, excessBytes: number): void {
+  setCapacity(capacityBytes: number, excessBytes: number): void {
     this.#capacityBytes = capacityBytes;
     this.#excessBytes = excessBytes;
   }
 
-  /** Takes its place among those that share the file system, when all that it holds is known. */
-  async takeRoom(): Promise<void> {
+  /** Joins the directories that share its file system. Call it after recovery. */
+  async joinSharedSpace(): Promise<void> {
     try {
       await this.#room.join(this);
     } catch (error) {
@@ -185,15 +185,15 @@ export class CacheDirectory implements Tenant {
     }
   }
 
-  /** What others have written, or removed, counts from now on. A file system that does not say leaves it as it is. */
-  async lookAround(): Promise<void> {
+  /** Recomputes the capacity from the free space. Leaves it unchanged if the file system does not report any. */
+  async refreshCapacity(): Promise<void> {
     if (this.#failure !== undefined) return;
-    await this.#room.look(this).catch(() => {});
-    await this.lookAside();
+    await this.#room.rebalance(this).catch(() => {});
+    await this.checkSetAside();
     this.#left = [0, this.#left[0]];
   }
 
-  async lookAside(): Promise<void> {
+  async checkSetAside(): Promise<void> {
     this.#hasSetAside = (await this.disk.list(this.setAsidePath).catch(() => [])).length > 0;
   }
 
@@ -205,11 +205,11 @@ export class CacheDirectory implements Tenant {
     return `${this.versionsPath}/${id}.index`;
   }
 
-  /** Takes the directory for this process. Throws `unavailable` when another one has it. Disk errors make it `failed`. */
+  /** Locks the directory. Throws `unavailable` if another process has it. A disk error makes it `failed`. */
   async open(): Promise<void> {
     try {
       await this.disk.makeDirectory(this.versionsPath);
-      // A durable file in a directory whose own name is lost would be no use.
+      // A durable file is of no use if the entry of its directory is lost.
       await this.disk.syncDirectory(this.path);
       const parent = this.path.slice(0, this.path.lastIndexOf("/"));
       if (parent !== "") await this.disk.syncDirectory(parent).catch(() => {});
@@ -223,7 +223,7 @@ export class CacheDirectory implements Tenant {
     }
     try {
       this.#identity = await this.#readIdentity();
-      await this.lookAside();
+      await this.checkSetAside();
     } catch (error) {
       this.fail(error);
     }
@@ -242,7 +242,7 @@ export class CacheDirectory implements Tenant {
     return `${this.path}/headpond-cache.json`;
   }
 
-  /** Makes names of file versions durable that were made before: one flush for all who ask while another runs. */
+  /** Makes existing directory entries durable. Callers that arrive during a sync share the next one. */
   syncNames(): Promise<void> {
     this.#nextSync ??= this.#syncing.then(() => {
       this.#nextSync = undefined;
@@ -253,12 +253,12 @@ export class CacheDirectory implements Tenant {
     return this.#nextSync;
   }
 
-  /** Whether it has left that cluster for one that was restored from it. */
+  /** Whether it left that cluster for one restored from it. */
   hasLeft(clusterId: string): boolean {
     return this.#identity.formerClusterIds?.includes(clusterId) === true;
   }
 
-  /** Small files are stored for that cluster from now on. They count as soon as the directory belongs to it; then those of the former one do not. */
+  /** Tags new packs with that cluster. They become valid, and older packs invalid, when the identity changes. */
   storeFor(clusterId: string): void {
     this.#nextClusterId = clusterId;
   }
@@ -274,13 +274,13 @@ export class CacheDirectory implements Tenant {
     this.#reservedBytes += bytes;
   }
 
-  /** Space came back, so a full file system may have some again. */
+  /** Releases a reservation; a full file system may have space again. */
   release(bytes: number): void {
     this.#reservedBytes -= bytes;
     this.#setFull(false);
   }
 
-  /** Sorts what the disk threw during a fill: full stops fills, everything else the directory. Returns what to throw. */
+  /** Classifies a write error: a full disk stops fills, any other fails the directory. Returns the error to throw. */
   writeFailed(error: unknown): HeadpondError {
     if (isFullDisk(error)) {
       if (this.state === "healthy") this.#logger.warn("no space: fills stop", { code: errnoOf(error) });
@@ -309,7 +309,7 @@ export class CacheDirectory implements Tenant {
     this.onFailed(this);
   }
 
-  /** What users of a failed directory get. */
+  /** The error for users of a failed directory. */
   failure(): HeadpondError {
     return new HeadpondError("unavailable", `${this.path}: ${this.#failure ?? "not failed"}`, {
       details: { directoryFailed: true },
@@ -318,17 +318,17 @@ export class CacheDirectory implements Tenant {
 
   #setFull(isFull: boolean): void {
     this.#full?.clear();
-    this.#full = isFull ? this.#clock.timer(fullRetryMs, () => void this.#lookForRoom()) : undefined;
+    this.#full = isFull ? this.#clock.timer(fullRetryMs, () => void this.#retryWhenFull()) : undefined;
   }
 
-  async #lookForRoom(): Promise<void> {
-    const looked = this.#full;
-    // A quota does not show there, and a disk that does not even say this much is tried as well: the next write tells.
+  async #retryWhenFull(): Promise<void> {
+    const checked = this.#full;
+    // Quotas do not show in the free space, and the call may fail: retry anyway, and let the next write decide.
     const freeBytes = await this.disk.space(this.path).then(
       (space) => space.freeBytes,
       () => fullFreeBytes,
     );
-    if (this.#full === looked) this.#setFull(freeBytes < fullFreeBytes);
+    if (this.#full === checked) this.#setFull(freeBytes < fullFreeBytes);
   }
 
   async #readIdentity(): Promise<CacheIdentity> {
@@ -355,7 +355,7 @@ export class CacheDirectory implements Tenant {
         ...(Array.isArray(value.formerClusterIds) ? { formerClusterIds: value.formerClusterIds.map(String) } : {}),
       };
     } catch (error) {
-      // Maybe a newer release wrote it. Whoever made a new one would give up what the directory holds.
+      // A newer release may have written it. Replacing it would discard the directory's contents.
       const reason = error instanceof Error ? error.message : String(error);
       throw new HeadpondError(
         "corrupt",

@@ -1,9 +1,9 @@
 /**
- * One file version in a cache directory: a sparse data file and an index of what in it can be trusted. A block is
- * present once its checked bytes are written, durable once the data is synced and the index says so; many blocks share
- * one sync. Blocks written by this process or an earlier one are read back and compared with their checksum before they
- * are served from the disk for the first time; one that does not match is dropped and named, never served. When somebody else has written into
- * the data file of a complete version, which its size and time tell, all of its blocks are compared again.
+ * One file version in a cache directory: a sparse data file and an index of its trusted blocks. A block is present once
+ * its verified bytes are written, and durable once the data is synced and the index records it; many blocks share one
+ * sync. Every block is read back and verified before it is first served from disk. A block that fails is dropped and
+ * reported, never served. If size or mtime show that another process modified a complete file, all of its blocks are
+ * verified again.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -23,17 +23,16 @@ import type { NewPackedFile, PackMarks } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
 
 export type MarkLimits = {
-  /** Blocks written since the last mark that start the next one. */
+  /** Number of written blocks that triggers a mark (a sync and an index record). */
   readonly markBlocks: number;
-  /** How long a written block waits for its mark at most. */
+  /** Longest time that a written block waits for its mark. */
   readonly markDelayMs: number;
 };
 
-/** What happened to a file version: reported to masters. */
+/** A change to report to the masters. */
 export type FileChange = { readonly added?: BlockIndex; readonly removed?: BlockIndex; readonly complete?: boolean };
 
-/** The whole content of a small file, checked, with its xxh64. */
-/** The one of a small file. */
+/** The verified content of a small file, with its xxh64. */
 const onlyBlock = 0 as BlockIndex;
 const repackedAtOnce = 512;
 
@@ -46,55 +45,55 @@ export type CachedFileDependencies = {
   readonly limits: MarkLimits;
   readonly onChange: (file: CachedFile, change: FileChange) => void;
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
-  /** Somebody else has written into the data file. */
+  /** Another process wrote to the data file. */
   readonly onTouched: (file: CachedFile) => void;
-  /** Whether the file has no store that would give it again. */
+  /** Whether the file has no under store to fetch it from. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
-  /** Its data file can neither be read nor written: the version is gone, and its names are to be taken away. */
+  /** The data file can be neither read nor written, so the version must be removed. */
   readonly onUnusable: (file: CachedFile, error: unknown) => void;
-  /** Asked whenever nobody uses the handles any more. */
+  /** Called when the last user of the handles has finished. */
   readonly onIdle: (file: CachedFile) => void;
 };
 
-/** `direct`: past the page cache, for large blocks; a small file has none. */
+/** `direct` bypasses the page cache, for large blocks; small files have none. */
 type Handles = { readonly buffered: DiskFile; readonly direct: DiskFile | undefined; readonly isWritable: boolean };
-/** What changes when somebody writes into a file. */
-type Look = Pick<FileStat, "sizeBytes" | "modifiedMs">;
+/** The attributes that reveal a foreign write. */
+type Attributes = Pick<FileStat, "sizeBytes" | "modifiedMs">;
 
 export class CachedFile {
   readonly id: FileVersionId;
-  /** Of one of the files that have this content: where it is read. */
+  /** Describes one of the files with this content: the one that missing blocks are read from. */
   descriptor: FileDescriptor;
   readonly directory: CacheDirectory;
-  /** Monotonic; of the last read. */
+  /** Monotonic time of the last read. */
   lastAccessMs: number;
   readonly #deps: CachedFileDependencies;
   readonly #state: IndexState;
   readonly #index: IndexFile;
-  /** Where it lies, if in a pack: then it has neither a data file nor an index. */
+  /** Its location in a pack. A packed file has neither a data file nor an index. */
   #place: PackPlace | undefined;
   #wasPacked: boolean;
   /** Written and servable; a superset of the durable ones. */
   readonly #present: BlockBitmap;
-  /** Present blocks that this process has read back and found right. */
+  /** Present blocks that this process has read back and verified. */
   #checked: BlockBitmap;
-  /** How often blocks were found to be wrong. */
+  /** How often each block was dropped. */
   readonly #drops = new Map<BlockIndex, number>();
   #unmarked: BlockIndex[] = [];
   #markTimer: Timer | undefined;
   #complete: boolean;
-  /** Others may have had a look at the whole of it, and written there while a block was being repaired. */
+  /** Other programs may have links to the complete file, and may write to it while a block is repaired. */
   #wasComplete: boolean;
-  /** The data file when it was looked at last; undefined: not since it is complete. */
-  #seen: Look | undefined;
+  /** The data file's attributes at the last check; undefined if it was not checked since it became complete. */
+  #seen: Attributes | undefined;
   #handles: Promise<Handles> | undefined;
-  /** Such that could only be read, until nobody uses them. */
+  /** Replaced read-only handles, open until their users finish. */
   #outgrown: Handles[] = [];
   #users = 0;
   #openCount = 0;
   #protectCount = 0;
   #removed = false;
-  /** Where it lay before, while somebody still reads there. */
+  /** Former pack locations that are still being read. */
   readonly #left: PackPlace[] = [];
 
   constructor(
@@ -123,12 +122,12 @@ export class CachedFile {
     this.#wasComplete = this.#complete;
   }
 
-  /** Where its bytes are. Of a small file that is a pack with many others: for messages only, never to be linked. */
+  /** For a packed file this is the shared pack: use it in messages only, and never link to it. */
   get dataPath(): string {
     return this.#place?.path ?? this.directory.dataPath(this.id);
   }
 
-  /** Whether it lies in a file of its own, which is `dataPath`. */
+  /** Whether `dataPath` holds only this file. */
   get hasDataFile(): boolean {
     return this.blockCount > 0 && !this.#wasPacked;
   }
@@ -137,17 +136,17 @@ export class CachedFile {
     return this.#present.length;
   }
 
-  /** Every block is there, checked and durable. */
+  /** Every block is present, verified and durable. */
   get isComplete(): boolean {
     return this.#complete;
   }
 
-  /** Every block is there and checked; the last may not be durable yet. */
+  /** Every block is present and verified, but possibly not yet durable. */
   get isFull(): boolean {
     return this.#present.isFull;
   }
 
-  /** One block is all of it, and is written together with others. */
+  /** A single-block file that is written in a group with others. */
   get isSmall(): boolean {
     return this.blockCount === 1 && this.descriptor.sizeBytes <= smallBytes;
   }
@@ -164,7 +163,6 @@ export class CachedFile {
     return this.#state.stale;
   }
 
-  /** Somebody reads it now. */
   get isOpen(): boolean {
     return this.#openCount > 0;
   }
@@ -173,12 +171,12 @@ export class CachedFile {
     return this.#protectCount > 0;
   }
 
-  /** Nothing of it is kept: there was no room (`passing-file.ts`). */
+  /** A pass-through file, which is not cached (passing-file.ts). */
   get isPassing(): boolean {
     return false;
   }
 
-  /** Dropped, or its directory failed: whoever still has it must ask the cache again. */
+  /** Dropped, or its directory failed. Holders must open the version again. */
   get isGone(): boolean {
     return this.#removed || this.directory.state === "failed";
   }
@@ -191,7 +189,7 @@ export class CachedFile {
     return this.#present.has(block) && !this.isGone;
   }
 
-  /** Whether `readAt` may serve it without another look at its checksum. */
+  /** Whether `readAt` may serve the block without verifying it first. */
   isChecked(block: BlockIndex): boolean {
     return this.#checked.has(block) && (this.#complete || !this.#wasComplete);
   }
@@ -210,7 +208,7 @@ export class CachedFile {
     return blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes).length;
   }
 
-  /** Readers hold a file open: it is not evicted meanwhile. */
+  /** Readers acquire a file to prevent its eviction. */
   acquire(): void {
     this.#openCount++;
     this.lastAccessMs = this.#deps.clock.monotonicMs();
@@ -233,11 +231,11 @@ export class CachedFile {
     this.#protectCount--;
   }
 
-  /** Bytes from the data file as they are. Returns how many: 0 when the disk fails, or a block in the range is to be checked (again). */
+  /** Reads without verifying. Returns the byte count: 0 if the disk fails or a block in the range is unverified. */
   async readAt(buffer: Uint8Array, position: number): Promise<number> {
     return this.#withBytes(async (bytes) => {
       try {
-        await this.#look(bytes);
+        await this.#detectForeignWrite(bytes);
         if (this.#place === undefined && !this.#areChecked(position, buffer.length)) return 0;
         return await bytes.read(buffer, position);
       } catch (error) {
@@ -247,12 +245,12 @@ export class CachedFile {
     });
   }
 
-  /** The whole content of a small file, if it is in memory as it was written. */
+  /** The content of a small file, if it is still in memory from its write. */
   get recentBytes(): Uint8Array | undefined {
     return this.isGone ? undefined : this.#place?.recent;
   }
 
-  /** Lends the data file's descriptor for a range; undefined where there is none, or a block in the range is to be checked (again). */
+  /** Lends the data file's descriptor. Undefined if there is none or a block in the range is unverified. */
   async withDescriptor<T>(
     { position, lengthBytes }: { readonly position: number; readonly lengthBytes: number },
     use: (descriptor: number) => Promise<T>,
@@ -260,14 +258,15 @@ export class CachedFile {
     if (this.#place !== undefined) return undefined;
     return this.#withHandles(async ({ buffered }) => {
       if (buffered.descriptor === undefined) return undefined;
-      await this.#look(buffered);
+      await this.#detectForeignWrite(buffered);
       return this.#areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
     });
   }
 
-  /** Looks whether somebody else has written there. */
+  /** Checks for foreign writes. */
   async inspect(): Promise<void> {
-    if (this.hasDataFile && this.#complete) await this.#withHandles(({ buffered }) => this.#look(buffered));
+    if (this.hasDataFile && this.#complete)
+      await this.#withHandles(({ buffered }) => this.#detectForeignWrite(buffered));
   }
 
   #areChecked(position: number, lengthBytes: number): boolean {
@@ -278,7 +277,7 @@ export class CachedFile {
     return true;
   }
 
-  /** A present block, compared with its checksum, in `buffer`. Throws `corrupt` when it was damaged; it is dropped then. `sum`: its xxh64. */
+  /** Reads and verifies a present block; `sum` computes xxh64. Drops a damaged block and throws `corrupt`. */
   async readBlock(
     block: BlockIndex,
     buffer: Uint8Array,
@@ -291,7 +290,7 @@ export class CachedFile {
     let checked = this.#checked;
     const count = await this.#withBytes(async (source) => {
       try {
-        await this.#look(source);
+        await this.#detectForeignWrite(source);
         checked = this.#checked;
         return await readFully(source, bytes, position);
       } catch (error) {
@@ -302,12 +301,12 @@ export class CachedFile {
     const isRight = count === length && equalBytes(await sum(bytes), expected);
     if (this.isGone) throw this.goneError();
     if (isRight) {
-      // If all are to be checked again since, this one is, too.
+      // If verification was reset meanwhile, this updates the old bitmap, so the block is verified again.
       if (this.#present.has(block)) checked.add(block);
       return bytes;
     }
     if (this.#drops.get(block) !== drops && this.#present.has(block)) {
-      // Another reader has found it, and it has come again: those are not the bytes that were read here.
+      // Another reader found the damage and the block was fetched again, so the bytes read here are outdated.
       return this.readBlock(block, buffer, sum);
     }
     this.drop(block);
@@ -316,8 +315,8 @@ export class CachedFile {
   }
 
   /**
-   * Writes a block whose bytes were checked; `buffer` is a whole aligned buffer of which the block's length counts. Present
-   * when it resolves; durable some time after. Throws `no-space`.
+   * Writes a verified block from the start of the aligned `buffer`. The block is present when this resolves, and
+   * durable later. Throws `no-space`.
    */
   async commit(block: BlockIndex, buffer: Uint8Array, checksum: Uint8Array): Promise<void> {
     if (this.isGone) throw this.goneError();
@@ -331,7 +330,7 @@ export class CachedFile {
       const { buffered, direct } = await this.#writable();
       try {
         const bytes = buffer.subarray(0, length);
-        // The end of a file is no multiple of the alignment: it goes through the page cache.
+        // The unaligned end of a file goes through the page cache.
         const isAligned = length % directAlignmentBytes === 0;
         await (isAligned && !this.isSmall && direct ? direct : buffered).write(bytes, position);
       } catch (error) {
@@ -339,7 +338,7 @@ export class CachedFile {
       }
     });
     if (this.isGone) throw this.goneError();
-    // One that has an index since it left its pack does not go into another.
+    // A file that left its pack and has an index is not packed again.
     this.#wasPacked = false;
     checksumOf(this.#state, block).set(checksum);
     this.#present.add(block);
@@ -349,7 +348,7 @@ export class CachedFile {
     this.#deps.onChange(this, { added: block });
   }
 
-  /** Stores small files whole: each is durable and complete at once. Returns those that lie in packs now; on some disks there are none. */
+  /** Stores small files durably in one write. Returns those that were packed; some disks do not support packs. */
   static async commitTogether(found: readonly SmallContent[]): Promise<readonly SmallContent[]> {
     const byDirectory = Map.groupBy(found, ({ file }) => file.directory);
     const stored = Array.from(byDirectory, async ([directory, contents]) => {
@@ -372,12 +371,12 @@ export class CachedFile {
     return (await Promise.all(stored)).flat();
   }
 
-  /** Writes small files anew that lie in packs: as files of the cluster that their directory stores for now. Throws what the disk throws. */
+  /** Rewrites packed files under the cluster that their directory now stores for. Throws disk errors. */
   static async repack(files: readonly CachedFile[]): Promise<void> {
     const packed = files.filter((file) => file.#place !== undefined);
     for (const [directory, own] of Map.groupBy(packed, (file) => file.directory)) {
       for (let at = 0; at < own.length; at += repackedAtOnce) {
-        // One that turns out damaged is dropped by that.
+        // Reading drops a file that turns out to be damaged.
         const read = own.slice(at, at + repackedAtOnce).map((file) => file.#packedContent().catch(() => undefined));
         const contents = (await Promise.all(read)).filter((content) => content !== undefined);
         if (contents.length === 0) continue;
@@ -403,7 +402,7 @@ export class CachedFile {
     await this.#freeLeft();
   }
 
-  /** False: it was dropped meanwhile. */
+  /** False if the file was dropped meanwhile. */
   #enterPack(place: PackPlace, checksum: Uint8Array): boolean {
     const block = 0 as BlockIndex;
     if (this.isGone || this.#place !== undefined) {
@@ -425,7 +424,7 @@ export class CachedFile {
     return { dropped: false, digestVerified, pinned, stale };
   }
 
-  /** What came whole, or is empty, is complete once its index says so: there is no block whose commit would say it. */
+  /** Marks a staged or empty file complete; no block commit would do so. */
   async completeWhole(): Promise<void> {
     if (this.#complete || !this.#state.durable.isFull) return;
     await this.#change(async () => [{ kind: "complete" }]);
@@ -435,7 +434,7 @@ export class CachedFile {
     this.#deps.onChange(this, { complete: true });
   }
 
-  /** Forgets a block: its bytes are not to be trusted, or the whole content is not. */
+  /** Drops a block whose bytes, or whose file's content, cannot be trusted. */
   drop(block: BlockIndex): void {
     if (!this.#present.delete(block)) return;
     this.#drops.set(block, (this.#drops.get(block) ?? 0) + 1);
@@ -450,7 +449,7 @@ export class CachedFile {
       return;
     }
     this.#record(async () => {
-      // It has come again, and a mark that was asked for before has taken it along.
+      // The block was fetched again, and an earlier queued mark has included it.
       if (this.#present.has(block) && !this.#unmarked.includes(block)) return [];
       if (!this.#state.durable.delete(block)) return [];
       this.#state.digestVerified = false;
@@ -471,31 +470,31 @@ export class CachedFile {
   setPinned(pinned: boolean): void {
     if (this.#state.pinned === pinned) return;
     this.#state.pinned = pinned;
-    // Who counts on it hears of it when it is durable; a failure has made the directory fail.
+    // Report the pin once it is durable. A failure has already failed the directory.
     this.#change(async () => [{ kind: "pinned", pinned }]).then(
       () => this.#deps.onChange(this, {}),
       () => {},
     );
   }
 
-  /** Whether its store has the content no more, as far as is known. */
+  /** Records whether the under store is known to have lost this content. */
   setStale(isStale: boolean): void {
     if (this.#state.stale === isStale) return;
     this.#state.stale = isStale;
-    // After a restart it is asked for once more in any case.
+    // Not recorded: after a restart the under store is tried again anyway.
     if (!isStale) return;
-    // A version without a block on disk needs no note: it would be an index without data, which nobody ever frees.
+    // Without a block on disk, the record would create an index without data that is never freed.
     this.#record(async () => (this.#index.exists || this.#place !== undefined ? [{ kind: "stale" }] : []));
   }
 
-  /** Resolves when everything present is durable. Throws when the directory failed. */
+  /** Resolves when all present blocks are durable. Throws if the directory failed. */
   async flush(): Promise<void> {
     await this.#mark();
     await this.#index.settle();
     if (this.isGone) throw this.goneError();
   }
 
-  /** Closes the handles, if nobody uses them; they open again on demand. */
+  /** Closes the handles if they are unused; they reopen on demand. */
   async closeHandles(): Promise<void> {
     if (this.#users > 0) return;
     await this.#closeOutgrown();
@@ -512,10 +511,12 @@ export class CachedFile {
   }
 
   /**
-   * If the data file of a complete version is not as it was, it gets its length again, and all blocks are to be checked. A write between
-   * two looks is not seen before the second.
+   * If a complete version's data file has changed, restores its length and marks all blocks unverified. A write goes
+   * unnoticed until the next check.
    */
-  async #look(file: Pick<DiskFile, "read"> & Partial<Pick<DiskFile, "stat" | "statSync">>): Promise<void> {
+  async #detectForeignWrite(
+    file: Pick<DiskFile, "read"> & Partial<Pick<DiskFile, "stat" | "statSync">>,
+  ): Promise<void> {
     if (!this.#complete || this.#place !== undefined || file.stat === undefined) return;
     const now = file.statSync?.() ?? (await file.stat());
     const seen = this.#seen;
@@ -531,7 +532,7 @@ export class CachedFile {
     this.#deps.onTouched(this);
   }
 
-  /** At the end of the process: what is present is made durable. */
+  /** Makes present blocks durable, at shutdown. */
   async close(): Promise<void> {
     if (!this.isGone) await this.#mark().catch(() => {});
     this.#markTimer?.clear();
@@ -539,7 +540,7 @@ export class CachedFile {
     await this.closeHandles();
   }
 
-  /** Takes the version off the disk, the index first: a data file without one is nothing. */
+  /** Deletes the version, index first: recovery ignores a data file without an index. */
   async remove(): Promise<void> {
     this.#removed = true;
     this.#markTimer?.clear();
@@ -552,7 +553,7 @@ export class CachedFile {
     await unlinkIfThere(this.directory.disk, this.directory.dataPath(this.id));
   }
 
-  /** Its room is given back once nobody reads there. */
+  /** The space in the pack is freed after its last reader. */
   async #leavePack(): Promise<void> {
     if (this.#place !== undefined) this.#left.push(this.#place);
     this.#place = undefined;
@@ -567,7 +568,7 @@ export class CachedFile {
     this.#mark().catch(() => {});
   }
 
-  /** One sync of the data, then one record for all blocks written before it. */
+  /** Syncs the data once, then writes one record for all blocks written before the sync. */
   async #mark(): Promise<void> {
     this.#markTimer?.clear();
     this.#markTimer = undefined;
@@ -588,7 +589,7 @@ export class CachedFile {
     try {
       await marked;
     } catch (error) {
-      // A full disk may have room later: the blocks keep waiting for their mark.
+      // A full disk may have space later, so the blocks stay queued.
       this.#unmarked = [...batch, ...this.#unmarked];
       if (!this.isGone) {
         this.#markTimer ??= this.#deps.clock.timer(this.#deps.limits.markDelayMs * 10, () => this.#markSoon());
@@ -599,15 +600,15 @@ export class CachedFile {
     const seen = await this.#stamp();
     if (this.#complete || this.isGone || !this.#present.isFull) return;
     this.#seen = seen;
-    // What others have written there meanwhile must not count as checked.
+    // Foreign writes during the repair must not count as verified.
     if (this.#wasComplete) this.#checked = new BlockBitmap(this.blockCount);
     this.#complete = true;
     this.#wasComplete = true;
     this.#deps.onChange(this, { complete: true });
   }
 
-  /** The data file has the time of the original, so that its copies can be compared by it, and each later write shows. */
-  #stamp(): Promise<Look | undefined> {
+  /** Gives the data file the original's mtime, so that copies can be compared by it and later writes show. */
+  #stamp(): Promise<Attributes | undefined> {
     return this.#withHandles(async ({ buffered }) => {
       await buffered.setModified?.(this.descriptor.modifiedMs).catch(() => {});
       return buffered.stat();
@@ -615,7 +616,7 @@ export class CachedFile {
   }
 
   #record(prepare: () => Promise<readonly IndexRecord[]>): void {
-    // A failure has made the directory fail; there is nobody else to tell.
+    // A failure has already failed the directory.
     this.#change(prepare).catch(() => {});
   }
 
@@ -624,21 +625,20 @@ export class CachedFile {
       if (this.#place === undefined) {
         await this.#index.change(this.#state, async () => (this.isGone ? [] : await prepare()));
       } else if (!this.isGone && (await prepare()).length > 0) {
-        // It may have left its pack in this moment.
+        // It may just have left its pack.
         await this.#place?.mark(this.#marks);
       }
     } catch (error) {
       if (error instanceof HeadpondError) throw error;
-      // After a failed sync nothing is known of what was written: only ENOSPC leaves the directory in service.
+      // After a failed sync the state of the data is unknown: only ENOSPC leaves the directory in service.
       throw this.directory.writeFailed(error);
     }
   }
 
-  /** What its bytes are read from. */
   #withBytes<T>(use: (bytes: Pick<DiskFile, "read">) => Promise<T>): Promise<T> {
     const place = this.#place;
     if (place !== undefined) return this.#whileUsed(() => use(place));
-    // It was in a pack, and has left it: there is no other file, and none shall be made.
+    // It has left its pack and has no data file; do not create one.
     if (this.#wasPacked) return use({ read: async () => 0 });
     return this.#withHandles(({ buffered }) => use(buffered));
   }
@@ -650,7 +650,7 @@ export class CachedFile {
     });
   }
 
-  /** For who uses the handles, and has to write. */
+  /** Upgrades the handles in use to writable ones. */
   async #writable(): Promise<Handles> {
     for (;;) {
       this.#handles ??= this.#openHandles(true);
@@ -658,7 +658,7 @@ export class CachedFile {
       const handles = await opening;
       if (handles.isWritable) return handles;
       if (this.#handles !== opening) continue;
-      // Others may be reading there.
+      // Readers may still use the old handles.
       this.#handles = undefined;
       this.#outgrown.push(handles);
     }
@@ -682,7 +682,7 @@ export class CachedFile {
     return opening;
   }
 
-  /** What is complete is only read: it may belong to somebody who lets nobody write. */
+  /** A complete file is opened read-only: its owner may have removed write permission. */
   async #openBoth(isWritable: boolean): Promise<Handles> {
     const { disk } = this.directory;
     const path = this.directory.dataPath(this.id);
@@ -695,7 +695,6 @@ export class CachedFile {
         if (buffered !== undefined) return { buffered, direct: undefined, isWritable };
       }
       const buffered = await disk.open(path, "open-or-create");
-      // Its only block is all of it.
       if (this.isSmall) return { buffered, direct: undefined, isWritable: true };
       try {
         if ((await buffered.stat()).sizeBytes !== this.descriptor.sizeBytes) {
@@ -710,9 +709,9 @@ export class CachedFile {
       const overload = tooManyOpen(path, error);
       if (overload !== undefined) throw overload;
       const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
-      // Of what is nowhere else nothing is given up: its directory is out of service until somebody has looked at it.
+      // Never drop a file without an under store: take its directory out of service for an operator to inspect.
       if (isRefused && !this.#deps.isNowhereElse(this)) {
-        // Somebody has taken this one file away from us: the disk is well.
+        // Only this file is inaccessible; the disk is healthy.
         this.#removed = true;
         this.#deps.onUnusable(this, error);
         throw this.goneError();
@@ -725,19 +724,18 @@ export class CachedFile {
     if (this.#users === 0 && this.#outgrown.length > 0) this.#closeOutgrown().catch(() => {});
     if (this.#left.length > 0) this.#freeLeft().catch((error: unknown) => this.directory.fail(error));
     if (this.#users > 0 || this.#openCount > 0) return;
-    // A version that was removed while its handles were used gives them back now; nobody else would.
+    // A version that was removed while its handles were in use must close them here.
     if (this.#removed) this.closeHandles().catch(() => {});
     else this.#deps.onIdle(this);
   }
 
-  /** Why nothing can be done with it any more. */
   goneError(): HeadpondError {
     if (this.directory.state === "failed") return this.directory.failure();
     return new HeadpondError("unavailable", `${this.descriptor.path} (${this.id}) was dropped from the cache`);
   }
 }
 
-/** It says nothing of the disk. Undefined: it is another error. */
+/** Running out of file descriptors is not a disk fault. Undefined for any other error. */
 function tooManyOpen(path: string, error: unknown): HeadpondError | undefined {
   if (errnoOf(error) !== "EMFILE" && errnoOf(error) !== "ENFILE") return undefined;
   return new HeadpondError("overloaded", `${path}: too many open files: raise the limit (ulimit -n)`, { cause: error });

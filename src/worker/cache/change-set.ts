@@ -1,9 +1,9 @@
-/** What has changed in the cache since a master last heard of it: one entry a file version, however often it changed. */
+/** Cache changes that one master has not received yet: one entry per file version, however often it changed. */
 
 import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 
-/** More changed blocks than this are told as a whole bitmap. */
+/** Above this many changed blocks, the whole bitmap is reported. */
 const listedBlocksMax = 256;
 
 type Change = { readonly added: Set<BlockIndex>; readonly removed: Set<BlockIndex>; whole: boolean };
@@ -12,7 +12,7 @@ export class ChangeSet {
   readonly #holding: (id: FileVersionId) => Holding | undefined;
   readonly #changes = new Map<FileVersionId, Change>();
 
-  /** `holding`: the whole truth of now. */
+  /** `holding` returns the current full state of a version. */
   constructor(holding: (id: FileVersionId) => Holding | undefined) {
     this.#holding = holding;
   }
@@ -46,7 +46,7 @@ export class ChangeSet {
     }
   }
 
-  /** The version went altogether, and may come back as another holding: the next report is whole. */
+  /** The version was removed and may return with other blocks, so its next report is a full one. */
   noteGone(id: FileVersionId): void {
     this.#changes.set(id, { added: new Set(), removed: new Set(), whole: true });
   }

@@ -1,16 +1,15 @@
 /**
- * Which file versions go when space is needed: the least recently read ones, always whole, never one that is pinned,
- * open, or being brought in by a running job. The files of a model that are all complete here may be what makes it READY on this
- * worker: they go together or stay together, so that nothing is left behind that is of no use. Pure; the cache unlinks what is chosen.
+ * Eviction policy: least recently read first, whole files only, and never a file that is pinned, open or protected by a
+ * running job. A model whose files are all complete here may be READY on this worker, so its files are evicted together
+ * or not at all. Pure; space.ts applies the choice.
  */
 
 import type { FileVersionId } from "../../base/ids.ts";
 
 export type EvictionCandidate = {
   readonly id: FileVersionId;
-  /** The model that it is part of; undefined: none. */
   readonly model: string | undefined;
-  /** Space that comes back where it is needed: the reservation, i.e. the file's size; 0 in another cache directory. */
+  /** Space that evicting it frees where it is needed: its size, or 0 if it is in another cache directory. */
   readonly reservedBytes: number;
   readonly lastAccessMs: number;
   readonly complete: boolean;
@@ -24,7 +23,7 @@ export function isEvictable(candidate: Pick<EvictionCandidate, "pinned" | "open"
   return !candidate.pinned && !candidate.open && !candidate.protected;
 }
 
-/** What goes in one step. */
+/** Files that are evicted together. */
 type Unit = {
   readonly files: readonly EvictionCandidate[];
   readonly bytes: number;
@@ -32,7 +31,7 @@ type Unit = {
   readonly id: FileVersionId;
 };
 
-/** The least recently read versions that free `bytesNeeded`; undefined when all that may go would not be enough. */
+/** The least recently read versions that free `bytesNeeded`; undefined if not enough is evictable. */
 export function chooseEvictions(
   candidates: readonly EvictionCandidate[],
   bytesNeeded: number,
@@ -50,7 +49,7 @@ export function chooseEvictions(
   return undefined;
 }
 
-/** What can never be freed by evictions as things are: others must not count on it. */
+/** Reserved bytes that eviction cannot free now. */
 export function unevictableBytes(candidates: readonly EvictionCandidate[]): number {
   const all = candidates.reduce((sum, { reservedBytes }) => sum + reservedBytes, 0);
   return all - unitsOf(candidates).reduce((sum, { bytes }) => sum + bytes, 0);
@@ -73,7 +72,7 @@ function unitsOf(candidates: readonly EvictionCandidate[]): Unit[] {
       if (files.every(isEvictable)) units.push(unitOf(files));
       continue;
     }
-    // It is not READY: each of its files is as good or bad as any other.
+    // The model is not READY, so its files are evicted individually.
     for (const file of files) if (isEvictable(file)) units.push(unitOf([file]));
   }
   return units;

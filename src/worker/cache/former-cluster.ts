@@ -1,7 +1,8 @@
 /**
- * The cache of a worker whose cluster was restored: from a backup, or from a master that was left. The restored masters go on with the file version ids that they
- * remember, so what came after that has an id which may soon mean another content. Each file is held against what the masters say of its id; what they do not know
- * leaves the cache, and what may be nowhere else is set aside for people.
+ * Binds the cache to a cluster, and reconciles it after the cluster was restored from a backup or a surviving master.
+ * Restored masters continue from the version ids that they remember, so a newer id may be reused for other content.
+ * Each cached file is checked against the masters. Unknown files are dropped, except that possible last copies are set
+ * aside for an operator.
  */
 
 import { shareLineage } from "../../base/cluster-lineage.ts";
@@ -15,12 +16,11 @@ import type { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
 import type { RecoveredFile } from "./recovery.ts";
 
-/** Whether the masters of the restored cluster mean this content by its id. Throws while they cannot be asked. */
+/** Whether the restored masters map the id to this content. Throws if they are unreachable. */
 export type KnowsContent = (held: FileDescriptor) => Promise<boolean>;
 
-/** Questions at a time. */
-const askedAtOnce = 32;
-/** Something else has the name, or a part of it is no folder, or it is too long; or the file system has no second names. */
+const requestsAtOnce = 32;
+/** The name is taken or too long, a component is not a directory, or the file system has no hard links. */
 const cannotBeNamed = new Set(["EEXIST", "ENOTDIR", "EISDIR", "ENAMETOOLONG", "EPERM", "ENOTSUP", "EOPNOTSUPP"]);
 
 type Binding = {
@@ -47,7 +47,7 @@ export function refusalOf({ clusterId, hasLeft, unclaimed, files: cached }: Bind
   if (foreign.length === 0) return undefined;
   return (
     `${foreign.join(", ")}, and the master belongs to ${clusterId}. Nothing was erased. If the address is wrong, correct worker.masters; ` +
-    "if the files are to be given up, stop the worker and empty the directory"
+    "to discard the files, stop the worker and empty the directory"
   );
 }
 
@@ -69,25 +69,29 @@ export async function bindDirectories(directories: readonly CacheDirectory[], cl
   }
 }
 
-type Ways = {
+type Dependencies = {
   readonly logger: Logger;
-  /** Other programs get no new names of them. */
+  /** Removes the links that other programs could open. */
   readonly withdraw: (files: readonly CachedFile[]) => Promise<void>;
-  /** Out of the cache, and off the disk. */
+  /** Removes the file from the cache and from disk. */
   readonly drop: (file: CachedFile) => Promise<void>;
 };
 
-/** What the masters do not know is gone when it resolves. Throws what `knows` and the disk throw: what has not gone by then is still in the cache. */
-export async function sortOut(files: readonly CachedFile[], knows: KnowsContent, ways: Ways): Promise<void> {
-  const { logger, withdraw, drop } = ways;
+/** Drops the files that the masters do not know. If `knows` or the disk throws, the remaining files stay cached. */
+export async function reconcile(
+  files: readonly CachedFile[],
+  knows: KnowsContent,
+  dependencies: Dependencies,
+): Promise<void> {
+  const { logger, withdraw, drop } = dependencies;
   const unknown: CachedFile[] = [];
   const left = files.values();
   const ask = async (): Promise<void> => {
     for (const file of left) if (!(await knows(file.descriptor))) unknown.push(file);
   };
-  await Promise.all(Array.from({ length: askedAtOnce }, ask));
+  await Promise.all(Array.from({ length: requestsAtOnce }, ask));
   const counts = { kept: files.length - unknown.length, dropped: unknown.length };
-  logger.info("the cluster was restored: files that its masters know stay in the cache", counts);
+  logger.info("the cluster was restored: keeping the cached files that its masters know", counts);
   await withdraw(unknown);
   for (const file of unknown) {
     const { directory, descriptor, isPinned, isComplete, hasDataFile } = file;
@@ -101,27 +105,27 @@ export async function sortOut(files: readonly CachedFile[], knows: KnowsContent,
   }
 }
 
-/** Where what is known of the two is enough to say that they have the same bytes. */
+/** True only if the descriptors prove that the bytes are identical. */
 export function hasSameContent(held: FileDescriptor, told: FileDescriptor): boolean {
   if (held.sizeBytes !== told.sizeBytes || held.blockSizeBytes !== told.blockSizeBytes) return false;
   const [one, other] = [held.digest, told.digest];
   if (one !== undefined && one.algorithm === other?.algorithm) return one.value === other.value;
-  // An etag names a content of one object.
+  // An etag is only meaningful for one object.
   return held.mountId === told.mountId && held.key === told.key && held.etag === told.etag;
 }
 
-/** Such a file is named by its own digest, and kept until a master lets go of it: no under store may have it. */
+/** A `workers://` file has its digest as etag and is pinned until a master releases it. This may be its last copy. */
 function mayBeNowhereElse(isPinned: boolean, isWhole: boolean, { etag, digest }: FileDescriptor): boolean {
   return isPinned && isWhole && etag === digest?.value;
 }
 
-/** Of one that has no data file. */
+/** Reads a file that has no data file. */
 async function bytesOf(file: CachedFile): Promise<Uint8Array> {
   const buffer = new Uint8Array(file.descriptor.sizeBytes);
   return buffer.length === 0 ? buffer : file.readBlock(0 as BlockIndex, buffer);
 }
 
-/** What a directory of the former cluster has of an id that the present one has given to a content of its own: as what the masters do not know. */
+/** Drops a former cluster's file whose id the current cluster has reused; a possible last copy is set aside. */
 export async function dropSuperseded(
   directory: CacheDirectory,
   { state, place }: Pick<RecoveredFile, "state" | "place">,
@@ -143,13 +147,13 @@ export async function dropSuperseded(
 type Aside = {
   readonly directory: CacheDirectory;
   readonly descriptor: FileDescriptor;
-  /** Absent: it lies in a data file of its own, which is moved. */
+  /** Absent if the file has its own data file, which is moved. */
   readonly bytes?: () => Promise<Uint8Array>;
 };
 
 /**
- * The whole file, in the same cache directory: under its own name, or under its id where that name is taken or cannot be made. A crash may leave it there twice, which
- * takes no more room.
+ * Saves the file in the same cache directory, under its path or, if that is not possible, under its id. A crash may
+ * leave two links to it, which take no extra space.
  */
 async function setAside(file: Aside, logger: Logger): Promise<void> {
   const { directory, descriptor, bytes } = file;
@@ -167,16 +171,16 @@ async function setAside(file: Aside, logger: Logger): Promise<void> {
   } catch (error) {
     if (!cannotBeNamed.has(errnoOf(error) ?? "")) throw error;
     place = `${setAsidePath}/${descriptor.id}`;
-    // What has that name is this file, from before a crash.
+    // An existing file of that name is this same file, from before a crash.
     await disk.rename(source, place);
   }
   if (bytes !== undefined) await unlinkIfThere(disk, source);
-  // The names of the folders, too.
+  // Sync the parent directories too.
   for (let folder = place; folder.length > path.length; ) {
     folder = folder.slice(0, folder.lastIndexOf("/"));
     await disk.syncDirectory(folder);
   }
-  await directory.lookAside();
+  await directory.checkSetAside();
   const about = { path: descriptor.path, file: place };
-  logger.warn("the restored masters do not know a file that may be nowhere else: it was set aside", about);
+  logger.warn("set aside a file that the restored masters do not know: it may be the last copy", about);
 }

@@ -1,7 +1,7 @@
 /**
- * Writes the index of one cached file version. One change at a time, in the order in which they were asked for, each
- * durable when its promise resolves. The first write makes the file whole under another name and renames it, so that an index is
- * either absent or begins with a whole header. Whoever appends "durable" records has synced the data before.
+ * Writes the index of one cached file version. Changes run in order, and each is durable when its promise resolves. The
+ * first write goes to a temporary file that is then renamed, so an index is absent or has a complete header. The caller
+ * must sync the data before it appends "durable" records.
  */
 
 import { KiB } from "../../base/units.ts";
@@ -11,7 +11,7 @@ import { IndexEncoder, type IndexRecord, type IndexState } from "./block-index.t
 /** Records after which the next change rewrites the file instead of growing it. */
 const appendsMax = 1000;
 
-/** Into the page cache on the calling thread: sooner done than handed to another. */
+/** Writes up to this size go to the page cache on the calling thread, which is faster than a thread hand-off. */
 export const smallBytes = 64 * KiB;
 
 export type IndexFilePosition = { readonly bytes: number; readonly chain: number };
@@ -31,7 +31,7 @@ export class IndexFile {
     readonly disk: Disk;
     readonly path: string;
     readonly end: IndexFilePosition | undefined;
-    /** Makes its name durable. */
+    /** Makes the directory entry durable. */
     readonly syncNames: () => Promise<void>;
   }) {
     this.#disk = options.disk;
@@ -44,7 +44,7 @@ export class IndexFile {
     return this.#end !== undefined;
   }
 
-  /** Where an appender goes on; undefined: there is no index, or it must be rewritten. */
+  /** The append position; undefined if the index is absent or must be rewritten. */
   get end(): IndexFilePosition | undefined {
     return this.#end;
   }
@@ -65,12 +65,12 @@ export class IndexFile {
     return work;
   }
 
-  /** When every change so far has ended, well or not. */
+  /** Resolves when all changes so far have finished or failed. */
   async settle(): Promise<void> {
     await this.#last;
   }
 
-  /** Takes its turn among the changes; the next one opens the file again. */
+  /** Queued like a change; the next change reopens the file. */
   close(): Promise<void> {
     const work = this.#last.then(async () => {
       const file = this.#file;
@@ -87,7 +87,7 @@ export class IndexFile {
     await unlinkIfThere(this.#disk, this.path);
   }
 
-  /** Many small files come at once, and each call of the disk counts: no more than there must be. */
+  /** Uses as few system calls as possible, because small files arrive in large numbers. */
   async #replace(bytes: Uint8Array): Promise<void> {
     const path = `${this.path}.new`;
     const file = await this.#disk.open(path, "open-or-create");
@@ -95,7 +95,7 @@ export class IndexFile {
       await file.write(bytes, 0);
       await file.datasync();
     } catch (error) {
-      // What is left must not stand behind a shorter one.
+      // A leftover would otherwise trail a shorter index written to the same name.
       await this.#disk.unlink(path).catch(() => {});
       throw error;
     } finally {

@@ -1,8 +1,7 @@
 /**
- * What a pack file holds: groups of small files, each group written in one piece and flushed before the next (docs/formats/block-cache.md). So all
- * groups but the last are durable, and of the last one each file is compared with its checksum before it counts.
- *
- * Pure: bytes in, files out.
+ * Format of a pack file: groups of small files, each written at once and flushed before the next
+ * (docs/formats/block-cache.md). All groups but the last are therefore durable; files of the last one are verified by
+ * checksum before they are trusted. Pure.
  */
 
 import { Compile } from "typebox/schema";
@@ -11,15 +10,15 @@ import { crc32 } from "../../io/hash/hash.ts";
 import { checksumBytes } from "./block-index.ts";
 
 const packMagic = "HPBLKPK1";
-/** Bytes of each file begin at a page, so that their room can be given back by itself. */
+/** Each file starts on a page boundary, so that its space can be freed separately. */
 export const packPageBytes = 4096;
 export const groupHeaderBytes = 20;
-/** A longer table is not ours. */
+/** A longer table is treated as corrupt. */
 const tableBytesMax = 64 * 1024 * 1024;
 
-/** What may change of a packed file after it was written: one byte each, which is replaced in place. */
+/** The mutable flags of a packed file: one byte per file, overwritten in place. */
 export type PackMarks = {
-  /** Its bytes are not to be trusted, or gone. */
+  /** The bytes are untrusted or gone. */
   readonly dropped: boolean;
   readonly digestVerified: boolean;
   readonly pinned: boolean;
@@ -33,7 +32,7 @@ export type NewPackedFile = {
   readonly marks: PackMarks;
 };
 
-/** Positions are those in the pack. */
+/** Positions are relative to the pack. */
 export type PackedFile = Pick<NewPackedFile, "descriptor" | "checksum" | "marks"> & {
   readonly marksAt: number;
   readonly bytesAt: number;
@@ -42,9 +41,9 @@ export type PackedFile = Pick<NewPackedFile, "descriptor" | "checksum" | "marks"
 export type PackGroup = {
   readonly clusterId: string | undefined;
   readonly files: readonly PackedFile[];
-  /** Where the next one begins. */
+  /** Offset of the next group. */
   readonly end: number;
-  /** CRC-32 that the next one goes on from. */
+  /** CRC-32 that the next group continues from. */
   readonly chain: number;
 };
 
@@ -53,7 +52,7 @@ export const firstChain = crc32(packMagic);
 type Table = { readonly clusterId?: string; readonly files: readonly (readonly [FileDescriptor, string])[] };
 const checkDescriptor = Compile(FileDescriptor);
 
-/** `at`: where in the pack it will lie. */
+/** `at`: the group's offset in the pack. */
 export function encodeGroup(
   files: readonly NewPackedFile[],
   { at, chain, clusterId }: { readonly at: number; readonly chain: number; readonly clusterId: string | undefined },
@@ -80,13 +79,13 @@ export function encodeGroup(
   return { bytes: group, group: { clusterId, files: packed, end: at + lengthBytes, chain: crc } };
 }
 
-/** Whether it is a pack of another format than this one. */
+/** Whether the header is of another pack format version. */
 export function isOtherPackFormat(header: Buffer): boolean {
   const magic = header.toString("latin1", 0, packMagic.length);
   return magic !== packMagic && /^HPBLKPK[0-9A-Z]$/.test(magic);
 }
 
-/** How long header, marks and table are; undefined: no group begins here. */
+/** Length of header, marks and table; undefined if no group starts here. */
 export function headBytes(header: Buffer): number | undefined {
   if (header.length < groupHeaderBytes || header.toString("latin1", 0, 8) !== packMagic) return undefined;
   const tableBytes = header.readUInt32LE(8);
@@ -94,7 +93,7 @@ export function headBytes(header: Buffer): number | undefined {
   return tableBytes > tableBytesMax || count > tableBytes ? undefined : groupHeaderBytes + count + tableBytes;
 }
 
-/** `head`: as many bytes as `headBytes` said. Undefined: they are not what was written after the group before. */
+/** `head` has `headBytes` bytes. Undefined if it is not a valid successor of the previous group. */
 export function decodeGroup(head: Buffer, at: number, chain: number): PackGroup | undefined {
   const count = head.readUInt32LE(12);
   const table = head.subarray(groupHeaderBytes + count);
@@ -117,7 +116,7 @@ export function wholePages(bytes: number): number {
   return Math.ceil(bytes / packPageBytes) * packPageBytes;
 }
 
-/** The upper half repeats the lower one inverted: of a byte that was damaged nothing is trusted. */
+/** The upper nibble is the inverse of the lower one, so that a damaged byte is detected. */
 export function marksByte({ dropped, digestVerified, pinned, stale }: PackMarks): number {
   const bits = Number(dropped) + 2 * Number(digestVerified) + 4 * Number(pinned) + 8 * Number(stale);
   return bits + (15 - bits) * 16;

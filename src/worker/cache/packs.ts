@@ -1,8 +1,7 @@
 /**
- * The small files of a cache directory, hundreds in one file of the disk: a group of them costs one write and one flush, and each leaves a
- * hole when it goes. A file is in a pack as a whole, and durable, or not at all. Packs of an earlier life are read and never written on.
- *
- * Needs a disk that can punch holes; elsewhere small files lie as all others do.
+ * Stores the small files of a cache directory in packs of hundreds. A group of files costs one write and one flush, and
+ * a removed file leaves a hole. A file is either complete and durable in a pack, or absent. Packs from earlier runs are
+ * never appended to. On disks that cannot punch holes, small files are stored like all others.
  */
 
 import { GiB, MiB } from "../../base/units.ts";
@@ -24,11 +23,11 @@ import {
   wholePages,
 } from "./pack-format.ts";
 
-/** A pack that is longer gets no more files. */
+/** A pack beyond this size takes no more files. */
 const packBytesMax = GiB;
 const groupFilesMax = 1024;
 const groupBytesMax = 8 * MiB;
-/** What was written last is asked for by other workers soon: so much stays in memory. */
+/** Recently written files stay in memory, because peers request them soon. */
 const recentBytesMax = 16 * MiB;
 
 export type RecoveredPackedFile = PackedFile & { readonly place: PackPlace };
@@ -42,7 +41,7 @@ export type PacksDependencies = {
   readonly disk: Disk;
   readonly path: string;
   readonly clusterId: () => string | undefined;
-  /** Called when room could not be given back, because the disk failed. */
+  /** Called when a disk error prevents freeing space. */
   readonly onFailed: (error: unknown) => void;
 };
 
@@ -60,7 +59,7 @@ export class Packs {
     this.#deps = dependencies;
   }
 
-  /** Durable when it resolves. Undefined: there are no packs on this disk. Throws what the disk threw. */
+  /** Durable when it resolves. Undefined if this disk does not support packs. Throws disk errors. */
   add(files: readonly NewPackedFile[]): Promise<readonly PackPlace[] | undefined> {
     const done = Promise.withResolvers<readonly PackPlace[] | undefined>();
     this.#waiting.push({ files, done });
@@ -70,7 +69,7 @@ export class Packs {
     return done.promise;
   }
 
-  /** All files of earlier lives that can be trusted, and one sentence for each thing that was wrong. */
+  /** Returns the trusted files from earlier runs, and one finding per defect. */
   async recover(): Promise<{ readonly files: readonly RecoveredPackedFile[]; readonly findings: readonly string[] }> {
     const { disk, path, clusterId } = this.#deps;
     const files: RecoveredPackedFile[] = [];
@@ -85,7 +84,7 @@ export class Packs {
       if (groups === undefined) continue;
       for (const group of groups) {
         const isOurs = group.clusterId === clusterId();
-        // An older release does not know packs, and may have taken the directory into another cluster.
+        // An older release without pack support may have moved the directory to another cluster.
         if (!isOurs) findings.push(`packs/${number}.pack: files of cluster ${group.clusterId} were dropped`);
         for (const file of group.files) {
           if (file.marks.dropped) continue;
@@ -106,7 +105,7 @@ export class Packs {
   }
 
   async #writeAll(): Promise<void> {
-    // What comes in the same turn goes together.
+    // Batch the files that arrive in the same tick.
     await Promise.resolve();
     while (this.#waiting.length > 0) {
       let files = 0;
@@ -135,7 +134,7 @@ export class Packs {
     return new Pack(this.#deps, number, (pack) => this.#packs.delete(pack));
   }
 
-  /** The one that is written to. */
+  /** The pack that takes new files. */
   async #pack(): Promise<Pack | undefined> {
     if (this.#isPossible === false) return undefined;
     if (this.#current !== undefined && this.#current.takesMore) return this.#current;
@@ -154,7 +153,7 @@ export class Packs {
   }
 }
 
-/** Where a small file lies. */
+/** The location of a small file in a pack. */
 export class PackPlace {
   readonly #pack: Pack;
   readonly #file: PackedFile;
@@ -175,7 +174,7 @@ export class PackPlace {
     return this.#pack.readAt(bytes, bytesAt + position);
   }
 
-  /** All its bytes, if they are still in memory as they were written. */
+  /** The content, if it is still in memory from its write. */
   get recent(): Uint8Array | undefined {
     const { bytesAt, descriptor } = this.#file;
     return this.#pack.recent(bytesAt, descriptor.sizeBytes);
@@ -186,7 +185,7 @@ export class PackPlace {
     return this.#pack.mark(this.#file, marks);
   }
 
-  /** Nobody reads it any more: its room comes back soon. */
+  /** Frees the space soon. The file must have no readers. */
   free(): Promise<void> {
     return this.#pack.free(this.#file);
   }
@@ -220,7 +219,7 @@ class Pack {
     return this.#held === 0;
   }
 
-  /** False: this disk punches no holes, and there is no pack. */
+  /** False if the disk cannot punch holes; no pack is left behind. */
   async create(): Promise<boolean> {
     const { disk, path } = this.#deps;
     const file = await this.#file("create");
@@ -234,7 +233,7 @@ class Pack {
     return true;
   }
 
-  /** Its groups, as far as they are whole, and of the last one those files that are right; undefined: it is not for us. */
+  /** Reads the intact groups, keeping only verified files of the last. `groups` is undefined for another format. */
   async read(): Promise<{ readonly groups: readonly PackGroup[] | undefined; readonly finding: string | undefined }> {
     const file = await this.#file("write");
     const { sizeBytes } = await file.stat();
@@ -256,7 +255,7 @@ class Pack {
       this.#chain = group.chain;
     }
     const last = groups.pop();
-    if (last === undefined) return { groups, finding: sizeBytes === 0 ? undefined : "nothing of it is whole" };
+    if (last === undefined) return { groups, finding: sizeBytes === 0 ? undefined : "it has no complete group" };
     const right: PackedFile[] = [];
     for (const packed of last.files) {
       if (packed.marks.dropped) continue;
@@ -264,7 +263,7 @@ class Pack {
       const count = await readFully(file, bytes, packed.bytesAt);
       if (count === bytes.length && Buffer.from(xxh64(bytes)).equals(packed.checksum)) right.push(packed);
     }
-    // A process that was killed may have left them in memory only.
+    // A killed process may have left them in the page cache only.
     await file.datasync();
     const lost = last.files.filter(({ marks }) => !marks.dropped).length - right.length;
     groups.push({ ...last, files: right });
@@ -284,7 +283,7 @@ class Pack {
     try {
       await file.write(bytes, at);
     } catch (error) {
-      // On a full disk its room is needed; what cannot be cut off is overwritten by the next group.
+      // A full disk needs the space back. If truncation fails, the next group overwrites the rest.
       await file.truncate(at).catch(() => {});
       throw error;
     }
@@ -312,7 +311,7 @@ class Pack {
   async mark(packed: PackedFile, marks: PackMarks): Promise<void> {
     const file = await this.#file("write");
     await file.write(Uint8Array.of(marksByte(marks)), packed.marksAt);
-    // Two writes may overtake each other: what was dropped meanwhile stays dropped.
+    // Writes may be reordered: a file that was dropped meanwhile must stay dropped.
     if (this.#dropped.has(packed)) await this.#markDropped(packed);
     await file.datasync();
   }
@@ -331,7 +330,7 @@ class Pack {
     await file.write(Uint8Array.of(marksByte({ ...marks, dropped: true })), marksAt);
   }
 
-  /** No more files come: it goes with its last one. */
+  /** Takes no more files; the pack is deleted with its last one. */
   retire(): void {
     this.#isWritten = false;
     this.#recent = [];
@@ -360,10 +359,10 @@ class Pack {
     });
   }
 
-  /** The marks first: a file whose bytes are gone must not look as if it were here. */
+  /** Marks first, holes second: a file without bytes must not look present. */
   async #giveBack(): Promise<void> {
     try {
-      // What goes in the same moment goes together.
+      // Batch the files that are freed in the same tick.
       await new Promise<void>((resolve) => queueMicrotask(resolve));
       while (this.#freed.length > 0) {
         const ranges = merged(this.#freed.splice(0));

@@ -1,6 +1,6 @@
 /**
- * A file version for which there is no room: its blocks come as all others do, one fetch at a time however many readers ask, but
- * none is kept. Readers have them out of memory, for as long as nobody else needs it.
+ * A pass-through file: a version that does not fit in the cache. Its blocks are fetched as usual, once for all
+ * concurrent readers, but are served from memory and never stored.
  */
 
 import type { FileDescriptor } from "../../base/file.ts";
@@ -30,7 +30,6 @@ export class PassingFile extends CachedFile {
     return true;
   }
 
-  /** It does not need its directory. */
   override get isGone(): boolean {
     return false;
   }

@@ -1,8 +1,8 @@
 /**
- * What a cache directory holds after a start. Only blocks count whose index records are whole; everything else is named in
- * a finding and dropped, never served: a torn or flipped record and all behind it, an index of another version under this
- * name, data without an index, an index without data, blocks behind the end of a truncated data file. What damage in
- * a data file's middle did is found when the block is first read (`CachedFile.readBlock`).
+ * Recovers a cache directory at startup. Only blocks with intact index records are trusted. Everything else is reported
+ * as a finding and dropped: a torn or corrupt record and all after it, an index of another version, data without an
+ * index, an index without data, and blocks past the end of a truncated data file. Damage inside a data file is detected
+ * when the block is first read (`CachedFile.readBlock`).
  */
 
 import { blockRange } from "../../base/blocks.ts";
@@ -17,26 +17,26 @@ import { IndexFile, type IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
 import { spoolSuffix } from "./spool.ts";
 
-/** A larger index is not ours: 12 bytes for each of the most blocks, twice, and room. */
+/** A larger index is corrupt: this allows 12 bytes for each of `blocksPerFileMax` blocks twice, plus a margin. */
 const indexBytesMax = 64 * MiB;
-/** Files looked at at once. */
+/** Files recovered concurrently. */
 const parallelMax = 16;
 
 export type RecoveredFile = {
   readonly state: IndexState;
-  /** Where to append; undefined: the index must be written anew. */
+  /** The append position; undefined if the index must be rewritten. */
   readonly indexEnd: IndexFilePosition | undefined;
-  /** Where it lies, if in a pack. */
+  /** Set for a packed file. */
   readonly place?: PackPlace;
 };
 
 export type Recovery = {
   readonly files: readonly RecoveredFile[];
-  /** One sentence for each thing that was wrong, with the file's name. */
+  /** One sentence per defect, with the file's name. */
   readonly findings: readonly string[];
 };
 
-/** Throws what the disk threw when the directory cannot be listed. */
+/** Throws the disk's error if the directory cannot be listed. */
 export async function recoverDirectory(directory: CacheDirectory): Promise<Recovery> {
   const { disk } = directory;
   const names = [...(await disk.list(directory.versionsPath))].sort();
@@ -62,7 +62,7 @@ export async function recoverDirectory(directory: CacheDirectory): Promise<Recov
   await Promise.all(Array.from({ length: parallelMax }, run));
   for (const id of datas) {
     if (indexes.has(id)) continue;
-    // A fill that was cut off before its first mark leaves one behind: no damage, but nothing to trust either.
+    // Left by a fill that was interrupted before its first mark: not damage, but not trusted either.
     findings.push(`${id}.data: no index vouches for it; dropped`);
     await unlinkIfThere(disk, directory.dataPath(id as FileVersionId));
   }
@@ -118,7 +118,7 @@ async function recoverFile(
         `${id}.data: ${sizeBytes} bytes, not ${state.descriptor.sizeBytes}; ${lost} blocks behind its end were dropped`,
       );
       damaged = true;
-      // Who may not write there now finds the version unusable when a block is missing.
+      // Without write permission, the version turns out unusable when a block is missing.
       await cut(disk, directory.dataPath(id), state.descriptor.sizeBytes).catch(() => {});
     }
   }
@@ -127,7 +127,7 @@ async function recoverFile(
   return { state, indexEnd: damaged ? await rewritten(directory, state) : { bytes: validBytes, chain } };
 }
 
-/** Only what an index says is durable: without a whole one the version would not be complete, however much of it is there. */
+/** Rewrites a damaged index: without an intact one the version could not be complete, even with all its blocks. */
 async function rewritten(directory: CacheDirectory, state: IndexState): Promise<IndexFilePosition | undefined> {
   const { disk } = directory;
   const path = directory.indexPath(state.descriptor.id);
@@ -160,7 +160,7 @@ async function readIndex(disk: Disk, path: string): Promise<Uint8Array> {
   const file = await disk.open(path, "read");
   try {
     const { sizeBytes } = await file.stat();
-    if (sizeBytes > indexBytesMax) throw new HeadpondError("corrupt", `${sizeBytes} bytes are no index`);
+    if (sizeBytes > indexBytesMax) throw new HeadpondError("corrupt", `${sizeBytes} bytes is too large for an index`);
     const bytes = new Uint8Array(sizeBytes);
     for (let at = 0; at < sizeBytes; ) {
       const count = await file.read(bytes.subarray(at), at);

@@ -12,7 +12,7 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { BlockCache } from "./block-cache.ts";
-import { divideRoom, SharedRoom } from "./shared-room.ts";
+import { divideSpace, SharedRoom } from "./shared-room.ts";
 
 const blockBytes = 64 * KiB;
 /** A tenth of it stays free. */
@@ -77,12 +77,12 @@ function held(cache: BlockCache): string[] {
 }
 
 test("room is divided: sizes that were given first, the rest evenly", () => {
-  assert.deepEqual(divideRoom(100, [undefined]), [100]);
-  assert.deepEqual(divideRoom(100, [undefined, undefined]), [50, 50]);
-  assert.deepEqual(divideRoom(100, [60, undefined, undefined]), [60, 20, 20]);
-  assert.deepEqual(divideRoom(100, [200]), [100]);
-  assert.deepEqual(divideRoom(100, [200, 30, undefined]), [70, 30, 0]);
-  assert.deepEqual(divideRoom(0, [undefined, 5]), [0, 0]);
+  assert.deepEqual(divideSpace(100, [undefined]), [100]);
+  assert.deepEqual(divideSpace(100, [undefined, undefined]), [50, 50]);
+  assert.deepEqual(divideSpace(100, [60, undefined, undefined]), [60, 20, 20]);
+  assert.deepEqual(divideSpace(100, [200]), [100]);
+  assert.deepEqual(divideSpace(100, [200, 30, undefined]), [70, 30, 0]);
+  assert.deepEqual(divideSpace(0, [undefined, 5]), [0, 0]);
 });
 
 test("caches of one disk promise no more together than it has, and a restart finds what they hold", async () => {

@@ -72,7 +72,7 @@ export class CacheSpace {
     return bytes;
   }
 
-  /** A directory that has so much room, if need be after others were evicted. Throws `no-space`. */
+  /** Returns a directory with `needed` bytes free, evicting if necessary. Throws `no-space`. */
   async makeSpace(path: string, needed: number): Promise<CacheDirectory> {
     const healthy = this.#deps.directories.filter(
       (directory) => directory.state === "healthy" && this.#deps.takesNewFiles(directory),
@@ -81,14 +81,14 @@ export class CacheSpace {
     const home = this.#deps.exports() && this.#homes.get(folder);
     if (home !== undefined && healthy.length > 1 && healthy.includes(home)) {
       await this.#deps.clock.nextTurn();
-      // A model that is larger than its directory goes on in the next one: its files must not push out each other.
+      // A model larger than its directory spills into the next one: its files must not evict each other.
       const isSameModel = ({ descriptor }: CachedFile): boolean => this.#folderOf(descriptor.path) === folder;
       const isTooLarge = this.#victims(home, home.shortageFor(needed))?.some(isSameModel) === true;
       if (!isTooLarge && (await this.evictFor(home, () => home.shortageFor(needed)))) return home;
     }
     const emptiest = healthy.toSorted((a, b) => b.freeBytes - a.freeBytes)[0];
     if (emptiest !== undefined && emptiest.freeBytes >= needed) return emptiest;
-    // Whoever was given a file a moment ago takes hold of it first: it would look like one that nobody wants.
+    // Let callers that just opened a file acquire it first; until then it looks unused.
     await this.#deps.clock.nextTurn();
     for (const directory of healthy) {
       if (await this.evictFor(directory, () => directory.shortageFor(needed))) return directory;
@@ -96,18 +96,18 @@ export class CacheSpace {
     const why =
       healthy.length === 0
         ? this.#deps.directories.flatMap(({ problem }) => problem ?? []).join("; ") ||
-          "nothing is kept before a master of its cluster has answered"
+          "nothing is cached until a master of the cache's cluster has answered"
         : `the cache has ${healthy.map((d) => `${formatBytes(d.freeBytes)} free in ${d.path}`).join(", ")} and nothing more may be evicted`;
     throw new HeadpondError("no-space", `${path} needs ${formatBytes(needed)}: ${why}`);
   }
 
-  /** What should lie in one directory: a repository, or else a folder. */
+  /** The unit that should share one directory: a repository, or else a folder. */
   #folderOf(path: string): Path {
     const folder = parentPath(path as Path) ?? (path as Path);
     return repositoryOf(folder, this.#deps.hubRoot) ?? folder;
   }
 
-  /** Evicts as much as is asked for. False: so much may not go. */
+  /** Evicts the requested bytes. False if not enough is evictable. */
   async evictFor(directory: CacheDirectory, bytesNeeded: () => number): Promise<boolean> {
     for (;;) {
       const victims = this.#victims(directory, bytesNeeded());
@@ -118,14 +118,14 @@ export class CacheSpace {
         return true;
       }
       const inUse = await exports.release(victims, "evict");
-      // Meanwhile somebody may have begun to read one.
+      // A reader may have opened one meanwhile.
       const going = victims.filter((file) => isEvictable(this.#candidate(file)) && !inUse.has(file.id));
       await this.#deps.evict(going);
       if (going.length === victims.length) return true;
     }
   }
 
-  /** Gives up what no longer has room, because others fill the disk or the capacity was lowered: as much as may go. */
+  /** Evicts the excess, as far as possible, after other programs filled the disk or the capacity was lowered. */
   async shrinkToFit(): Promise<void> {
     for (const directory of this.#deps.directories) {
       if (directory.state === "failed" || directory.excessBytes === 0) continue;
@@ -135,7 +135,7 @@ export class CacheSpace {
         directory.reservedBytes - unevictableBytes(candidates) - this.#deps.stagedBytes(directory),
       );
       if (bytes <= 0) continue;
-      this.#deps.logger.warn("the cache has more than its room: files are evicted", {
+      this.#deps.logger.warn("the cache exceeds its capacity: evicting files", {
         directory: directory.path,
         capacity: formatBytes(directory.capacityBytes),
         excess: formatBytes(directory.excessBytes),
@@ -145,7 +145,7 @@ export class CacheSpace {
     }
   }
 
-  /** Files of other directories go with their model, but bring no space. */
+  /** Files in other directories are evicted with their model, but free no space here. */
   #victims(directory: CacheDirectory, bytesNeeded: number): readonly CachedFile[] | undefined {
     const ids = chooseEvictions(
       this.#candidates((file) => file.directory === directory),

@@ -1,6 +1,6 @@
 /**
- * A body whose length nobody has announced, on the disk until it has ended: what is kept by several workers needs its length first. It lies among the file
- * versions, in room of the cache, and does not outlive the process.
+ * Buffers a body of unknown length on disk, because replication needs the length in advance. The spool file uses cache
+ * space and does not survive a restart.
  */
 
 import type { FileVersionId } from "../../base/ids.ts";
@@ -9,12 +9,12 @@ import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
 export const spoolSuffix = ".spool";
-/** Room is made for so much at a time. */
+/** Space is reserved in steps of this size. */
 const stepBytes = 64 * MiB;
 const pieceBytes = MiB;
 
-/** Makes room in a directory, the same one again if it is given, and reserves it. Throws `no-space`. */
-export type MakeRoom = (bytes: number, directory?: CacheDirectory) => Promise<CacheDirectory>;
+/** Reserves space, in `directory` if one is given. Throws `no-space`. */
+export type ReserveSpace = (bytes: number, directory?: CacheDirectory) => Promise<CacheDirectory>;
 
 export class Spool {
   readonly #directory: CacheDirectory;
@@ -29,14 +29,14 @@ export class Spool {
     this.#file = file;
   }
 
-  /** Takes the whole body. When it fails, nothing stays. */
-  static async take(id: FileVersionId, body: AsyncIterable<Uint8Array>, makeRoom: MakeRoom): Promise<Spool> {
-    const directory = await makeRoom(stepBytes);
+  /** Consumes the whole body. Leaves nothing behind on failure. */
+  static async take(id: FileVersionId, body: AsyncIterable<Uint8Array>, reserveSpace: ReserveSpace): Promise<Spool> {
+    const directory = await reserveSpace(stepBytes);
     const path = `${directory.versionsPath}/${id}${spoolSuffix}`;
     let spool: Spool | undefined;
     try {
       spool = new Spool(directory, path, await directory.disk.open(path, "open-or-create"));
-      for await (const bytes of body) await spool.#add(bytes, makeRoom);
+      for await (const bytes of body) await spool.#add(bytes, reserveSpace);
       return spool;
     } catch (error) {
       if (spool === undefined) directory.release(stepBytes);
@@ -62,13 +62,13 @@ export class Spool {
   async drop(): Promise<void> {
     await this.#file.close().catch(() => {});
     await unlinkIfThere(this.#directory.disk, this.#path).catch((error: unknown) => this.#directory.fail(error));
-    this.#directory.letGo(this.#sizeBytes);
+    this.#directory.noteDeleted(this.#sizeBytes);
     this.#directory.release(this.#reservedBytes);
   }
 
-  async #add(bytes: Uint8Array, makeRoom: MakeRoom): Promise<void> {
+  async #add(bytes: Uint8Array, reserveSpace: ReserveSpace): Promise<void> {
     if (this.#sizeBytes + bytes.length > this.#reservedBytes) {
-      await makeRoom(stepBytes, this.#directory);
+      await reserveSpace(stepBytes, this.#directory);
       this.#reservedBytes += stepBytes;
     }
     try {

@@ -77,8 +77,8 @@ export class Staging {
   }
 
   /**
-   * Takes a version that is written to its under store, through this worker (`here`) or another one; the caller adds its bytes, ends it, and
-   * then `adopt`s or `discard`s it. Undefined: it is not kept. Never rejects.
+   * Stages a version that is being written to its under store, through this worker (`here`) or another one. The caller
+   * adds the bytes, ends the file, and calls `adopt` or `discard`. Undefined if it will not be cached. Never rejects.
    */
   async receive(
     id: FileVersionId,
@@ -87,14 +87,14 @@ export class Staging {
     where: "here" | "elsewhere" = "here",
   ): Promise<WrittenFile | undefined> {
     const { blockSizeBytesMax: blockSizeBytes, writtenFilesMax } = this.#deps.limits;
-    // A small one is brought in sooner than this is done.
+    // Fetching a small file later is cheaper than staging it.
     if (sizeBytes <= smallBytes || sizeBytes > blocksPerFileMax * blockSizeBytes) return undefined;
     const pool = this.#writeBuffers[where];
     if (pool.takenCount + 2 > pool.countMax || this.#written.size >= writtenFilesMax) return undefined;
     const buffers = [present(pool.tryTake(), "a buffer"), present(pool.tryTake(), "another one")] as const;
     const isCopy = where === "elsewhere";
     const file = await this.#receive({ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy }).catch((error) => {
-      this.#deps.logger.info("a file is written and not kept", { id, path, error: toHeadpondError(error).message });
+      this.#deps.logger.info("a written file is not cached", { id, path, error: toHeadpondError(error).message });
       return undefined;
     });
     if (file === undefined) for (const buffer of buffers) pool.give(buffer);
@@ -102,8 +102,8 @@ export class Staging {
   }
 
   /**
-   * As `receive`, of a file that is nowhere else: it waits for its turn, and `keep` or `discard` must follow. Throws what is in its way:
-   * `no-space`, `already-exists`, `overloaded`.
+   * Like `receive`, for a `workers://` file: waits for buffers, and `keep` or `discard` must follow. Throws `no-space`,
+   * `already-exists` or `overloaded`.
    */
   async receiveToKeep(
     id: FileVersionId,
@@ -114,7 +114,7 @@ export class Staging {
   ): Promise<WrittenFile> {
     const { blockSizeBytesMax: blockSizeBytes } = this.#deps.limits;
     if (sizeBytes > blocksPerFileMax * blockSizeBytes) {
-      throw new HeadpondError("invalid", `${path}: ${formatBytes(sizeBytes)} are more than one file may have`);
+      throw new HeadpondError("invalid", `${path}: ${formatBytes(sizeBytes)} exceeds the maximum file size`);
     }
     const { buffers, pool } = await this.#keptBuffers[where].take(signal);
     try {
@@ -124,7 +124,7 @@ export class Staging {
         replaces: true,
       });
       if (file !== undefined) return file;
-      throw new HeadpondError("already-exists", `${path}: ${id} is here, or is being written here`);
+      throw new HeadpondError("already-exists", `${path}: ${id} is already stored or being written on this worker`);
     } catch (error) {
       for (const buffer of buffers) pool.give(buffer);
       throw error;
@@ -132,8 +132,8 @@ export class Staging {
   }
 
   /**
-   * What was received has this content, and is held from now on and not let go of: durable when it resolves, and before any master knows that the
-   * file is complete. Throws when not all of it is here, or the disk fails.
+   * Moves a staged file into the cache, pinned and durable, before any master knows that it is complete. Throws if part
+   * of it is missing or the disk fails.
    */
   async keep(descriptor: FileDescriptor): Promise<void> {
     const file = await this.#deps.admission.run(() => this.promote({ ...descriptor, pinned: true }));
@@ -148,14 +148,14 @@ export class Staging {
     throw new HeadpondError("unavailable", `${descriptor.path}: not all of ${descriptor.id} could be stored`);
   }
 
-  /** A body of unknown length, on the disk of this worker. Throws `no-space`. */
+  /** Buffers a body of unknown length on disk. Throws `no-space`. */
   spool(id: FileVersionId, path: string, body: AsyncIterable<Uint8Array>): Promise<Spool> {
     const { admission, space } = this.#deps;
     return Spool.take(id, body, (bytes, same) =>
       admission.run(async () => {
         const directory = same ?? (await space.makeSpace(path, bytes));
         if (same !== undefined && !(await space.evictFor(same, () => same.shortageFor(bytes)))) {
-          throw new HeadpondError("no-space", `${path}: ${same.path} has no room for more of it`);
+          throw new HeadpondError("no-space", `${path}: ${same.path} has no space for the rest of the upload`);
         }
         directory.reserve(bytes);
         return directory;
@@ -163,12 +163,12 @@ export class Staging {
     );
   }
 
-  /** Undefined: it is here already, or comes in another way. Throws `no-space`. */
+  /** Undefined if the version is already cached or staged. Throws `no-space`. */
   #receive({ path, replaces = false, ...options }: Receiving): Promise<WrittenFile | undefined> {
     const { id, sizeBytes, isCopy } = options;
     return this.#deps.admission.run(async () => {
       const other = this.#written.get(id);
-      // A writer that began anew: what came by its first worker is of no use any more.
+      // The writer has restarted, so the copy from its first worker is obsolete.
       if ((!isCopy || replaces) && other?.isCopy === true) await this.#drop(other);
       if (this.#isClosed || this.#deps.isCached(id) || this.#written.has(id)) return undefined;
       const directory = await this.#deps.space.makeSpace(path, sizeBytes);
@@ -179,36 +179,35 @@ export class Staging {
     });
   }
 
-  /** As far as it has come, if it is not known to be complete: for other workers that are to keep it, and for no reader. */
+  /** A staged file in any state. For workers that replicate it, never for readers. */
   arriving(id: FileVersionId): WrittenFile | undefined {
     return this.#written.get(id);
   }
 
-  /** What was written and waits for its masters' word. */
+  /** Fully written files that wait for a master's confirmation. */
   *written(): IterableIterator<WrittenFile> {
     for (const file of this.#written.values()) if (file.isWhole) yield file;
   }
 
-  /** The same of one version. */
+  /** One of `written()`. */
   writtenAs(id: FileVersionId): WrittenFile | undefined {
     const file = this.#written.get(id);
     return file?.isWhole === true ? file : undefined;
   }
 
-  /** A master says what the version has: what came of it is held from now on, if it is that. */
+  /** Moves a staged file into the cache if it has the content that a master's descriptor names. */
   async adopt(descriptor: FileDescriptor): Promise<void> {
     const file = await this.#deps.admission.run(() => this.promote(descriptor));
     await file?.completeWhole();
   }
 
-  /** The version will not be complete, or not by what came. */
   async discard(file: WrittenFile): Promise<void> {
     await this.#deps.admission.run(async () => {
       if (this.#written.get(file.id) === file) await this.#drop(file);
     });
   }
 
-  /** Reserved for what is being written; of one directory, or of all. */
+  /** Space reserved for staged files, in one directory or in all. */
   reservedBytes(directory?: CacheDirectory): number {
     let bytes = 0;
     for (const file of this.#written.values()) {
@@ -217,7 +216,7 @@ export class Staging {
     return bytes;
   }
 
-  /** Undefined: nothing came of this content. */
+  /** Moves a matching staged file into the cache and drops a mismatching one. Requires the admission lock. */
   async promote(descriptor: FileDescriptor): Promise<CachedFile | undefined> {
     const written = this.#written.get(descriptor.id);
     if (written === undefined) return undefined;

@@ -1,11 +1,11 @@
 /**
- * A file version that is written to its under store, through this worker or another one, on its way into the cache: a data file without an
- * index, which no reader gets and no restart trusts. The masters are told that it is here before its writer makes it complete, so that nobody
- * looks for it elsewhere. Once a master says which content the version has, and it is this one, the cache takes it in (`BlockCache.adopt`);
- * else it is dropped. Other workers that are to keep it take its bytes while they arrive (`follow`).
+ * A staged file version: one that is being written through this worker or another one. It is a data file without an
+ * index, so readers do not see it and recovery drops it. The masters learn of it before the writer completes the file,
+ * so that no reader fetches it elsewhere. It enters the cache once a master confirms its content (`Staging.adopt`);
+ * otherwise it is dropped. Workers that replicate it read its bytes as they arrive (`follow`).
  *
- * Where an under store takes the file, the write does not depend on it: a disk that is full or fails only means that the version is not kept. A file that is
- * nowhere else is taken in by its workers as soon as it is whole, before its writer makes it complete (`BlockCache.keep`).
+ * A write to an under store does not depend on staging: a full or failing disk only means that the version is not
+ * cached. A `workers://` file enters the cache as soon as it is whole, before the writer completes it (`Staging.keep`).
  */
 
 import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
@@ -20,16 +20,16 @@ import { checksumBytes, emptyIndexState, type IndexState } from "./block-index.t
 import type { CacheDirectory } from "./cache-directory.ts";
 import { equalBytes } from "./cached-file.ts";
 
-/** What was written where, as the under store answered. */
+/** The written object, as the under store reported it. */
 export type WrittenContent = Pick<FileDescriptor, "mountId" | "key" | "etag"> & { readonly sha256: string };
 
 export type WrittenFileOptions = {
   readonly id: FileVersionId;
   readonly sizeBytes: number;
   readonly blockSizeBytes: number;
-  /** Where room was made for it. */
+  /** Holds the reservation. */
   readonly directory: CacheDirectory;
-  /** Buffers of one block. */
+  /** Takes the block-sized `buffers` back. */
   readonly pool: Pick<BufferPool, "give">;
   /** One is filled while the other is written. */
   readonly buffers: readonly [Buffer, Buffer];
@@ -39,14 +39,14 @@ export type WrittenFileOptions = {
 
 type Handles = { readonly buffered: DiskFile; readonly direct: DiskFile };
 
-/** Whoever follows a file is not woken for less, unless it ends. */
+/** Followers are woken only for at least this many bytes, or at the end. */
 const pieceBytes = 256 * KiB;
 
-/** The bytes of a file from its beginning on, while they arrive. To be closed. */
+/** Reads a file from its start while it arrives. Must be closed. */
 export type Following = {
-  /** Resolves with how many bytes can be read: more than `position`. Throws `not-found` when no more will come here. */
+  /** Resolves with the number of readable bytes, once above `position`. Throws `not-found` if no more will arrive. */
   readonly arrived: (position: number) => Promise<number>;
-  /** Of bytes that have arrived. */
+  /** Reads bytes that have arrived. */
   readonly read: (buffer: Uint8Array, position: number) => Promise<number>;
   readonly close: () => Promise<void>;
 };
@@ -60,23 +60,21 @@ export class WrittenFile {
   readonly #pool: Pick<BufferPool, "give">;
   #buffers: readonly [Buffer, Buffer] | undefined;
   readonly #checksums: Uint8Array;
-  /** Bytes that came. */
+  /** Bytes received. */
   #count = 0;
-  /** Of them, on the disk. */
+  /** Bytes on disk. */
   #storedBytes = 0;
   #files: Handles | undefined;
-  /** The block that goes to the disk, or went last. Never rejects. */
+  /** The running or latest block write. Never rejects. */
   #writing: Promise<void> = Promise.resolve();
-  /** Nothing of it is kept. */
-  #isGivenUp = false;
-  /** The cache has taken it in. */
+  #isAbandoned = false;
+  /** It has entered the cache. */
   #isTaken = false;
-  /** No more bytes are taken. */
   #isEnded = false;
   #content: WrittenContent | undefined;
-  /** Of its blocks, as the worker has them that it is written through; undefined: this is that one. */
+  /** Block checksums from the worker that the file is written through; undefined on that worker. */
   #expected: Uint8Array | undefined;
-  /** Every block is durable, and as it was written. */
+  /** Every block is durable and matches what was written. */
   #isDurable = false;
   readonly #followers = new Set<{ readonly fromBytes: number; readonly wake: () => void }>();
   #followerCount = 0;
@@ -93,9 +91,9 @@ export class WrittenFile {
     this.#checksums = new Uint8Array(Math.ceil(sizeBytes / blockSizeBytes) * checksumBytes);
   }
 
-  /** Copies the next bytes of the body. Resolves when there is room for more; never rejects. */
+  /** Copies the next bytes of the body. Resolves when it can take more; never rejects. */
   async add(bytes: Uint8Array): Promise<void> {
-    if (this.#count + bytes.length > this.sizeBytes) this.#giveUp();
+    if (this.#count + bytes.length > this.sizeBytes) this.#abandon();
     for (let at = 0; at < bytes.length && !this.isOver; ) {
       const block = Math.floor(this.#count / this.blockSizeBytes) as BlockIndex;
       const buffer = this.#buffers?.[block % 2];
@@ -110,14 +108,13 @@ export class WrittenFile {
     }
   }
 
-  /** Bytes that came. */
   get arrivedBytes(): number {
     return this.#count;
   }
 
   /** It takes no more bytes. */
   get isOver(): boolean {
-    return this.#isGivenUp || this.#isEnded;
+    return this.#isAbandoned || this.#isEnded;
   }
 
   /** The under store has all of it. */
@@ -125,48 +122,48 @@ export class WrittenFile {
     return this.#content !== undefined;
   }
 
-  /** All of it is here and in its under store. */
+  /** Complete both here and in the under store. */
   get isWhole(): boolean {
-    return this.#isDurable && !this.#isGivenUp && this.#content !== undefined && this.directory.state !== "failed";
+    return this.#isDurable && !this.#isAbandoned && this.#content !== undefined && this.directory.state !== "failed";
   }
 
-  /** Of its blocks, as far as they are stored. */
+  /** Checksums of the blocks stored so far. */
   get checksums(): Uint8Array {
     return this.#checksums;
   }
 
-  /** Every block. */
+  /** A bitmap with every block set. */
   bitmap(): BlockBitmap {
     return BlockBitmap.full(blockCount(this.sizeBytes, this.blockSizeBytes));
   }
 
   /**
-   * The under store has all of it. `checksums`: of its blocks, from the worker that it was written through; what is here is compared with
-   * them. Some of it may still be on its way from there.
+   * Records that the under store has the whole file. A copy is verified against `checksums`, which come from the worker
+   * that the file was written through; some of its bytes may still be in transit.
    */
   confirm(content: WrittenContent, checksums?: Uint8Array): void {
     this.#content = content;
     this.#expected = checksums;
   }
 
-  /** No more bytes come. Resolves when those that came are durable. False: nothing is kept. Never rejects. */
+  /** Ends the body and resolves when the received bytes are durable. False if nothing is kept. Never rejects. */
   async end(): Promise<boolean> {
     this.#isEnded = true;
     await this.#writing;
-    if (this.#isGivenUp || this.#isTaken) return this.#isTaken;
+    if (this.#isAbandoned || this.#isTaken) return this.#isTaken;
     this.#giveBuffers();
     const blocks = this.#storedBlocks();
     if (blocks.count === 0 || !(await this.#sync())) return false;
     this.#isDurable = blocks.isFull;
-    // Somebody may have dropped it meanwhile.
-    return !this.#isGivenUp;
+    // It may have been dropped meanwhile.
+    return !this.#isAbandoned;
   }
 
-  /** What the cache goes on with, if the version has these bytes, or a part of them; undefined: it has not. */
+  /** The index state to cache the file with; undefined if the descriptor names different content. */
   async seal(descriptor: FileDescriptor): Promise<IndexState | undefined> {
     const { sizeBytes, blockSizeBytes, mountId, key, etag, digest } = descriptor;
     const content = this.#content;
-    if (content === undefined || this.#isGivenUp || this.directory.state === "failed") return undefined;
+    if (content === undefined || this.#isAbandoned || this.directory.state === "failed") return undefined;
     if (mountId !== content.mountId || key !== content.key || etag !== content.etag) return undefined;
     if (sizeBytes !== this.sizeBytes || blockSizeBytes !== this.blockSizeBytes) return undefined;
     const isSame = digest?.algorithm === "sha256" && digest.value === content.sha256;
@@ -181,14 +178,14 @@ export class WrittenFile {
     await this.#closeUnused();
     const state = { ...emptyIndexState(descriptor), durable };
     state.checksums.set(this.#checksums);
-    // It was taken from the bytes as they passed.
+    // The digest was computed while the bytes streamed through.
     state.digestVerified = isSame && durable.isFull;
     this.directory.hold(-this.#storedBytes);
     this.directory.release(this.sizeBytes);
     return state;
   }
 
-  /** For other workers that are to keep it, too. */
+  /** For workers that replicate the file. */
   follow(): Following {
     this.#followerCount++;
     return {
@@ -196,14 +193,14 @@ export class WrittenFile {
       read: (buffer, position) => this.#read(buffer, position),
       close: async () => {
         this.#followerCount--;
-        if (this.#isGivenUp || this.#isTaken) await this.#closeUnused();
+        if (this.#isAbandoned || this.#isTaken) await this.#closeUnused();
       },
     };
   }
 
-  /** Nothing of it is kept. Never rejects. */
+  /** Deletes the staged data. Never rejects. */
   async drop(): Promise<void> {
-    this.#giveUp();
+    this.#abandon();
     await this.#writing;
     this.#giveBuffers();
     await this.#closeUnused();
@@ -212,17 +209,17 @@ export class WrittenFile {
         this.directory.fail(error),
       );
     }
-    this.directory.letGo(this.#storedBytes);
+    this.directory.noteDeleted(this.#storedBytes);
     this.directory.release(this.sizeBytes);
   }
 
   async #write(block: BlockIndex, bytes: Uint8Array): Promise<void> {
-    // The other buffer is free again then.
+    // This frees the other buffer.
     await this.#writing;
     if (this.isOver) return;
     this.#writing = this.#store(block, bytes).catch((error: unknown) => {
-      this.#giveUp();
-      // Too many open files say nothing of the disk.
+      this.#abandon();
+      // Running out of file descriptors is not a disk fault.
       if (errnoOf(error) !== "EMFILE" && errnoOf(error) !== "ENFILE") this.directory.writeFailed(error);
     });
   }
@@ -231,7 +228,7 @@ export class WrittenFile {
     this.#checksums.set(xxh64(bytes), block * checksumBytes);
     this.#files ??= await this.#open();
     const { buffered, direct } = this.#files;
-    // As in cached-file.ts: the end of a file is no multiple of the alignment.
+    // The unaligned end of a file goes through the page cache.
     const file = bytes.length % directAlignmentBytes === 0 ? direct : buffered;
     await file.write(bytes, block * this.blockSizeBytes);
     this.#storedBytes += bytes.length;
@@ -256,12 +253,12 @@ export class WrittenFile {
     this.#buffers = undefined;
   }
 
-  #giveUp(): void {
-    this.#isGivenUp = true;
+  #abandon(): void {
+    this.#isAbandoned = true;
     this.#wakeFollowers();
   }
 
-  /** False: the disk has failed. */
+  /** False if the disk failed. */
   async #sync(): Promise<boolean> {
     try {
       await this.#files?.buffered.datasync();
@@ -272,7 +269,7 @@ export class WrittenFile {
     }
   }
 
-  /** Those that are as they were written. Of what was written here it is all or nothing. */
+  /** The blocks that match what was written. A file written through this worker has all or none. */
   #storedBlocks(): BlockBitmap {
     const expected = this.#expected;
     if (expected === undefined && this.#storedBytes === this.sizeBytes) return this.bitmap();
@@ -294,8 +291,8 @@ export class WrittenFile {
       this.#followers.add({ fromBytes, wake: resolve });
       await promise;
     }
-    // What the cache has taken in can be read here for as long as somebody does.
-    if (this.#isGivenUp || this.#readableBytes <= position) throw overError(this.id);
+    // After the file has entered the cache, existing followers can still read it here.
+    if (this.#isAbandoned || this.#readableBytes <= position) throw overError(this.id);
     return this.#readableBytes;
   }
 
@@ -304,10 +301,10 @@ export class WrittenFile {
   }
 
   async #read(buffer: Uint8Array, position: number): Promise<number> {
-    if (this.#isGivenUp) throw overError(this.id);
+    if (this.#isAbandoned) throw overError(this.id);
     const block = Math.floor(position / this.blockSizeBytes);
     const memory = this.#buffers?.[block % 2];
-    // The last block that is whole lies there until the one after the next begins, and any for as long as the disk does not have it.
+    // The last full block stays in its buffer until the second next one starts; any block stays until it is on disk.
     const isInMemory = position >= this.#storedBytes || block >= Math.floor(this.#count / this.blockSizeBytes) - 1;
     if (memory === undefined || !isInMemory) {
       const length = Math.min(buffer.length, this.#storedBytes - position);
@@ -336,5 +333,5 @@ export class WrittenFile {
 }
 
 function overError(id: FileVersionId): HeadpondError {
-  return new HeadpondError("not-found", `no more of ${id} comes here`);
+  return new HeadpondError("not-found", `no more bytes of ${id} will arrive on this worker`);
 }

@@ -1,6 +1,7 @@
 /**
- * Who may have bytes of this worker, while access is on: other masters and workers, and whoever shows a ticket for just this content. Masters tell whether access is on, and by
- * which keys they sign; until one of them has been heard, a worker that has just started lets everybody read what it holds.
+ * Access control of the data port. While access control is on, it admits masters, workers, and clients with a ticket
+ * for the requested content. The masters send the setting and their signing keys; until the first master has answered,
+ * a newly started worker lets any client read its cache.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,10 +11,10 @@ import type { PeerCertificate } from "../../io/network.ts";
 import type { AccessUpdates, TicketKey } from "../../rpc/access-updates.ts";
 import { checkTicket, refusal, type TicketSubject } from "../../rpc/tickets.ts";
 
-/** Of masters that were heard of, the newest; each start of one brings another. */
+/** The newest signing keys that are remembered; each master start adds one. */
 const keysMax = 256;
 
-/** What whoever asks has shown. */
+/** The credentials of a request. */
 export type Shown = {
   readonly certificate: PeerCertificate | undefined;
   readonly part: string | undefined;
@@ -45,7 +46,7 @@ export class Admission {
     this.#isOn = isOn;
   }
 
-  /** Throws `unauthenticated`. `subject`: what a ticket would be for; undefined: only parts of the cluster may. */
+  /** Throws `unauthenticated`. `subject` is what a ticket must cover; undefined admits only masters and workers. */
   check({ certificate, part, ticket }: Shown, subject: TicketSubject | undefined): void {
     if (!this.#isOn || certificate?.isPart === true) return;
     if (part !== undefined && this.#partToken !== undefined && equalSecrets(part, this.#partToken)) return;

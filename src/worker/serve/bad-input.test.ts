@@ -22,7 +22,7 @@ test("a block index of another version of the format is named, not read as one o
     const logger = new RecordingLogger();
     const second = await cluster.addWorker("w1", { logger });
     assert.ok(
-      logger.lines.some((line) => line.includes("recovery found something") && line.includes(`${file.id}.index`)),
+      logger.lines.some((line) => line.includes("recovery found a problem") && line.includes(`${file.id}.index`)),
       logger.lines.join("\n"),
     );
     assert.equal(second.cache.get(file.id), undefined);

@@ -1,6 +1,6 @@
 /**
- * `/v1/copies/<fileVersionId>`, between workers: a file that is being written is offered (`POST`), and given while it arrives (`GET`).
- * docs/formats/copies.md.
+ * `/v1/copies/<fileVersionId>`, between workers: `POST` offers a file that is being written, and `GET` streams it while
+ * it arrives (docs/formats/copies.md).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -27,13 +27,13 @@ export class CopyRoutes {
     this.#deps = dependencies;
   }
 
-  /** The answer comes when the under store has the file, or all of one that has none is here, or the copy is refused. */
+  /** Responds when the under store has the file, when a `workers://` file is complete here, or on refusal. */
   async take(request: HttpRequest, response: HttpResponse, idText: string): Promise<void> {
     const { id } = parseFileVersionId(idText);
     const lines = copyLines(request.stream(copyBodyBytesMax));
     const offer = parseCopyOffer((await lines.next()).value);
     const confirmation = lines.next().then(({ value }) => parseCopyConfirmation(value));
-    // Who refuses the offer does not wait for it.
+    // A refused offer never awaits the confirmation.
     confirmation.catch(() => {});
     if (offer.keep === true) {
       await this.#deps.copies.keep(id, offer, confirmation, request.signal);
@@ -44,7 +44,7 @@ export class CopyRoutes {
     response.empty(204);
   }
 
-  /** From the byte `from` on. The body is cut short when no more will come here. */
+  /** Streams from offset `from`. The body is cut short if no more bytes will arrive. */
   async give(request: HttpRequest, response: HttpResponse, idText: string): Promise<void> {
     const { cache, pool, onSent } = this.#deps;
     const { id } = parseFileVersionId(idText);

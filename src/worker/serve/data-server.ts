@@ -1,7 +1,4 @@
-/**
- * The data port: HTTP for bulk and the framed RPC for small reads, on one port. What it answers is the contract in
- * rpc/worker-service.ts.
- */
+/** The data port: HTTP for bulk transfers and framed RPC for small reads. The contract is in rpc/worker-service.ts. */
 
 import type { Address } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -81,7 +78,7 @@ export class DataServer {
     return this.#listener.address;
   }
 
-  /** Bodies on their way to readers and peers. */
+  /** Response bodies being sent to readers and peers. */
   get openStreams(): number {
     return this.#options.files.openStreams + this.#options.peers.openStreams;
   }
@@ -127,7 +124,7 @@ export class DataServer {
     throw new HeadpondError("not-found", `${method} ${request.path.slice(0, 200)}: there is nothing here`);
   }
 
-  /** Readers and writers need a ticket; all else is between parts of the cluster. */
+  /** Readers and writers need a ticket; all other routes are for masters and workers only. */
   #admit(request: HttpRequest, kind: string | undefined, name = ""): void {
     const { headers, certificate } = request;
     const shown = { certificate, part: headers[partHeader], ticket: headers[ticketHeader] };

@@ -20,9 +20,9 @@ export class FileRoutes {
   constructor(options: {
     readonly descriptors: Descriptors;
     readonly reader: Reader;
-    /** Absent: all bytes go through this thread. */
+    /** Absent: the main thread sends all bytes. */
     readonly sender?: FileSender | undefined;
-    /** Bodies on their way at once; more are answered `429`. */
+    /** Concurrent response bodies; further requests get `429`. */
     readonly streamsMax: number;
   }) {
     this.#descriptors = options.descriptors;
@@ -87,7 +87,7 @@ export class FileRoutes {
     }
     this.#streams++;
     try {
-      // The head waits for the first checked bytes: an error before them still has a status of its own.
+      // Delay the head until the first verified bytes, so that an earlier error can still set the status.
       const begin = (): void => {
         if (!response.headSent) sendHead();
       };
@@ -109,7 +109,7 @@ export class FileRoutes {
   }
 }
 
-/** As the error table says, except that content which is gone for good is `410`, not a failed precondition. */
+/** Follows the error table, except that permanently lost content is `410`, not a failed precondition. */
 export function answerReadError(
   response: HttpResponse,
   thrown: unknown,

@@ -31,7 +31,10 @@ export function workerHandlers({
       admission.check({ certificate, part: peer.token, ticket }, { read: id });
       const file = await descriptors.find(id);
       if (position > file.sizeBytes) {
-        throw new HeadpondError("invalid", `${file.path} has ${file.sizeBytes} bytes: ${position} lies behind its end`);
+        throw new HeadpondError(
+          "invalid",
+          `${file.path} has ${file.sizeBytes} bytes: offset ${position} is past its end`,
+        );
       }
       const bytes = new Uint8Array(Math.min(length, file.sizeBytes - position));
       let filled = 0;

@@ -1,8 +1,8 @@
 /**
- * `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>&file=<fileVersionId>`: a body goes through to the under store, whole or not at all. A
- * `content-length` and the optional header `x-headpond-sha256` are checked before the under store makes it visible. With a length and a
- * `file`, the bytes stay in the cache as that version, once it is complete (`masters/written-versions.ts`). In a mount without a store they are
- * kept there, and by other workers, before the writer is answered (`worker/writes/worker-storage-writes.ts`).
+ * `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>&file=<fileVersionId>`: writes a body through to the under store,
+ * atomically. `content-length` and the optional `x-headpond-sha256` are checked before the object becomes visible. With
+ * a length and a `file`, the bytes are cached as that version (`masters/written-versions.ts`). In a `workers://` mount
+ * they are stored and replicated before the response (`writes/worker-storage-writes.ts`).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -18,7 +18,6 @@ import type { WrittenVersions } from "../masters/written-versions.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
 import type { WorkerStorageWrites } from "../writes/worker-storage-writes.ts";
 
-/** One object; larger ones are written by other means. */
 const objectBytesMax = 5 * 1024 ** 4;
 
 export class ObjectRoutes {
@@ -65,7 +64,7 @@ export class ObjectRoutes {
       const path = joinPath(this.#stores.path(mountId) as Path, key);
       if (isWorkerStorage(this.#stores.mount(mountId))) {
         if (version === undefined)
-          throw new HeadpondError("invalid", `${path}: this client does not say which version it writes: update it`);
+          throw new HeadpondError("invalid", `${path}: the client did not send a file version: upgrade the client`);
         const { signal } = request;
         const body = request.stream(objectBytesMax);
         const { key: _, ...object } = await this.#kept.write({

@@ -1,6 +1,7 @@
 /**
- * What peers ask for: `GET /v1/blocks/<id>/<block>` (a block's bytes while they arrive, its checksum in a trailer, or in a header when
- * the block is held), `GET /v1/holdings/<id>` (the bitmap of blocks that are held, or arriving from the under store), `HEAD /v1/alive`.
+ * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
+ * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
+ * or arriving from the under store. `HEAD /v1/alive` is the liveness probe.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -42,19 +43,18 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly members: Members;
   readonly pace: Pace;
   readonly descriptors: Descriptors;
-  /** Blocks on their way to peers at once; more are answered `429`. */
+  /** Concurrent block transfers to peers; further requests get `429`. */
   readonly streamsMax: number;
-  /** How long a newer list of workers, which an asker has, is waited for. */
+  /** How long to wait for a newer worker list that the requester already has. */
   readonly listWaitMs: number;
-  /** An asker was sent to another worker. */
+  /** A requester was redirected to another worker. */
   readonly onSentOn: () => void;
 };
 
 const groupRequestBytesMax = 64 * 1024;
 const runBlocksMax = 64;
-/** Domains that wait for one block. */
+/** Regions that may wait for one block. */
 const waitingMax = 256;
-/** Of a small file. */
 const onlyBlock = 0 as BlockIndex;
 
 type BlockRequest = {
@@ -62,23 +62,23 @@ type BlockRequest = {
   readonly by: WorkerId | undefined;
   readonly skipped: ReadonlySet<WorkerId>;
   readonly heldOnly: boolean;
-  /** The asker goes to whom we name instead, and can be named to others. */
+  /** The requester follows redirects, and other requesters may be redirected to it. */
   readonly passesOn: boolean;
-  /** Others get blocks much faster than the asker. */
+  /** The requester receives blocks much more slowly than other workers. */
   readonly isSlow: boolean;
   readonly workersVersion: number;
   readonly priority: Priority;
-  /** The asker has the bytes before. */
+  /** The requester already has the bytes before this offset. */
   readonly from: number;
-  /** Whose claim the block is, as the asker knows. */
+  /** The block's claimant, as far as the requester knows. */
   readonly claimant: WorkerId | undefined;
-  /** The asker takes the checksum behind the bytes; else it is a trailer, for which they have to go in chunks. */
+  /** The requester accepts the checksum after the bytes. Otherwise it is a trailer, which needs chunked encoding. */
   readonly takesTail: boolean;
-  /** Blocks that are asked for, this one and those behind it. */
+  /** Number of consecutive blocks requested, starting with this one. */
   readonly run: number;
-  /** Of an asker in another egress domain: those that wait for the block, his own first. */
+  /** Set by a requester in another region: the regions that wait for the block, its own first. */
   readonly waiting: readonly string[] | undefined;
-  /** And those that load the file at the same time. */
+  /** The regions that load the file concurrently. */
   readonly together: readonly string[];
 };
 
@@ -105,7 +105,7 @@ export class PeerRoutes {
     response.bytes(200, held.toBytes(), { "content-type": "application/octet-stream" });
   }
 
-  /** Of what was written here the masters tell others as soon as it is complete, and we may not have heard that yet. */
+  /** The masters may tell peers that a file written here is complete before this worker learns it. */
   async #held(id: FileVersionId): Promise<CachedFile | undefined> {
     const { cache, descriptors } = this.#deps;
     const file = cache.get(id);
@@ -130,7 +130,7 @@ export class PeerRoutes {
   async serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
     const { members, streamsMax } = this.#deps;
     if (this.#streams >= streamsMax) {
-      throw new HeadpondError("overloaded", `this worker gives ${streamsMax} blocks to peers already`, {
+      throw new HeadpondError("overloaded", `this worker is already sending ${streamsMax} blocks to peers`, {
         details: { retryAfterMs: 100 },
       });
     }
@@ -145,7 +145,7 @@ export class PeerRoutes {
     }
   }
 
-  /** Of each file that was asked for, in order: how many bytes come, none if it is not here; their checksum; the bytes. */
+  /** Sends, for each requested file in order: its length (0 if it is not here), its checksum and its bytes. */
   async serveGroup(request: HttpRequest, response: HttpResponse): Promise<void> {
     const { cache, fetcher, onSent } = this.#deps;
     const ids = await request.json(groupRequestBytesMax);
@@ -180,69 +180,70 @@ export class PeerRoutes {
   async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
     const { cache, descriptors, fetcher, members, pace, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
-    const question = parseQuestion(request, blockText);
-    const { block } = question;
-    const asked = request.query.get(clusterParameter);
-    if (asked !== null && cache.clusterId !== undefined && asked !== cache.clusterId) {
+    const asked = parseBlockRequest(request, blockText);
+    const { block } = asked;
+    const clusterId = request.query.get(clusterParameter);
+    if (clusterId !== null && cache.clusterId !== undefined && clusterId !== cache.clusterId) {
       throw new HeadpondError(
         "not-found",
-        `${id} is a file of cluster ${asked}, and this worker belongs to another one`,
+        `${id} is a file of cluster ${clusterId}, and this worker belongs to another one`,
       );
     }
     const held = await this.#held(id);
-    if (question.heldOnly && held === undefined) throw notHeld(idText, block);
+    if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
     const file = held ?? (await cache.open(await descriptors.find(id, request.headers[descriptorHeader])));
     if (block >= file.blockCount) {
       throw new HeadpondError("invalid", `${id} has ${file.blockCount} blocks: ${block} is not one of them`);
     }
     let turn: Turn | undefined;
     const takeTurn = (gives: boolean): void => {
-      if (question.by === undefined || !question.passesOn) return;
-      const requester = { worker: question.by, isSlow: question.isSlow };
+      if (asked.by === undefined || !asked.passesOn) return;
+      const requester = { worker: asked.by, isSlow: asked.isSlow };
       turn = fetcher.chains.join(file.id, block, requester, gives || !pace.isSlow || fetcher.isLoading(file));
       if (turn.from === undefined) return;
-      if (turn.from === question.by) fetcher.current(file, block)?.handOver?.(turn.from);
+      if (turn.from === asked.by) fetcher.current(file, block)?.handOver?.(turn.from);
       onSentOn();
       throw sentOn(file.id, block, turn.from);
     };
     file.acquire();
     try {
-      if (question.run > 1 && (await this.#serveRun(request, response, file, question))) return;
-      if (question.from >= file.blockLength(block)) {
-        throw new HeadpondError("invalid", `block ${block} of ${id} has no bytes from ${question.from} on`);
+      if (asked.run > 1 && (await this.#serveRun(request, response, file, asked))) return;
+      if (asked.from >= file.blockLength(block)) {
+        throw new HeadpondError("invalid", `block ${block} of ${id} has no bytes from ${asked.from} on`);
       }
       if (fetcher.isReady(file, block) || file.has(block)) {
         takeTurn(true);
-        if (await this.#sendHeld(request, response, file, question)) return;
+        if (await this.#sendHeld(request, response, file, asked)) return;
         turn?.end();
       }
       const running = fetcher.current(file, block);
-      if (running !== undefined && running.phase !== "failed" && isToJoin(running, question)) {
-        // Two lists may name each other the owner: nobody waits for himself. Between domains one of the two leaves, when it hears who waits.
-        const isCircle = running.asking !== undefined && running.asking === question.by;
-        if (isCircle && question.waiting === undefined) throw notOwner(idText, block);
-        // Who comes back from the middle has got what there is.
-        takeTurn(question.from === 0 && running.filledBytes > 0);
-        running.waits.add(question.waiting ?? [], members.domain);
-        return await this.#sendGrowing(request, response, running, question);
+      if (running !== undefined && running.phase !== "failed" && isToJoin(running, asked)) {
+        // With different worker lists, two workers may each take the other for the owner: refuse to wait in a cycle.
+        // Between regions, one of the two backs off when it learns which regions wait.
+        const isCircle = running.asking !== undefined && running.asking === asked.by;
+        if (isCircle && asked.waiting === undefined) throw notOwner(idText, block);
+        // A requester that resumes mid-block has already received what is available.
+        takeTurn(asked.from === 0 && running.filledBytes > 0);
+        running.waits.add(asked.waiting ?? [], members.domain);
+        return await this.#sendGrowing(request, response, running, asked);
       }
-      if (question.heldOnly) throw notHeld(idText, block);
-      if (question.waiting !== undefined) await this.#sendElsewhereOn(file, question, request.signal);
-      if (!fetcher.hearClaim(file, block, question.claimant)) {
-        // Who asks for a claim knows who brings the block in: whoever does not load the file must not bring it in, too.
-        if (question.claimant !== undefined) throw notOwner(idText, block);
-        await this.#checkOwnership(file, question);
+      if (asked.heldOnly) throw notHeld(idText, block);
+      if (asked.waiting !== undefined) await this.#sendElsewhereOn(file, asked, request.signal);
+      if (!fetcher.hearClaim(file, block, asked.claimant)) {
+        // The requester knows the claimant; a worker outside the load must not fetch the block a second time.
+        if (asked.claimant !== undefined) throw notOwner(idText, block);
+        await this.#checkOwnership(file, asked);
       }
       takeTurn(false);
-      const { priority, waiting = [] } = question;
-      await this.#sendGrowing(request, response, fetcher.start(file, block, { priority, waiting }), question);
+      const { priority, waiting = [] } = asked;
+      await this.#sendGrowing(request, response, fetcher.start(file, block, { priority, waiting }), asked);
     } finally {
       turn?.end();
       file.release();
     }
   }
 
-  /** Another domain asks for a block that is not here: if somebody else of this one brings it in, or holds it, it comes from him. */
+  /** Redirects a request from another region to the worker of this region that has or is fetching the block. */
   async #sendElsewhereOn(
     file: CachedFile,
     { block, skipped, together }: BlockRequest,
@@ -256,18 +257,18 @@ export class PeerRoutes {
     throw sentOn(file.id, block, upstream);
   }
 
-  /** Blocks of a load that follow each other, in one answer: as many as are here or on their way. False: no more than one. */
+  /** Sends consecutive blocks of a load in one response, as many as are cached or arriving. False if at most one is. */
   async #serveRun(
     request: HttpRequest,
     response: HttpResponse,
     file: CachedFile,
-    question: BlockRequest,
+    asked: BlockRequest,
   ): Promise<boolean> {
     const { fetcher } = this.#deps;
-    const { block: first, from, by, claimant, priority } = question;
+    const { block: first, from, by, claimant, priority } = asked;
     const missing: BlockIndex[] = [];
     let end = first;
-    for (const last = Math.min(first + question.run, file.blockCount); end < last; end++) {
+    for (const last = Math.min(first + asked.run, file.blockCount); end < last; end++) {
       if (file.has(end) || fetcher.isReady(file, end)) continue;
       const running = fetcher.current(file, end);
       if (running !== undefined && running.phase !== "failed") {
@@ -299,7 +300,7 @@ export class PeerRoutes {
     return true;
   }
 
-  /** Resolves when there are bytes from that one on: a thread can send them out of the buffer that they are in. */
+  /** Resolves when bytes at `from` have arrived, so that a thread can send them from their buffer. */
   async #begun(file: CachedFile, block: BlockIndex, priority: Priority, from: number): Promise<Fill> {
     const { fetcher } = this.#deps;
     const fill = fetcher.current(file, block) ?? fetcher.start(file, block, { priority });
@@ -308,21 +309,21 @@ export class PeerRoutes {
     return fill;
   }
 
-  /** Of a block that is here; undefined: it turned out damaged. */
+  /** The checksum of a cached block; undefined if the block turned out to be damaged. */
   async #heldChecksum(file: CachedFile, block: BlockIndex, priority: Priority): Promise<Uint8Array | undefined> {
     const { fetcher } = this.#deps;
     if (!fetcher.isReady(file, block)) await fetcher.start(file, block, { priority }).verified;
     return file.has(block) ? file.checksum(block) : fetcher.current(file, block)?.checksum;
   }
 
-  /** Throws `already-exists`, i.e. `409`, unless the asker has come to the right one. */
+  /** Throws `already-exists` (`409`) unless this worker owns the block. */
   async #checkOwnership(file: CachedFile, { block, skipped, workersVersion }: BlockRequest): Promise<void> {
     const { members, listWaitMs } = this.#deps;
     if (members.version < workersVersion) await members.waitForVersion(workersVersion, listWaitMs);
     if (!takesItselfForOwner(members.self, members.order(file.id, block), skipped)) throw notOwner(file.id, block);
   }
 
-  /** False: the block turned out damaged, and must be fetched. */
+  /** False if the block turned out to be damaged and must be fetched. */
   async #sendHeld(
     request: HttpRequest,
     response: HttpResponse,
@@ -341,9 +342,11 @@ export class PeerRoutes {
     return true;
   }
 
-  /** The head with the first bytes (before them an error has a status of its own), the rest as it comes, then the checksum. */
-  async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, question: BlockRequest): Promise<void> {
-    const { from, takesTail } = question;
+  /**
+   * Sends the head with the first bytes, so that an earlier error can set the status; then the rest and the checksum.
+   */
+  async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: BlockRequest): Promise<void> {
+    const { from, takesTail } = asked;
     const { pace } = this.#deps;
     const { signal } = request;
     await fill.arrival(from);
@@ -354,13 +357,13 @@ export class PeerRoutes {
     else response.head(200, { ...type, trailer: checksumHeader });
     const outlet = { response, signal, from, hasTail: takesTail };
     const checksum = await this.#sender.sendGrowing(fill, outlet, () => {
-      if (pace.isSlow && canGoElsewhere(fill, question)) throw slowHere(fill);
+      if (pace.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
     });
     response.end(takesTail ? undefined : { [checksumHeader]: Buffer.from(checksum).toString("hex") });
   }
 }
 
-/** Undefined: it is not here, is no small file, or has more bytes. One that is damaged on the disk comes from elsewhere. */
+/** Undefined if the file is absent, not small, above `bytesMax`, or damaged on disk. */
 async function smallBytesOf(file: CachedFile, bytesMax: number): Promise<Uint8Array | undefined> {
   const { sizeBytes } = file.descriptor;
   if (!file.isSmall || !file.has(onlyBlock) || sizeBytes > bytesMax) return undefined;
@@ -369,7 +372,7 @@ async function smallBytesOf(file: CachedFile, bytesMax: number): Promise<Uint8Ar
   return file.has(onlyBlock) ? bytes : undefined;
 }
 
-function parseQuestion(request: HttpRequest, blockText: string): BlockRequest {
+function parseBlockRequest(request: HttpRequest, blockText: string): BlockRequest {
   const { query } = request;
   const workersVersion = Number(query.get("workers") ?? 0);
   const priority = Number(query.get("urgency") ?? readerPriority);
@@ -377,10 +380,11 @@ function parseQuestion(request: HttpRequest, blockText: string): BlockRequest {
     throw new HeadpondError("invalid", `not a block index: ${JSON.stringify(blockText.slice(0, 32))}`);
   }
   if (!Number.isSafeInteger(workersVersion) || workersVersion < 0) {
-    throw new HeadpondError("invalid", "workers is not the version of a list");
+    throw new HeadpondError("invalid", "the workers parameter is not a valid list version");
   }
   const from = Number(query.get("from") ?? 0);
-  if (!Number.isSafeInteger(from) || from < 0) throw new HeadpondError("invalid", "from is not a place in a block");
+  if (!Number.isSafeInteger(from) || from < 0)
+    throw new HeadpondError("invalid", "the from parameter is not a valid block offset");
   const after = (query.get("after") ?? "").slice(0, 8192);
   return {
     block: Number(blockText) as BlockIndex,
@@ -388,7 +392,7 @@ function parseQuestion(request: HttpRequest, blockText: string): BlockRequest {
     skipped: new Set(after.split(",").filter((text) => text !== "") as WorkerId[]),
     heldOnly: query.get("held") === "1",
     passesOn: query.get("passes") === "1",
-    // Who does not say would not bring a block in, either.
+    // A requester that omits this is too old to take over a fetch.
     isSlow: query.get("slow") !== "0",
     workersVersion,
     priority: Number.isFinite(priority) && priority >= 0 ? priority : readerPriority,
@@ -405,19 +409,22 @@ function namesIn(text: string | null): readonly string[] | undefined {
   return text?.split(",", waitingMax).filter((name) => name !== "");
 }
 
-/** Whether an asker waits for a block that is on its way here: one from another domain only if bytes come, or if this worker brings the block in. */
+/**
+ * Whether the requester joins a running fill. One from another region joins only if bytes are arriving, or if this
+ * worker fetches the block for its region.
+ */
 function isToJoin(fill: Fill, { waiting, from }: BlockRequest): boolean {
   return waiting === undefined || fill.readsOrigin || fill.filledBytes > from;
 }
 
-/** Whether an asker need not wait for a slow worker: he brings in the rest himself, or gets it from elsewhere. */
+/** Whether the requester can bypass this slow worker, by fetching the rest itself or from another peer. */
 function canGoElsewhere(fill: Fill, { isSlow, passesOn, heldOnly }: BlockRequest): boolean {
   if (isSlow || fill.phase !== "filling") return false;
   return fill.readsOrigin ? passesOn && fill.handOver !== undefined : heldOnly;
 }
 
 function slowHere({ block, file }: Fill): HeadpondError {
-  return new HeadpondError("unavailable", `block ${block} of ${file.id} comes slowly here`);
+  return new HeadpondError("unavailable", `block ${block} of ${file.id} is arriving slowly on this worker`);
 }
 
 function notHeld(id: string, block: BlockIndex): HeadpondError {

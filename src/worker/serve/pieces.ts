@@ -1,4 +1,4 @@
-/** Pieces of one body on their way out: each gives its memory back when it has left. The first that cannot be sent ends the body. */
+/** Tracks the in-flight pieces of one response body. Each releases its memory once sent; a failure ends the body. */
 
 import type { Loan } from "../fill/buffers.ts";
 
@@ -30,12 +30,12 @@ export class PiecesUnderWay {
     this.#writes.add(write);
   }
 
-  /** Resolves when fewer than `countMax` are on their way. */
+  /** Resolves when fewer than `countMax` are in flight. */
   async fewerThan(countMax: number): Promise<void> {
     while (this.#writes.size >= countMax) await Promise.race(this.#writes);
   }
 
-  /** Resolves when all have left, or failed. */
+  /** Resolves when all have been sent or have failed. */
   async all(): Promise<void> {
     if (this.#writes.size > 0) await Promise.all(this.#writes);
   }

@@ -1,7 +1,7 @@
 /**
- * Verified bytes of a file, in order, at the pace of whoever takes them. What is here comes from memory or disk, what is
- * missing is fetched some blocks ahead. A whole file whose digest is still to be confirmed gives away its last block
- * only after the digest matched.
+ * Streams verified bytes of a file in order, with backpressure. Cached blocks come from memory or disk, and missing
+ * ones are prefetched. If the file's digest is not yet verified, a whole-file read withholds the last block until the
+ * digest matches.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -22,14 +22,14 @@ import type { FileDigests, PassingDigest } from "../verify/file-digest.ts";
 import { PiecesUnderWay } from "./pieces.ts";
 
 export type ReaderLimits = {
-  /** Bytes fetched ahead of each reader, to begin with; and at most, if it gets them faster by that. */
+  /** Initial prefetch window per reader, and the size that it may grow to while that raises throughput. */
   readonly prefetchBytes: number;
   readonly prefetchBytesMax: number;
-  /** Pieces that are on their way to one reader at once. */
+  /** In-flight pieces per reader. */
   readonly piecesMax: number;
-  /** Of what lies on the disk, given away at once where the sink takes files: at least so much, else the way costs more than the bytes. */
+  /** Smallest range sent with `sendfile`; below it the call costs more than the copy. */
   readonly sendFileBytesMin: number;
-  /** At most so much, before the blocks that follow are looked at again. */
+  /** Largest range sent with `sendfile` before the following blocks are checked again. */
   readonly sendFileBytesMax: number;
 };
 
@@ -41,22 +41,24 @@ export const readerLimits: ReaderLimits = {
   sendFileBytesMax: 64 * MiB,
 };
 
-/** A reader that finds no pooled buffer free goes on with a small one of its own: slow readers cannot starve others. */
+/** A reader that gets no pooled buffer allocates a small one, so slow readers cannot starve others. */
 const privatePieceBytes = 64 * 1024;
-/** Fetched ahead of a file that is not kept: in memory only, which must not lose them before they are read. */
+/** Prefetch window of a pass-through file: small, because its blocks must stay in memory until they are read. */
 const passingBlocks = 4;
-/** Times that a read goes on in another directory after one failed. */
+/** How often a read may continue in another directory after one failed. */
 const reopensMax = 3;
 
 export type ByteSink = {
-  /** Resolves when the bytes are gone and the buffer may be used again; called before earlier promises resolved. */
+  /** Resolves when the buffer may be reused. May be called before earlier writes have resolved. */
   write(bytes: Uint8Array): Promise<void>;
   /**
-   * Takes a range of a file by its descriptor, after all writes have resolved. Resolves with how many bytes are gone: fewer than
-   * asked for if the file did not give more. Absent: the sink takes bytes only.
+   * Sends a file range by descriptor, after all writes have resolved. Resolves with the bytes sent, which are fewer
+   * than requested if the file was short. Absent if the sink only takes bytes.
    */
   readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
-  /** As `write`, by a thread, for bytes in a shared buffer (`io/system/shared-buffers.ts`); nothing else is on its way meanwhile. */
+  /**
+   * Like `write`, on a thread, for a shared buffer (`io/system/shared-buffers.ts`). No other write may be in flight.
+   */
   readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
 };
 
@@ -73,9 +75,9 @@ export type ReaderDependencies = {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
   readonly digests: FileDigests;
-  /** Of the blocks that are in memory: readers are sent some of them without a copy. */
+  /** Blocks in memory, some of which are sent to readers without a copy. */
   readonly buffers: FillBuffers;
-  /** For the pieces of all readers; bounds their memory together with the small private ones. */
+  /** Send buffers of all readers. With the small private ones, this bounds their memory. */
   readonly pool: BufferPool;
   readonly limits: ReaderLimits;
   readonly onRead: (file: CachedFile, bytes: number, hit: boolean) => void;
@@ -131,9 +133,9 @@ export class Reader {
     const end = position + length;
     const pieces = new PiecesUnderWay();
     const spare: Uint8Array[] = [];
-    // What is not kept is summed as it passes; from its middle on that cannot be.
+    // A pass-through file is hashed as it streams, which is impossible from the middle.
     const passing = isWhole && file.isPassing ? digests.follow(file) : undefined;
-    if (passing !== undefined && from > 0) throw noRoomHalfway(file);
+    if (passing !== undefined && from > 0) throw noSpaceMidRead(file);
     let passed = false;
     const first = Math.floor(from / blockSizeBytes);
     const last = Math.ceil(end / blockSizeBytes);
@@ -193,8 +195,8 @@ export class Reader {
   }
 
   /**
-   * The next checked bytes from `at` on, at most up to `blockEnd`: where they lie in memory if they may be lent, else copied out of there
-   * or off the disk. `spare`: small buffers of this stream, to be used again. `sink`: who is to get them.
+   * Returns the next verified bytes in [at, blockEnd): lent from memory if possible, else copied from memory or disk.
+   * `spare` holds this stream's reusable small buffers.
    */
   async #take(
     file: CachedFile,
@@ -210,7 +212,7 @@ export class Reader {
     const offset = at - block * file.descriptor.blockSizeBytes;
     if (!fetcher.isReady(file, block)) await untilAborted(fetcher.start(file, block, options).verified, signal);
     const fill = fetcher.current(file, block);
-    // A thread watches the reader's progress by itself.
+    // A sender thread monitors the reader's progress itself.
     const lentMax =
       threadFor(fill?.buffer, sink) === undefined ? Math.min(pool.bufferBytes, blockEnd - at) : blockEnd - at;
     const loan = fill?.isReadable ? buffers.lend(fill, offset, lentMax) : undefined;
@@ -231,7 +233,7 @@ export class Reader {
     }
   }
 
-  /** The last block of a file that passes: it leaves after the digest of the whole has matched. */
+  /** Hashes a pass-through file, and releases its last block only after the digest matched. */
   async #sum(
     file: CachedFile,
     block: BlockIndex,
@@ -251,8 +253,8 @@ export class Reader {
   }
 
   /**
-   * How many bytes from `at` on, at most up to `end`, can be sent off the disk. Blocks that were read back to be checked are in the page
-   * cache, and leave from there better than from a buffer of ours; what has just been filled is not.
+   * How many bytes in [at, end) can be sent from disk. Blocks that were read back for verification are in the page
+   * cache, which is cheaper to send from than a buffer; freshly fetched blocks are not.
    */
   #bytesOnDisk(file: CachedFile, at: number, end: number): number {
     const { limits } = this.#deps;
@@ -267,7 +269,7 @@ export class Reader {
     return reached - at;
   }
 
-  /** Returns how many bytes are gone: 0 where the disk has no descriptors, or fails. */
+  /** Returns the bytes sent: 0 if the disk has no descriptors or fails. */
   async #sendFile(
     file: CachedFile,
     position: number,
@@ -286,7 +288,7 @@ export class Reader {
     return sent ?? 0;
   }
 
-  /** What was fetched for this read is no hit, however early it came. */
+  /** A block fetched for this read counts as a miss, even if the prefetch was in time. */
   #count(file: CachedFile, position: number, lengthBytes: number, missed: Set<number>): void {
     const { blockSizeBytes } = file.descriptor;
     const end = position + lengthBytes;
@@ -300,7 +302,7 @@ export class Reader {
     }
   }
 
-  /** How many blocks are fetched ahead of a reader. */
+  /** The reader's prefetch window, in blocks. */
   #ahead(file: CachedFile): AdaptiveConcurrency {
     if (file.isPassing) return new AdaptiveConcurrency(passingBlocks, passingBlocks);
     const { prefetchBytes, prefetchBytesMax } = this.#deps.limits;
@@ -308,14 +310,14 @@ export class Reader {
     return new AdaptiveConcurrency(blocks(prefetchBytes), blocks(prefetchBytesMax));
   }
 
-  /** Starts fills of the blocks ahead, and notes those that were not held; returns the first block that was not looked at. */
+  /** Starts fills for the blocks ahead and records misses. Returns the first block that it did not examine. */
   #prefetch(file: CachedFile, from: number, current: number, end: number, window: number, missed: Set<number>): number {
     const { fetcher } = this.#deps;
     const { blockSizeBytes } = file.descriptor;
     const stop = Math.min(current + window, Math.ceil(end / blockSizeBytes));
     let block = from;
     for (; block < stop; block++) {
-      // What is here but not yet compared is read one block ahead only: the disk is near.
+      // Cached but unverified blocks are read only one ahead: the disk is fast.
       if (file.has(block as BlockIndex) && block > current + 1) break;
       if (!fetcher.isReady(file, block as BlockIndex)) {
         if (!file.has(block as BlockIndex)) missed.add(block);
@@ -326,12 +328,12 @@ export class Reader {
   }
 }
 
-/** How a thread sends bytes that lie there; undefined: none can. */
+/** The sink's threaded send function, if it can send these bytes. */
 function threadFor(bytes: Uint8Array | undefined, sink: ByteSink | undefined): ByteSink["sendShared"] {
   return bytes !== undefined && sharedMemoryOf(bytes) !== undefined ? sink?.sendShared : undefined;
 }
 
-function noRoomHalfway(file: CachedFile): HeadpondError {
-  const message = `${file.descriptor.path}: its cache directory failed, and there is no room in another: read it again`;
+function noSpaceMidRead(file: CachedFile): HeadpondError {
+  const message = `${file.descriptor.path}: its cache directory failed, and no other has space: retry the read`;
   return new HeadpondError("unavailable", message);
 }

@@ -1,7 +1,6 @@
 /**
- * Where the bytes of blocks leave for other workers: a block that is held, or one that arrives, goes into the body of an answer from some byte on, and its checksum
- * behind it if that is asked for. Decides nothing: the head has been made, and what follows the block is the caller's. Blocks leave from where they lie in memory or on
- * the disk, by copies only if neither can be.
+ * Sends a cached or arriving block to a peer: its bytes from a given offset, then its checksum if requested. The caller
+ * writes the head and whatever follows the block. Sends without copying, from memory or disk, where possible.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -19,35 +18,34 @@ import { PiecesUnderWay } from "./pieces.ts";
 
 export type BlockSenderDependencies = {
   readonly fetcher: Pick<Fetcher, "current" | "readPiece">;
-  /** Blocks leave from where they lie in memory, if they may be lent; else by copies in buffers of the pool. */
+  /** Blocks are sent from their fill buffers if those can be lent, else copied into pooled buffers. */
   readonly buffers: Pick<FillBuffers, "lend" | "lendAll">;
   readonly pool: BufferPool;
   readonly clock: Clock;
-  /** Absent: all bytes go through this thread. */
+  /** Absent: the main thread sends all bytes. */
   readonly sender?: FileSender | undefined;
   readonly onSent: (bytes: number) => void;
 };
 
-/** What arrives within so long is passed on together, unless it is so much. */
+/** Arriving bytes are batched for this long, or up to `gatherBytes`. */
 const gatherMs = 10;
 const gatherBytes = 64 * 1024;
 /** When no pooled buffer is free. */
 const privatePieceBytes = 64 * 1024;
-/** Handed to the kernel at once: its progress is watched piece by piece. */
+/** Largest single write; progress is monitored per piece. */
 const pieceBytesMax = 1024 * 1024;
-/** One leaves while the next comes. */
+/** Double buffering. */
 const piecesMax = 2;
 
-/** How often it is looked whether the asker of a growing block had better go elsewhere. */
+/** Interval between checks whether the requester of an arriving block should go elsewhere. */
 const checkEveryMs = 250;
 const bufferLeft = new Error("the buffer is needed elsewhere");
 
-/** Where a block goes. */
 export type BlockSink = {
   readonly response: HttpResponse;
-  /** Ends when the asker has left. */
+  /** Aborted when the requester disconnects. */
   readonly signal: AbortSignal;
-  /** The first byte that it wants. */
+  /** Offset of the first requested byte. */
   readonly from: number;
   /** The checksum of the whole block follows its last byte. */
   readonly hasTail: boolean;
@@ -60,7 +58,9 @@ export class BlockSender {
     this.#deps = dependencies;
   }
 
-  /** A block that is present and checked, or still in memory. Throws `corrupt` if the disk does not give it, and what the connection throws. */
+  /**
+   * Sends a block that is verified on disk or still in memory. Throws `corrupt` on a disk error, or the socket's error.
+   */
   async sendHeld(
     { file, block, checksum, priority }: HeldBlock,
     { response, signal, from, hasTail }: BlockSink,
@@ -80,8 +80,8 @@ export class BlockSender {
   }
 
   /**
-   * A block while it arrives; resolves with its checksum. Throws what its fetch throws. `check` is called whenever nothing more is there to be sent, and throws if the
-   * asker is to wait no longer.
+   * Sends a block while it arrives and resolves with its checksum. Throws the fetch's error. `check` is called whenever
+   * there is nothing to send, and throws if the requester should stop waiting.
    */
   async sendGrowing(
     fill: Fill,
@@ -105,7 +105,7 @@ export class BlockSender {
           return this.#copied(fill.file, fill.block, offset, fill.length, { priority: fill.priority, signal });
         }
         await fill.progress(offset);
-        // Passed on packet by packet, bytes cost several times the processor time.
+        // Forwarding packet by packet costs several times the CPU time.
         const isLittle = fill.filledBytes - offset < gatherBytes && fill.filledBytes < fill.length;
         if (isLittle && fill.phase === "filling") await clock.sleep(gatherMs, signal);
         signal.throwIfAborted();
@@ -117,14 +117,17 @@ export class BlockSender {
     return checksum;
   }
 
-  /** Past Node's streams, if the kernel takes it at once. */
+  /** Bypasses Node's streams if the kernel accepts the bytes at once. */
   async #sendTail(response: HttpResponse, checksum: Uint8Array): Promise<void> {
     const { sender } = this.#deps;
     const now = sender?.isUsable === true ? response.writeNow(sender, checksum) : 0;
     if (now < checksum.length) await response.write(checksum.subarray(now));
   }
 
-  /** By a thread, out of the buffer that the block arrives in, or has arrived in. Resolves with where the rest begins: there is one if the buffer was needed elsewhere. */
+  /**
+   * Sends from the fill's buffer on a thread. Resolves with the offset reached, which is short of the end if the buffer
+   * was reclaimed.
+   */
   async #sendShared(
     fill: Fill,
     { response, signal, from }: Pick<BlockSink, "response" | "signal" | "from">,
@@ -166,7 +169,7 @@ export class BlockSender {
     return at;
   }
 
-  /** Past this process. False: it cannot be, and nothing was sent. */
+  /** Uses `sendfile`. False if that is not possible; nothing was sent then. */
   async #sendFile(file: CachedFile, block: BlockIndex, response: HttpResponse, from: number): Promise<boolean> {
     const { sender, onSent } = this.#deps;
     if (sender?.isUsable !== true || !response.canSendFile || !file.has(block) || !file.isChecked(block)) return false;
@@ -176,7 +179,7 @@ export class BlockSender {
       response.sendFile(sender, { descriptor, position, lengthBytes }, onSent),
     );
     if (sent === undefined || sent === lengthBytes) return sent !== undefined;
-    // The disk gave less than it was given: the asker takes the block from elsewhere.
+    // Short read from disk: the requester fetches the block elsewhere.
     throw new HeadpondError("corrupt", `block ${block} of ${file.id} cannot be read here`);
   }
 
@@ -207,14 +210,14 @@ export class BlockSender {
     pieces.throwIfFailed();
   }
 
-  /** Bytes of a block that are in memory now, and may not be lent. */
+  /** Copies in-memory bytes of a block whose buffer cannot be lent. */
   #copiedNow(fill: Fill, offset: number, end: number): Loan {
     const { buffer, giveBack } = this.#room();
     const count = fill.copyTo(buffer.subarray(0, end - offset), offset) ?? 0;
     return { bytes: buffer.subarray(0, count), giveBack };
   }
 
-  /** Checked bytes, from wherever they are. */
+  /** Copies verified bytes from memory or disk. */
   async #copied(
     file: CachedFile,
     block: BlockIndex,

@@ -323,7 +323,7 @@ test("small reads, verify and free over RPC share the port with HTTP", async () 
     assert.deepEqual(Buffer.from(middle.bytes), Buffer.from(bytes.subarray(at, at + 100)));
     const end = await client.call(read, { id: file.id, position: file.sizeBytes - 3, length: 100 });
     assert.equal(end.bytes.length, 3);
-    await assert.rejects(client.call(read, { id: file.id, position: file.sizeBytes + 1, length: 1 }), /behind its end/);
+    await assert.rejects(client.call(read, { id: file.id, position: file.sizeBytes + 1, length: 1 }), /past its end/);
     await cluster.getBytes(worker, file.id);
     // Readers get a block when it is checked, which may be before it is written.
     await cluster.until("every block is stored", () => worker.cache.get(file.id)?.isComplete === true);
