@@ -1,4 +1,4 @@
-/** What a store says that has changed, in its own words, and which key of a mount that is. */
+/** Maps the object named in an under store's change notification to a key of a mount. */
 
 import { parseAzureUri } from "./azure/uri.ts";
 import { type HubRepository, parseHubUri } from "./hub/uri.ts";
@@ -11,7 +11,7 @@ export type ToldPlace =
 
 type Mounted = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
-/** Relative to the mount; undefined: the mount does not show it. `""`: the mount itself. */
+/** Returns the key relative to the mount (`""` for its root), or undefined if the object is outside the mount. */
 export function keyInMount({ uri, options }: Mounted, told: ToldPlace): string | undefined {
   if (!uri.startsWith(`${told.store}://`)) return undefined;
   switch (told.store) {
@@ -37,7 +37,7 @@ export function keyInMount({ uri, options }: Mounted, told: ToldPlace): string |
   }
 }
 
-/** Stores keep directories as keys with a slash at the end. */
+/** Object stores represent a directory as a key with a trailing slash. */
 function keyBelow(prefix: string, key: string): string | undefined {
   const plain = key.replace(/\/+$/, "");
   if (prefix === "" || plain === prefix) return plain.slice(prefix.length);

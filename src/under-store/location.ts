@@ -1,6 +1,6 @@
 /**
- * Where an under store is, as prices see it: what the mount says, else what its address says, else `internet`. Nothing is asked of the
- * store. Directories, other clusters and workers are on networks of one's own.
+ * Determines an under store's location for egress pricing: from the mount's `place` option, else from its address, else
+ * `internet`. Sends no requests. Directories, other clusters and `workers://` count as the user's own network.
  */
 
 import { parseLocation } from "../base/egress/price-input.ts";
@@ -8,7 +8,7 @@ import { internet, ownNetwork, type PriceLocation } from "../base/egress/prices.
 
 type StorePlace = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
-/** Hosts of clouds; where the first group is, it is the region. */
+/** Host names of cloud providers. The first capture group, if any, is the region. */
 const hosts: readonly (readonly [pattern: RegExp, cloud: string, region?: string])[] = [
   [/(?:^|\.)s3[.-](?:dualstack\.)?([a-z]{2}(?:-gov)?-[a-z]+-\d)\.amazonaws\.com$/, "aws"],
   [/\.r2\.(?:cloudflarestorage\.com|dev)$/, "cloudflare", "r2"],
@@ -17,7 +17,7 @@ const hosts: readonly (readonly [pattern: RegExp, cloud: string, region?: string
   [/^objectstorage\.([a-z0-9-]+)\.oraclecloud\.com$/, "oci"],
 ];
 
-/** Throws `invalid` for a `place` that is none. */
+/** Throws `invalid` for a malformed `place` option. */
 export function locationOfStore({ uri, options }: StorePlace): PriceLocation {
   const { place, endpoint, region } = options;
   if (place !== undefined) return parseLocation(place);
@@ -27,7 +27,7 @@ export function locationOfStore({ uri, options }: StorePlace): PriceLocation {
   if (scheme === "http" || scheme === "https") return locationOfUrl(uri);
   if (scheme !== "s3") return internet;
   const named = endpoint === undefined ? internet : locationOfUrl(endpoint);
-  // Of other makers of S3 stores the region says nothing.
+  // The region option of a non-AWS S3 store does not identify a location.
   const isAmazon = endpoint === undefined || /\.amazonaws\.com(?::\d+)?\/?$/i.test(endpoint);
   return named === internet && isAmazon && region !== undefined
     ? (`aws/${region.toLowerCase()}` as PriceLocation)

@@ -1,13 +1,13 @@
-/** What under stores count. One set of metrics a registry, shared by all stores of a process. */
+/** Under store metrics: one set per registry, shared by all stores of a process. */
 
 import type { Labels, Metrics } from "../io/metrics.ts";
 
 export type UnderStoreMetrics = {
   /** Labels: store, operation, outcome (`ok` or an error code). */
   readonly request: (labels: Labels) => void;
-  /** Labels: store. Once a pause that a store asked for, however many requests it hit. */
+  /** Labels: store. Counted once per throttling pause, however many requests it delays. */
   readonly throttled: (labels: Labels) => void;
-  /** Labels: store. Bytes handed to readers, and bytes read and thrown away. */
+  /** Labels: store. Includes bytes that were received and discarded. */
   readonly readBytes: (bytes: number, labels: Labels) => void;
   readonly skippedNames: (count: number, labels: Labels) => void;
 };
@@ -19,20 +19,20 @@ export function underStoreMetrics(metrics: Metrics): UnderStoreMetrics {
   if (existing !== undefined) return existing;
   const request = metrics.counter(
     "headpond_under_store_requests_total",
-    "Requests to under stores, every attempt counted.",
+    "Requests to under stores, including retries.",
     ["store", "operation", "outcome"],
   );
-  const throttled = metrics.counter("headpond_under_store_pauses_total", "Pauses that under stores asked for.", [
-    "store",
-  ]);
-  const readBytes = metrics.counter(
-    "headpond_under_store_read_bytes_total",
-    "Bytes that were read from under stores.",
+  const throttled = metrics.counter(
+    "headpond_under_store_pauses_total",
+    "Pauses caused by throttling responses from under stores.",
     ["store"],
   );
+  const readBytes = metrics.counter("headpond_under_store_read_bytes_total", "Bytes read from under stores.", [
+    "store",
+  ]);
   const skippedNames = metrics.counter(
     "headpond_under_store_skipped_names_total",
-    "Names in listings that the namespace cannot express.",
+    "Names skipped in listings because the namespace cannot represent them.",
     ["store"],
   );
   const result: UnderStoreMetrics = {

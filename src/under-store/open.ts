@@ -1,4 +1,4 @@
-/** From a mount's URI and options to its under store. */
+/** Opens the under store for a mount's URI and options. */
 
 import { nearestName } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
@@ -32,16 +32,16 @@ export type OpenUnderStoreDependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Metrics;
-  /** Variables that options may refer to (`env:NAME`), and that S3's usual names are looked up in. */
+  /** Resolves `env:NAME` in options, and supplies the standard AWS and Azure variables. */
   readonly environment: Environment;
   readonly random?: Random;
-  /** Where this process runs: a store that is in several places is read at the nearest. */
+  /** Location of this process. A store that spans several regions is read from the nearest. */
   readonly place?: Place;
-  /** To other clusters; plain text if absent. */
+  /** For connections to other clusters; plain text if absent. */
   readonly network?: Network;
-  /** Where stores must not be; absent: they may be anywhere. */
+  /** Restricts the addresses that stores may have; unrestricted if absent. */
   readonly guard?: AddressGuard | undefined;
-  /** Threads that bulk reads go through, if there are any. */
+  /** Receive threads for bulk reads. */
   readonly lanes?: Lanes | undefined;
 };
 
@@ -57,7 +57,7 @@ type Opening = {
 
 type Scheme = {
   readonly options: OptionTable;
-  /** Throws `invalid` for a URI that cannot be one of this scheme. */
+  /** Throws `invalid` for a malformed URI. */
   readonly normalise: (uri: string) => string;
   readonly open: (opening: Opening) => Promise<UnderStore>;
 };
@@ -85,12 +85,12 @@ const googleOptions: OptionTable = {
 };
 export const requestsMaxLimit = 1024;
 const requestTimeoutMsDefault = 30_000;
-/** How long another cluster may be without a leader before it counts as away. */
+/** Another cluster counts as unavailable after this long without a leader. */
 const leaderTimeoutMs = 5000;
 const googleEndpoint = "https://storage.googleapis.com";
-/** Google takes no smaller piece but the last. */
+/** Google's minimum for all chunks but the last. */
 const googlePartSizeBytesMin = 256 * KiB;
-/** Azure takes no larger blocks. */
+/** Azure's maximum block size. */
 const azurePartSizeBytesMax = 4000 * MiB;
 const azurePartSizeBytesMin = 64 * KiB;
 
@@ -101,7 +101,7 @@ const httpScheme: Scheme = {
 };
 
 const schemes: Readonly<Record<string, Scheme>> = {
-  // What is written here is read again: a percent sign that is part of a name must stay one.
+  // The result is parsed again, so a percent sign in a name must be escaped.
   file: {
     options: { links: "text" },
     normalise: (uri) => `file://${parseFileUri(uri).replaceAll("%", "%25")}`,
@@ -138,8 +138,8 @@ const schemes: Readonly<Record<string, Scheme>> = {
 };
 
 /**
- * Throws `unsupported` for a scheme that is not known, `invalid` for a URI or option that makes no sense, `not-found` for
- * a local directory that is not there. Nothing is asked of a remote store yet: `head("")` does that.
+ * Throws `unsupported` for an unknown scheme, `invalid` for a bad URI or option, and `not-found` for a missing local
+ * directory. Does not contact a remote store; use `head("")` for that.
  */
 export async function openUnderStore(
   uri: string,
@@ -152,12 +152,12 @@ export async function openUnderStore(
   return scheme.open({ uri, options: reader, environment: dependencies.environment, random, dependencies });
 }
 
-/** The one way to write a mount's URI. Throws as `openUnderStore`; touches nothing. */
+/** The canonical form of a mount's URI. Does no I/O; rejects a URI as `openUnderStore` does. */
 export function normaliseUnderStoreUri(uri: string): string {
   return schemeOf(uri).scheme.normalise(uri);
 }
 
-/** Options as they may be shown and logged. */
+/** Masks secrets so that the options can be shown and logged. */
 export function redactUnderStoreOptions(uri: string, options: UnderStoreOptions): UnderStoreOptions {
   return redactOptions(schemeOf(uri).scheme.options, options);
 }
@@ -195,12 +195,12 @@ async function openLocal({ uri, options, random, dependencies }: Opening): Promi
 
 async function openS3({ uri, options, environment, random, dependencies }: Opening): Promise<UnderStore> {
   const { clock, logger, guard } = dependencies;
-  // The SDK takes a fifth of a second to load: only for those who use it.
+  // Loaded on demand, because importing the SDK takes 0.2 s.
   const { S3UnderStore } = await import("./s3/s3.ts");
   const settings = await readS3Settings(uri, options, environment);
   const metrics = underStoreMetrics(dependencies.metrics);
   const limits = { requestsMax: settings.requestsMax };
-  // Amazon throttles each bucket; the name of one is the same at all its endpoints.
+  // Amazon throttles per bucket, and a bucket has the same name at all its endpoints.
   const place = `s3 ${settings.endpoint ?? ""} ${settings.bucket}`;
   const gate = new RequestGate({ clock, random, metrics, store: s3Uri(settings), limits, place });
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, partSizeBytesMin, partSizeBytesMax);
@@ -208,7 +208,7 @@ async function openS3({ uri, options, environment, random, dependencies }: Openi
   return new S3UnderStore({ settings, partSizeBytes, gate, http, guard, clock, logger, metrics });
 }
 
-/** Of a bucket's URI, options as in `s3Options`, and the usual variables of the environment. */
+/** Reads settings from a bucket URI, `s3Options` and the standard AWS environment variables. */
 export async function readS3Settings(
   uri: string,
   options: OptionReader,
@@ -254,7 +254,7 @@ async function openGoogle({ uri, options, random, dependencies }: Opening): Prom
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, googlePartSizeBytesMin, partSizeBytesMax);
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
-  const [{ ObjectUnderStore }, { ObjectRequests }, { GoogleObjects, googleManners }, { googleTokens }] =
+  const [{ ObjectUnderStore }, { ObjectRequests }, { GoogleObjects, googleRequestHooks }, { googleTokens }] =
     await Promise.all([
       import("./object/object-store.ts"),
       import("./object/requests.ts"),
@@ -273,7 +273,7 @@ async function openGoogle({ uri, options, random, dependencies }: Opening): Prom
     gate: new RequestGate({ clock, random, metrics, store, limits, place: `${endpoint} ${place.bucket}` }),
     http: httpClient(dependencies, limits.requestsMax),
     requestTimeoutMs,
-    ...googleManners(settings, clock),
+    ...googleRequestHooks(settings, clock),
   });
   const protocol = new GoogleObjects(settings, requests, partSizeBytes);
   return new ObjectUnderStore({
@@ -298,7 +298,7 @@ async function openAzure({ uri, options, environment, random, dependencies }: Op
   );
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
-  const [{ ObjectUnderStore }, { ObjectRequests }, { AzureBlobs, azureManners }, { readAzureSettings }] =
+  const [{ ObjectUnderStore }, { ObjectRequests }, { AzureBlobs, azureRequestHooks }, { readAzureSettings }] =
     await Promise.all([
       import("./object/object-store.ts"),
       import("./object/requests.ts"),
@@ -309,11 +309,11 @@ async function openAzure({ uri, options, environment, random, dependencies }: Op
   const metrics = underStoreMetrics(dependencies.metrics);
   const store = formatAzureUri(place);
   const requests = new ObjectRequests({
-    // Azure counts the requests of an account.
+    // Azure throttles per account.
     gate: new RequestGate({ clock, random, metrics, store, limits, place: settings.endpoint }),
     http: httpClient(dependencies, limits.requestsMax),
     requestTimeoutMs,
-    ...azureManners(settings, clock),
+    ...azureRequestHooks(settings, clock),
   });
   const protocol = new AzureBlobs({ settings, requests, partSizeBytes, clock });
   return new ObjectUnderStore({
@@ -348,7 +348,7 @@ async function openHttp({ uri, options, random, dependencies }: Opening): Promis
 async function openHeadpond({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
   const { clock, logger, place: near } = dependencies;
   const place = parseClusterUri(uri);
-  // The other cluster is taken for one like this: TLS on both, with certificates that both know.
+  // By default, assume that the other cluster uses TLS if this one does, with a CA that both trust.
   const isLikeHere = options.oneOf("tls", ["on", "off"], "on") === "on";
   const tls = isLikeHere ? dependencies.network?.tls : undefined;
   const { guard } = dependencies;
@@ -374,7 +374,7 @@ async function openHeadpond({ uri, options, random, dependencies }: Opening): Pr
       ...(near === undefined ? {} : { place: near }),
       ...(token === undefined ? {} : { token }),
     }),
-    // Signs of life must not wait behind the blocks that they are asked for.
+    // Extra connections keep liveness probes from queueing behind the block reads that they check on.
     http: httpClient(dependencies, 2 * limits.requestsMax, network?.tls),
     gate: new RequestGate({
       clock,
@@ -404,7 +404,7 @@ async function openHub({ uri, options, random, dependencies }: Opening): Promise
     import("./hub/hub.ts"),
     import("../io/hash/hash.ts"),
   ]);
-  // The Hub counts the requests of an account, or of an address, whichever mount they are for.
+  // The Hub limits requests per account or IP address, across all mounts.
   const account = token === undefined ? "" : digestHex("sha256", token);
   const gate = (budget: string): RequestGate =>
     new RequestGate({
@@ -433,7 +433,7 @@ async function openHub({ uri, options, random, dependencies }: Opening): Promise
   return new HubUnderStore({ place, client, clock, metrics, requestTimeoutMs });
 }
 
-/** One for each store, closed with it: as many connections as it may have requests. */
+/** Each store has its own client, with one connection per allowed request, and closes it. */
 function httpClient(
   { clock, lanes, guard }: Pick<OpenUnderStoreDependencies, "clock" | "lanes" | "guard">,
   requestsMax: number,
@@ -468,7 +468,7 @@ function bucketUri(scheme: string, { bucket, prefix }: { readonly bucket: string
   return prefix === "" ? `${scheme}://${bucket}` : `${scheme}://${bucket}/${prefix}`;
 }
 
-/** `s3://bucket/some/prefix`. `secrets`: where they belong instead of into the URI. */
+/** Parses `s3://bucket/some/prefix`. `secrets` names the options for credentials, for the error message. */
 export function parseBucketUri(
   uri: string,
   scheme: string,
@@ -494,7 +494,7 @@ function parseHttpUri(uri: string): URL {
   }
   if (url.username !== "" || url.password !== "") throw secretsInUri(url.protocol.slice(0, -1), "option authorization");
   if (url.search !== "" || url.hash !== "") {
-    // A query often carries a signature: it would be shown wherever the mount is.
+    // A query often carries a signature, which would be displayed with the mount.
     throw new HeadpondError("invalid", `${url.origin}${url.pathname}: a mount's URL has no query and no fragment`);
   }
   if (!url.pathname.endsWith("/")) url.pathname += "/";
@@ -513,7 +513,7 @@ export function endpointOf(text: string | undefined): string | undefined {
 function secretsInUri(scheme: string, instead: string): HeadpondError {
   return new HeadpondError(
     "invalid",
-    `a ${scheme}:// URI of a mount is shown to everybody: put credentials into ${instead}`,
+    `a ${scheme}:// URI of a mount is visible to all users: put credentials into ${instead}`,
   );
 }
 
@@ -527,7 +527,7 @@ function decodePart(uri: string, text: string): string {
   }
 }
 
-/** A URI in a message: without what may be a secret. */
+/** Quotes a URI for a message, masking the parts that may be secret. */
 export function shownUri(uri: string): string {
   return JSON.stringify(
     uri

@@ -1,7 +1,7 @@
 /**
- * Options of a mount: text by name, checked against the table of their store. A secret is given as a reference,
- * `env:NAME` or `file:/path`, which each process resolves for itself; so that mounts can be journaled and shown. A secret
- * given as plain text works, but whoever stores or shows options must pass them through `redactOptions` first.
+ * Reads mount options and validates them against the store's option table. A secret should be a reference, `env:NAME`
+ * or `file:/path`, which each process resolves itself, so that mounts can be journaled and displayed. Plain-text
+ * secrets work too; pass options through `redactOptions` before storing or displaying them.
  */
 
 import { isSealed } from "../base/auth/sealed.ts";
@@ -14,7 +14,6 @@ export type OptionKind = "text" | "secret" | "boolean" | "count" | "size" | "dur
 
 export type OptionTable = Readonly<Record<string, OptionKind>>;
 
-/** A file that holds a secret is a line, not a book. */
 const secretBytesMax = 64 * 1024;
 
 export type Environment = Readonly<Record<string, string | undefined>>;
@@ -24,7 +23,7 @@ export class OptionReader {
   readonly #environment: Environment;
   readonly #disk: Disk;
 
-  /** Throws `invalid` for a name that `table` does not have, with the nearest that it has. */
+  /** Throws `invalid` for an option that is not in `table`, and suggests the closest name. */
   constructor(
     scheme: string,
     table: OptionTable,
@@ -82,7 +81,7 @@ export class OptionReader {
     return text === undefined ? byDefaultMs : parseDurationMs(text);
   }
 
-  /** The value itself; a reference is followed. */
+  /** The secret's value, with `env:` and `file:` references resolved. */
   async secret(name: string): Promise<string | undefined> {
     const value = this.text(name);
     if (isSealed(value ?? "")) {
@@ -116,7 +115,7 @@ export class OptionReader {
   }
 }
 
-/** Options as they may be shown: plain secrets become `***`, references to secrets stay. */
+/** Replaces plain-text secrets with `***`; references remain visible. */
 export function redactOptions(
   table: OptionTable,
   options: Readonly<Record<string, string>>,

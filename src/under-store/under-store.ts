@@ -1,12 +1,11 @@
 /**
- * Under stores: where the truth behind a mount lives. One interface for a directory, an S3 bucket, a web server; one
- * contract suite (`testing/contracts/journal.ts`) holds every implementation to the same words. Meaning lives above this seam (namespace,
- * sync, caching, retries that span minutes); a store only translates, and rides out the short faults of its own protocol.
+ * The interface of under stores, which hold the authoritative data of a mount: a directory, a bucket, a web server.
+ * Every implementation passes one contract suite (`testing/contracts/under-store.ts`). A store only translates calls to
+ * its protocol and retries transient errors. Namespace, sync, caching and long retries are implemented above it.
  *
- * Keys are relative to the mount, `/`-separated, without a leading or trailing slash; `""` is the mount itself. Every part
- * is a valid name of a Headpond path; what a store holds under other names is skipped in listings and counted.
- *
- * Left out on purpose: modes, owners, links, appends, recursive listings.
+ * Keys are relative to the mount and `/`-separated, without a leading or trailing slash; `""` is the mount root. Each
+ * component is a valid Headpond name; listings skip and count other names. Not supported: modes, owners, links,
+ * appends, recursive listings.
  */
 
 import type { ClusterLink } from "../base/cluster-chain.ts";
@@ -17,11 +16,11 @@ import { checkName, pathBytesMax } from "../base/path.ts";
 export type ObjectInfo = {
   readonly key: string;
   readonly sizeBytes: number;
-  /** Names exactly this content; never empty; opaque, compared byte for byte. */
+  /** Identifies this version of the content. Opaque, never empty, compared byte for byte. */
   readonly etag: string;
-  /** Wall clock of the store, ms since 1970. */
+  /** On the store's wall clock, in ms since 1970. */
   readonly modifiedMs: number;
-  /** Digest of the whole content, when the store vouches for one. `list` may leave it out where `head` has it. */
+  /** Digest of the whole content, if the store provides one. `list` may omit a digest that `head` returns. */
   readonly digest?: ContentDigest;
 };
 
@@ -31,63 +30,63 @@ export type ListEntry =
 
 export type ListPage = {
   readonly entries: readonly ListEntry[];
-  /** Hand it to the next `list` of the same directory; absent on the last page. A page may be empty and yet not be the last. */
+  /** Continuation for the next `list` call; absent on the last page. An empty page need not be the last. */
   readonly next?: string;
-  /** How many names on this page cannot be expressed in the namespace and were left out (also logged). */
+  /** Count of names that were skipped (and logged) because they are invalid in the namespace. */
   readonly skipped: number;
-  /** There may be names that no page tells: none that is missing is gone. */
+  /** The listing may be incomplete, so a missing name does not mean that it was deleted. */
   readonly partial?: true;
 };
 
 export type ListOptions = {
   readonly continuation?: string;
-  /** Entries per page at most; the store may give fewer, and never more than its `listPageMax`. */
+  /** Maximum entries per page, capped at `listPageMax`. The store may return fewer. */
   readonly limit?: number;
   readonly signal?: AbortSignal | undefined;
 };
 
-/** How a read keeps to what all readers of a store together may ask of it. */
+/** Connects a read to the cluster-wide origin rate limit. */
 export type ReadBudget = {
-  /** To be awaited before each request, also of further attempts. */
+  /** Awaited before each request, including retries. */
   readonly beforeRequest: (signal: AbortSignal | undefined) => void | Promise<void>;
-  /** The store has asked for less, and for a pause of so long. */
+  /** Reports that the store throttled the request and asked for this pause. */
   readonly throttled: (pauseMs: number) => void;
 };
 
 export type ReadOptions = {
   readonly position: number;
   readonly length: number;
-  /** The content to read: an `etag` that `head`, `list` or `write` gave. */
+  /** The version to read, as returned by `head`, `list` or `write`. */
   readonly etag: string;
   readonly signal?: AbortSignal | undefined;
   /**
-   * Called in order with consecutive bytes, together exactly `length`. `chunk` is valid until the call returns, or until
-   * the promise that it returned resolves; nothing more is read from the store meanwhile than its buffers hold.
+   * Receives consecutive chunks that total exactly `length` bytes. `chunk` is valid until the call returns or its
+   * promise resolves. A pending promise applies backpressure to the store.
    */
   readonly onChunk: (chunk: Uint8Array) => void | Promise<void>;
   /**
-   * Told of bytes that came and are not handed over: of a server that ignores ranges, of an answer that was wrong, or was given up while it came. Also after
-   * `read` has settled.
+   * Reports bytes that were received but not delivered: the server ignored the range, or the response was wrong or
+   * aborted. May be called after `read` has settled.
    */
   readonly onUnused?: (bytes: number) => void;
   /**
-   * Memory of `length` bytes for what is read, in order. A store that can lets the bytes arrive there, and hands over chunks of it;
-   * it writes nothing there once `read` has settled or `signal` has fired. Others do as if it were not given.
+   * Optional destination of `length` bytes. A store that supports it receives directly into it and passes slices to
+   * `onChunk`. It writes nothing there after `read` has settled or `signal` has fired. Other stores ignore it.
    */
   readonly into?: Uint8Array;
-  /** A read of its own asks for so many bytes behind the range, as soon as this one has ended: one request can be for all of them. */
+  /** Read-ahead hint: another read of this many following bytes comes next, so one request can serve both. */
   readonly aheadBytes?: number;
   readonly budget?: ReadBudget;
-  /** What this store has said of the content on another machine, by `signpost`; undefined: nothing is to be had. */
+  /** Gets the download location that `UnderStore.signpost` resolved on another node; undefined if unavailable. */
   readonly signpost?: (signal: AbortSignal) => Promise<string | undefined>;
   /**
-   * Told before `read` resolves, where the store knows it. Whoever gives this function compares, and may get bytes that the store has
-   * not compared yet; without it a store hands over only what it vouches for.
+   * Called before `read` resolves if the store has a checksum. A caller that passes it must verify the bytes itself,
+   * because the store may then deliver them unverified.
    */
   readonly onChecksum?: (checksum: RangeChecksum) => void;
 };
 
-/** xxh64 of bytes of a content; they end where the range of a read ends, and may begin before it. */
+/** The xxh64 of a byte range that ends where the read ends, and may start before it. */
 export type RangeChecksum = { readonly position: number; readonly length: number; readonly xxh64: Uint8Array };
 
 export type WriteOptions = {
@@ -102,70 +101,70 @@ export type WriteOptions = {
 export type CallOptions = { readonly signal?: AbortSignal | undefined };
 
 export type ChainOptions = CallOptions & {
-  /** For the whole way. */
+  /** For the whole chain. */
   readonly timeoutMs?: number;
 };
 
-/** Who asks, and for what: the names below a key, or the bytes there. */
+/** A caller's request to list the names below a key or to read its bytes. */
 export type AccessRequest = {
-  /** A token of the store's own, as a caller has shown it. */
+  /** The caller's token for the store. */
   readonly token?: string;
   readonly to: "names" | "bytes";
 };
 
-/** What a store tells whoever may read a place: `{ license: "apache-2.0" }`. */
+/** Information that the store gives to authorized readers, such as `{ license: "apache-2.0" }`. */
 export type AccessNotes = Readonly<Record<string, string>>;
 
 export type UnderStoreTraits = {
   readonly writable: boolean;
   /** Whether `ifAbsent` has exactly one winner. */
   readonly exclusiveWrites: boolean;
-  /** How `rename` works: in one step; by copying, when a crash may leave both; or not at all. */
+  /** `atomic`: one step. `copy`: a crash may leave both names. `none`: not supported. */
   readonly rename: "atomic" | "copy" | "none";
-  /** Whether `head` may tell a digest that `list` leaves out. */
+  /** Whether `head` may return a digest that `list` omits. */
   readonly digestsByHead: boolean;
   /**
-   * How many names at the beginning of a key tell the repository that it is of: the digests that one lists say nothing of what another has.
-   * Absent: the whole store is one.
+   * Number of leading key components that identify a repository. A digest listed by one repository is not trusted for
+   * another. Absent: the whole store is one repository.
    */
   readonly repositoryDepth?: number;
-  /** Of smaller files `head` tells no more than `list`. Absent: of none. */
+  /** Below this size `head` returns no more than `list`. Absent: no lower limit. */
   readonly digestsByHeadBytesMin?: number;
   readonly listPageMax: number;
-  /** Reads of about this size use the store well. */
+  /** The read size at which the store is efficient. */
   readonly readBytesPreferred: number;
-  /** How long it may give nothing of a read, as its mount says. Absent: nobody said. */
+  /** The mount's idle timeout for reads, if it has one. */
   readonly silenceMsMax?: number;
 };
 
 /**
- * Errors of every call: `invalid` for a hostile key, `denied`, `cancelled` when the signal fired, `overloaded` with
- * `details.retryAfterMs` when the store goes on throttling, `under-store` (retryable) for what broke on the way,
- * `unsupported` or `read-only` for what the store cannot do.
+ * Every call may throw: `invalid` for a malformed key, `denied`, `cancelled` when the signal fires, `overloaded` with
+ * `details.retryAfterMs` if throttling persists, `under-store` (retryable) for transport errors, and `unsupported` or
+ * `read-only` for operations that the store lacks.
  */
 export interface UnderStore {
-  /** The mount's URI, without secrets: fit for logs. */
+  /** The mount's URI without secrets; safe to log. */
   readonly uri: string;
   readonly traits: UnderStoreTraits;
 
   /**
-   * One level of a directory, in `compareEntries` order across all pages, in memory proportional to one page. An absent directory
-   * is `not-found`, or an empty page where the store has no directories of its own (S3).
+   * Lists one directory level, in `compareEntries` order across all pages, with memory proportional to one page. A
+   * missing directory throws `not-found`, or gives an empty page if the store has no real directories (S3).
    */
   list(directoryKey: string, options?: ListOptions): Promise<ListPage>;
 
-  /** Undefined: absent. */
+  /** Undefined if the key does not exist. */
   head(key: string, options?: CallOptions): Promise<ListEntry | undefined>;
 
   /**
-   * Bytes `[position, position + length)` of exactly the content `etag`. Also throws `not-found`, `version-mismatch` when
-   * the content is no longer that one (bytes handed out before are to be thrown away) and `invalid` for a range behind the end.
+   * Reads bytes `[position, position + length)` of version `etag`. Also throws `not-found`, `invalid` for a range past
+   * the end, and `version-mismatch` if the content has changed; the caller must then discard the delivered bytes.
    */
   read(key: string, options: ReadOptions): Promise<void>;
 
   /**
-   * Whole small files, where many at once cost a store little more than one; undefined for those that could not be read as this content:
-   * `read` says why. Absent: there is no such way.
+   * Reads several small files in one batch, for stores where that is cheaper. An entry is undefined if that version
+   * could not be read; call `read` to get the error.
    */
   readWhole?(
     files: readonly Pick<ObjectInfo, "key" | "sizeBytes" | "etag">[],
@@ -173,68 +172,68 @@ export interface UnderStore {
   ): Promise<readonly (Uint8Array | undefined)[]>;
 
   /**
-   * Replaces or creates; whole or not at all. Parent directories come into being. Throws `unknown-outcome` when it cannot
-   * be told whether the write took effect.
+   * Creates or replaces a file atomically, and creates missing parents. Throws `unknown-outcome` if the write may or
+   * may not have taken effect.
    */
   write(key: string, options: WriteOptions): Promise<ObjectInfo>;
 
-  /** With parents; no error if it exists. Throws `not-a-directory` where a file is in the way. */
+  /** Creates missing parents too; succeeds if it exists. Throws `not-a-directory` if a file is in the way. */
   makeDirectory(key: string, options?: CallOptions): Promise<void>;
 
-  /** A file. Absent: no error (removals are driven again after a crash). */
+  /** Removes a file. Succeeds if it is absent, because removals are repeated after a crash. */
   remove(key: string, options?: CallOptions): Promise<void>;
 
-  /** An empty directory; absent: no error. Throws `not-empty`. */
+  /** Removes an empty directory; succeeds if it is absent. Throws `not-empty`. */
   removeDirectory(key: string, options?: CallOptions): Promise<void>;
 
-  /** A file (replacing a file at `to`) or a directory. Throws `not-found`. See `traits.rename`. */
+  /** Renames a file (replacing one at `to`) or a directory. Throws `not-found`. See `traits.rename`. */
   rename(from: string, to: string, options?: CallOptions): Promise<void>;
 
   /**
-   * Whether a caller who has rights of his own at the store may have what the mount can read at `key`. Throws as the store would answer him:
-   * `unauthenticated`, `denied`, `not-found`. Absent: whoever may read the mount may read all of it.
+   * Checks a caller's own permissions at the store for `key`. Throws the store's verdict: `unauthenticated`, `denied`
+   * or `not-found`. Absent: every caller with access to the mount may read all of it.
    */
   authorize?(key: string, access: AccessRequest, options?: CallOptions): Promise<AccessNotes>;
 
   /**
-   * Whether the store really gives the content `etag` at `key`, with the digest that it tells. Asked once, before readers of this file get
-   * bytes that the caches have from another repository or mount with the same digest: a listing may name digests of bytes that were never
-   * there. Absent: what the store tells is true.
+   * Checks that the store really serves version `etag` of `key` with the listed digest. Called once before this file is
+   * served from bytes cached for another repository or mount with the same digest, because a listing can claim the
+   * digest of content that it never had. Absent: listed digests are trusted.
    */
   confirm?(key: string, etag: string, signal?: AbortSignal): Promise<boolean>;
 
   /**
-   * Where the bytes of a content are, for readers on other machines (`ReadOptions.signpost`). A store that has to be asked for that, and counts such
-   * questions, is asked once for the whole cluster then. Absent: the store needs no signposts.
+   * Resolves the download location of a version for readers on other nodes (`ReadOptions.signpost`), so that a store
+   * that rate-limits these lookups gets one per cluster. Absent: the store needs no lookup.
    */
   signpost?(key: string, etag: string, signal?: AbortSignal): Promise<string>;
 
   /**
-   * The directory that a mount of the store shows now, e.g. `snapshots/COMMIT`. What is below one never changes: another content of the whole
-   * has another root. Absent: a mount shows all of the store.
+   * The directory that the mount currently exposes, such as `snapshots/COMMIT`. Its subtree is immutable: new content
+   * gets a new root. Absent: the mount exposes the whole store.
    */
   currentRoot?(signal?: AbortSignal): Promise<string>;
 
   /**
-   * Only of a store that is another cluster: follows what it shows at `key` through the clusters that are mounted there. Fails with `invalid`, naming the
-   * way, when that leads back to one of `passed`, or through too many.
+   * Only for a store that is another cluster: follows `key` through the clusters mounted there. Throws `invalid`,
+   * naming the chain, if it leads back to one of `passed` or is too long.
    */
   checkChain?(key: string, passed: readonly ClusterLink[], options?: ChainOptions): Promise<void>;
 
   close(): Promise<void>;
 }
 
-/** The name by which entries are ordered: that of a directory ends with a slash, as object stores list them. */
+/** The sort key of an entry. A directory gets a trailing slash, as in object store listings. */
 export function entryOrderKey(entry: ListEntry): string {
   return entry.kind === "file" ? entry.info.key : `${entry.key}/`;
 }
 
-/** Order of listings: by the bytes of UTF-8 (equal to the order of code points). */
+/** Listing order: by UTF-8 bytes, which equals code point order. */
 export function compareEntries(a: ListEntry, b: ListEntry): number {
   return compareCodePoints(entryOrderKey(a), entryOrderKey(b));
 }
 
-/** UTF-16 order differs from that of UTF-8 for surrogates against U+E000..U+FFFF: those are moved. */
+/** Compares in UTF-8 order, which differs from UTF-16 order for surrogates against U+E000..U+FFFF. */
 export function compareCodePoints(a: string, b: string): number {
   const length = Math.min(a.length, b.length);
   for (let i = 0; i < length; i++) {
@@ -250,7 +249,7 @@ function orderOfUnit(unit: number): number {
   return unit >= 0xe000 ? unit - 0x800 : unit + 0x2000;
 }
 
-/** Checks a key from above. Throws `invalid`. */
+/** Validates a caller's key. Throws `invalid`. */
 export function checkKey(key: string): void {
   if (key === "") return;
   if (key.length * 3 > pathBytesMax && Buffer.byteLength(key) > pathBytesMax) {
@@ -264,15 +263,15 @@ export function lastName(key: string): string {
   return key.slice(key.lastIndexOf("/") + 1);
 }
 
-/** As `checkKey`, of something that cannot be the mount itself. */
+/** Like `checkKey`, but also rejects the mount root. */
 export function checkFileKey(key: string): void {
   if (key === "") throw new HeadpondError("is-a-directory", "the root of a mount is a directory, not a file");
   checkKey(key);
 }
 
 /**
- * Carries an error of the caller's own code (`onChunk`, a body) through a store, so that it is neither taken for a fault of
- * the store nor tried again; `unwrapCaller` takes it out at the edge.
+ * Wraps an error from the caller's code (`onChunk`, a body) so that the store neither retries it nor reports it as its
+ * own failure. `unwrapCaller` removes the wrapper.
  */
 export class CallerError extends Error {
   override readonly name = "CallerError";
@@ -286,7 +285,7 @@ export function unwrapCaller(error: unknown): unknown {
   return error instanceof CallerError ? error.cause : error;
 }
 
-/** Hands `chunk` over; a promise if it is not taken at once. Fails with `CallerError`. */
+/** Passes `chunk` to `onChunk` and returns its promise, if any. Wraps failures in `CallerError`. */
 export function handOver(onChunk: ReadOptions["onChunk"], chunk: Uint8Array): void | Promise<void> {
   try {
     return onChunk(chunk)?.catch((error: unknown) => {
@@ -297,10 +296,7 @@ export function handOver(onChunk: ReadOptions["onChunk"], chunk: Uint8Array): vo
   }
 }
 
-/**
- * The chunks of a body. Throws `CallerError` when the body fails, and `invalid` when it has other than `sizeBytes` bytes
- * (if given).
- */
+/** Yields the body's chunks. Throws `CallerError` if it fails, and `invalid` if its length is not `sizeBytes`. */
 export async function* bodyChunks(key: string, { body, sizeBytes, signal }: WriteOptions): AsyncGenerator<Uint8Array> {
   const iterator = body[Symbol.asyncIterator]();
   let total = 0;
@@ -325,7 +321,7 @@ export async function* bodyChunks(key: string, { body, sizeBytes, signal }: Writ
   throw new HeadpondError("invalid", `${key}: the body does not have the ${sizeBytes} bytes that were announced`);
 }
 
-/** Whether a name that a store holds can be one in the namespace. */
+/** Whether a name from a store is valid in the namespace. */
 export function isValidName(name: string): boolean {
   try {
     checkName(name);

@@ -8,7 +8,7 @@ async function* body(text: string): AsyncGenerator<Uint8Array> {
   if (text !== "") yield Buffer.from(text);
 }
 
-test("where no store is, changes succeed, listings take no name away, and whoever wants bytes hears whom to start", async () => {
+test("without a store, changes succeed, listings delete no name, and a read says which workers to start", async () => {
   const store = new WorkersUnderStore({ clock: new ManualClock() });
   assert.deepEqual(await store.list(), { entries: [], skipped: 0, partial: true });
   assert.deepEqual(await store.head(""), { kind: "directory", key: "" });

@@ -1,7 +1,7 @@
 /**
- * The place of an under store in mounts that have none (`workers://`, base/worker-storage.ts). It holds nothing: names are those of the namespace, and
- * bytes are on workers, which keep what is written (`worker/writes/worker-storage-writes.ts`). So every change succeeds at once, listings tell nothing that
- * could take a name away, and whoever comes here for bytes has found no worker that has them.
+ * The placeholder under store of `workers://` mounts (base/worker-storage.ts). It stores nothing: names live in the
+ * namespace and bytes on the workers (`worker/writes/worker-storage-writes.ts`). Every change succeeds immediately,
+ * listings are partial so that sync never deletes a name, and a read arrives here only if no worker has the data.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -43,7 +43,7 @@ export class WorkersUnderStore implements UnderStore {
     );
   }
 
-  /** Of an empty file there is nothing to keep. */
+  /** Accepts only empty files, which need no replicas. */
   async write(key: string, { body }: WriteOptions): Promise<ObjectInfo> {
     for await (const bytes of body) {
       if (bytes.length > 0) {

@@ -10,7 +10,7 @@ import { bodyOf, fileAt, holdsUnderStoreContract, listAll, rejectsWith } from ".
 import { type AzureServer, startAzureServer } from "../../testing/processes/azure-server.ts";
 import { openUnderStore, type UnderStoreOptions } from "../open.ts";
 import { entryOrderKey, type UnderStore } from "../under-store.ts";
-import { type AzureCredentials, letIntoAzure } from "./credentials.ts";
+import { type AzureCredentials, authenticateToAzure } from "./credentials.ts";
 
 const found = await startAzureServer();
 if ("missing" in found) test(`azure blob storage (${found.missing})`, { skip: found.missing }, () => {});
@@ -26,7 +26,7 @@ function holdsAgainst(server: AzureServer): void {
   /** Asks as other programs do. */
   const ask = async (method: string, path: string, headers: Record<string, string> = {}): Promise<void> => {
     const credentials: AzureCredentials = { kind: "key", accountName, key: Buffer.from(accountKey, "base64") };
-    const request = await letIntoAzure({ method, url: `${endpoint}/${path}`, headers }, credentials, clock);
+    const request = await authenticateToAzure({ method, url: `${endpoint}/${path}`, headers }, credentials, clock);
     const answer = await fetch(request.url, { method, headers: request.headers as Record<string, string> });
     assert.ok(answer.ok, `${answer.status} ${await answer.text()}`);
   };
@@ -59,7 +59,7 @@ function holdsAgainst(server: AzureServer): void {
     for (const key of ["back\\slash", "dot.", "dir./x", "new\nline"]) {
       assert.match(
         (await rejectsWith("invalid", store.write(key, { body: bodyOf("x") }))).message,
-        /Azure cannot keep/,
+        /Azure cannot store/,
       );
     }
     await store.close();
@@ -106,15 +106,15 @@ function holdsAgainst(server: AzureServer): void {
   test("az: what is wrong with account, container or key is said by name, and never the key", async () => {
     const container = await newContainer();
     const wrong = Buffer.from("wrong-secret").toString("base64");
-    const cases: readonly [uri: string, options: UnderStoreOptions, code: "denied" | "not-found", cure: RegExp][] = [
+    const cases: readonly [uri: string, options: UnderStoreOptions, code: "denied" | "not-found", remedy: RegExp][] = [
       ["az://no-such-container", {}, "not-found", /container no-such-container.*does not exist/],
       [`az://${container}`, { accountKey: wrong }, "denied", /check accountName, accountKey/],
     ];
-    for (const [uri, options, code, cure] of cases) {
+    for (const [uri, options, code, remedy] of cases) {
       const store = await open(uri, options);
       for (const call of [() => store.head(""), () => store.list(""), () => fileAt(store, "x")]) {
         const error = await rejectsWith(code, call());
-        assert.match(error.message, cure);
+        assert.match(error.message, remedy);
         assert.doesNotMatch(`${error.message} ${JSON.stringify(error)}`, new RegExp(wrong));
       }
       await store.close();

@@ -1,4 +1,4 @@
-/** A container of Azure Blob Storage by its REST interface; also one of an account with a hierarchical namespace (Data Lake Storage). */
+/** `ObjectProtocol` for an Azure Blob Storage container, including hierarchical namespaces (Data Lake Storage). */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -7,14 +7,14 @@ import type {
   ObjectListOptions,
   ObjectPage,
   ObjectProtocol,
-  RangeAnswer,
+  RangeResponse,
   StoredObject,
 } from "../object/object-store.ts";
-import type { ObjectAnswer, ObjectRequest, ObjectRequests, ObjectRequestsDependencies } from "../object/requests.ts";
+import type { ObjectRequest, ObjectRequests, ObjectRequestsDependencies, ObjectResponse } from "../object/requests.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
 import type { WriteOptions } from "../under-store.ts";
-import { type AzureAccess, type AzureCredentials, letIntoAzure } from "./credentials.ts";
+import { type AzureAccess, type AzureCredentials, authenticateToAzure } from "./credentials.ts";
 import { azureError } from "./errors.ts";
 import { azureEtag, listInOrder, parseBlobPage } from "./listing.ts";
 import { AzureUpload } from "./upload.ts";
@@ -22,7 +22,7 @@ import { checkAzureName } from "./uri.ts";
 
 export type AzureSettings = {
   readonly container: string;
-  /** Of the account's blobs, without a slash at its end. */
+  /** The account's blob endpoint, without a trailing slash. */
   readonly endpoint: string;
   readonly access: AzureAccess;
 };
@@ -34,11 +34,11 @@ export type AzureBlobsDependencies = {
   readonly clock: Clock;
 };
 
-const copyLookMinMs = 100;
-const copyLookMaxMs = 5000;
+const copyPollMinMs = 100;
+const copyPollMaxMs = 5000;
 
 export class AzureBlobs implements ObjectProtocol {
-  /** Azure gives up to 5000, but may take long to gather them. */
+  /** Azure allows 5000, but such pages can be slow. */
   readonly listPageMax = 1000;
   readonly digestsByHead = false;
   readonly #settings: AzureSettings;
@@ -69,7 +69,7 @@ export class AzureBlobs implements ObjectProtocol {
         ...(isDeep ? {} : { delimiter: "/" }),
         ...(marker === "" ? {} : { marker }),
       };
-      // A plus sign would not mean a space to everybody.
+      // Encode spaces as %20: not every server reads a plus sign as a space.
       const words = Object.entries(query).map(([name, value]) => `${name}=${encodeURIComponent(value)}`);
       const url = `${this.#containerUrl}?${words.join("&")}`;
       const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
@@ -95,7 +95,7 @@ export class AzureBlobs implements ObjectProtocol {
     return /^"[!-~]+"$/.test(etag);
   }
 
-  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse> {
     const request = { method: "GET", url: this.#urlOf(objectKey), headers: { range, "if-match": etag } };
     return this.#requests.get(objectKey, request, signal);
   }
@@ -104,7 +104,7 @@ export class AzureBlobs implements ObjectProtocol {
     return headers["etag"];
   }
 
-  /** Azure keeps `Content-Encoding` as a note of the writer's, and never encodes. */
+  /** Azure only echoes the uploader's `Content-Encoding`; it never compresses. */
   isStoredSo(headers: HttpHeaders): boolean {
     return headers["etag"]?.startsWith("W/") !== true;
   }
@@ -113,22 +113,22 @@ export class AzureBlobs implements ObjectProtocol {
     return this.#upload.write(objectKey, options);
   }
 
-  /** Within the account, by the store itself, which may take its time ("Copy Blob"). */
+  /** Server-side copy within the account, which may complete asynchronously ("Copy Blob"). */
   async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
     checkAzureName(targetKey);
     const credentials = await this.#settings.access();
     const from = `${this.#urlOf(source.objectKey)}${credentials.kind === "sas" ? `?${credentials.query}` : ""}`;
     const headers = { "x-ms-copy-source": from, "x-ms-source-if-match": source.etag ?? "" };
     const request = { method: "PUT", url: this.#urlOf(targetKey), headers };
-    let answer: ObjectAnswer | undefined = await this.#requests.call(
+    let answer: ObjectResponse | undefined = await this.#requests.call(
       "copy",
       source.objectKey,
       () => request,
       signal,
       [201, 202],
     );
-    for (let waitMs = copyLookMinMs; answer?.headers["x-ms-copy-status"] === "pending"; waitMs *= 2) {
-      await this.#clock.sleep(Math.min(waitMs, copyLookMaxMs), signal);
+    for (let waitMs = copyPollMinMs; answer?.headers["x-ms-copy-status"] === "pending"; waitMs *= 2) {
+      await this.#clock.sleep(Math.min(waitMs, copyPollMaxMs), signal);
       answer = await this.#find(targetKey, signal);
     }
     const status = answer?.headers["x-ms-copy-status"];
@@ -148,13 +148,13 @@ export class AzureBlobs implements ObjectProtocol {
     }
   }
 
-  /** As Hadoop and Azure's own tools note one; where directories are more than that, it makes one. */
+  /** Writes the marker that Hadoop and Azure's tools use. In a hierarchical namespace it creates a real directory. */
   async makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void> {
     const objectKey = directory.slice(0, -1);
     checkAzureName(objectKey);
     const headers = { "x-ms-blob-type": "BlockBlob", "x-ms-meta-hdi_isfolder": "true", "if-none-match": "*" };
     const request = { method: "PUT", url: this.#urlOf(objectKey), headers, body: new Uint8Array() };
-    // There already, by an attempt of ours or by somebody else.
+    // 409 and 412 mean that it exists, from an earlier attempt or another client.
     await this.#requests.call("put", objectKey, () => request, signal, [201, 409, 412]);
   }
 
@@ -162,7 +162,7 @@ export class AzureBlobs implements ObjectProtocol {
     const objectKey = directory.slice(0, -1);
     try {
       if ((await this.head(objectKey, signal)) === "directory") await this.remove(objectKey, signal);
-      // As rclone notes one.
+      // rclone's marker has a trailing slash.
       await this.remove(directory, signal);
       return true;
     } catch (error) {
@@ -175,11 +175,15 @@ export class AzureBlobs implements ObjectProtocol {
     return this.#requests.close();
   }
 
-  /** `hasTurn`: asked within a turn of the gate, where waiting for another one might never end. */
-  async #find(objectKey: string, signal: AbortSignal | undefined, hasTurn = false): Promise<ObjectAnswer | undefined> {
+  /** `holdsSlot`: the caller holds a slot of the gate, so waiting for a second one could deadlock. */
+  async #find(
+    objectKey: string,
+    signal: AbortSignal | undefined,
+    holdsSlot = false,
+  ): Promise<ObjectResponse | undefined> {
     const request = { method: "HEAD", url: this.#urlOf(objectKey) };
     try {
-      if (hasTurn) return await this.#requests.once(objectKey, request, signal, [200]);
+      if (holdsSlot) return await this.#requests.once(objectKey, request, signal, [200]);
       return await this.#requests.call("head", objectKey, () => request, signal);
     } catch (error) {
       if (isAbsence(error)) return undefined;
@@ -196,18 +200,18 @@ export class AzureBlobs implements ObjectProtocol {
   }
 }
 
-/** How requests to a container are let in, and what its refusals mean. */
-export function azureManners(
+/** Request authentication and error translation for a container. */
+export function azureRequestHooks(
   { container, access }: AzureSettings,
   clock: Clock,
-): Pick<ObjectRequestsDependencies, "letIn" | "error"> {
+): Pick<ObjectRequestsDependencies, "authenticate" | "error"> {
   let credentials: AzureCredentials | undefined;
   return {
-    letIn: async (request) => {
+    authenticate: async (request) => {
       credentials = await access();
-      return letIntoAzure(request, credentials, clock);
+      return authenticateToAzure(request, credentials, clock);
     },
-    error: (answer: ObjectAnswer, key: string, sent: ObjectRequest): HeadpondError => {
+    error: (answer: ObjectResponse, key: string, sent: ObjectRequest): HeadpondError => {
       const what = `container ${container}${key === "" ? "" : `, blob ${JSON.stringify(key)}`}`;
       const ours = azureError(answer, what, clock);
       const token = sent.headers?.["authorization"]?.slice("Bearer ".length) ?? "";
@@ -217,7 +221,7 @@ export function azureManners(
   };
 }
 
-/** There is no such blob, in a container that there is. */
+/** The container exists but the blob does not. */
 function isAbsence(error: unknown): boolean {
   return isHeadpondError(error, "not-found") && error.details?.["azureCode"] !== "ContainerNotFound";
 }

@@ -75,7 +75,7 @@ test("az: what names no container or account, or more than one, is refused with 
       { accountName: "other", accountKey: key },
       /two accounts, other and acme/,
     ],
-    ["az://models", { accountName: "acme", accountKey: "short" }, /copy it whole/],
+    ["az://models", { accountName: "acme", accountKey: "short" }, /copy the complete key/],
     ["az://models", { accountName: "acme", accountKey: key, sasToken: "x" }, /accountKey and sasToken exclude/],
     ["az://models", { connectionString: "hidden" }, /names no account/],
     ["az://models", { connectionString: "BlobEndpoint=localhost:1/a;SharedAccessSignature=hidden" }, /http:/],
@@ -98,7 +98,7 @@ test("az: keys and signatures come from options, or from the variables of Azure'
   withServer(async (server) => {
     const connection = `AccountName=acme;AccountKey=${key};BlobEndpoint=${server.origin}/acme;`;
     const endpoint = server.origin;
-    const cases: readonly [options: UnderStoreOptions, environment: Record<string, string>, letIn: RegExp][] = [
+    const cases: readonly [options: UnderStoreOptions, environment: Record<string, string>, authenticate: RegExp][] = [
       [{ connectionString: connection }, {}, /^\/acme\/models\?\S+ SharedKey acme:/],
       [{}, { AZURE_STORAGE_CONNECTION_STRING: connection }, /^\/acme\/models\?\S+ SharedKey acme:/],
       [{ endpoint, accountName: "acme", accountKey: "env:KEY" }, { KEY: key }, /SharedKey acme:/],
@@ -110,13 +110,13 @@ test("az: keys and signatures come from options, or from the variables of Azure'
         /^\/models\?\S+ undefined$/,
       ],
     ];
-    for (const [options, environment, letIn] of cases) {
+    for (const [options, environment, authenticate] of cases) {
       server.answer(listing);
       const store = await open("az://models", options, environment);
       await store.list("");
       await store.close();
       const { url, headers } = server.asked.at(-1) as (typeof server.asked)[number];
-      assert.match(`${url} ${headers.authorization}`, letIn);
+      assert.match(`${url} ${headers.authorization}`, authenticate);
     }
   }));
 
@@ -175,7 +175,7 @@ function tokenFor(seconds: number): ScriptedAnswer {
   return { status: 200, headers: { "content-type": "application/json" }, body: JSON.stringify(token) };
 }
 
-test("az: a machine in Azure is let in by its own identity, with one token for many requests", async () => {
+test("az: a machine in Azure authenticates with its own identity, with one token for many requests", async () => {
   const asked = await inCloud(async () => {
     cloud.answer(tokenFor(24 * 3600), listing, listing);
     const clientId = "11111111-2222-3333-4444-555555555555";
@@ -183,8 +183,8 @@ test("az: a machine in Azure is let in by its own identity, with one token for m
     for (let i = 0; i < 2; i++) await store.list("");
     await store.close();
   });
-  const letIn = asked.map(({ headers }) => headers.authorization);
-  assert.deepEqual(letIn, [undefined, "Bearer its-token", "Bearer its-token"]);
+  const authenticate = asked.map(({ headers }) => headers.authorization);
+  assert.deepEqual(authenticate, [undefined, "Bearer its-token", "Bearer its-token"]);
   const question = decodeURIComponent(asked[0]?.url ?? "");
   assert.match(question, /^\/token\?.*resource=https:\/\/storage\.azure\.com/);
   assert.match(question, /client_id=11111111-/);
@@ -198,8 +198,8 @@ test("az: a token that is still good is used when there is no new one", async ()
     for (let i = 0; i < 2; i++) await store.list("");
     await store.close();
   });
-  const letIn = asked.map(({ headers }) => headers.authorization);
-  assert.deepEqual(letIn, [undefined, "Bearer its-token", undefined, "Bearer its-token"]);
+  const authenticate = asked.map(({ headers }) => headers.authorization);
+  assert.deepEqual(authenticate, [undefined, "Bearer its-token", undefined, "Bearer its-token"]);
 });
 
 test("az: who has no identity is told what else lets in", async () => {

@@ -1,6 +1,7 @@
 /**
- * How requests to Azure Blob Storage are let in: signed by the account's key ("Authorize with Shared Key"), by a signature that somebody was given (SAS), or with a
- * token of Microsoft Entra ID, which Azure's own library finds as for every program there: workload identity, managed identity, variables, `az login`.
+ * Authenticates requests to Azure Blob Storage with the account key ("Authorize with Shared Key"), a shared access
+ * signature (SAS), or a Microsoft Entra ID token from Azure's default credential chain: workload identity, managed
+ * identity, environment variables, `az login`.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,15 +12,15 @@ import type { ObjectRequest } from "../object/requests.ts";
 
 export type AzureCredentials =
   | { readonly kind: "key"; readonly accountName: string; readonly key: Uint8Array }
-  /** `query`: without a question mark. */
+  /** `query` has no leading question mark. */
   | { readonly kind: "sas"; readonly query: string }
   | { readonly kind: "tokens"; readonly tokens: AccessTokens }
   | { readonly kind: "anonymous" };
 
-/** What lets in now. */
+/** Returns the current credentials. */
 export type AzureAccess = () => Promise<AzureCredentials>;
 
-/** With the names and without a trailing slash: what a connection string says. */
+/** The fields of a connection string. The endpoint has no trailing slash. */
 export type AzureConnection = {
   readonly accountName?: string;
   readonly accountKey?: string;
@@ -29,17 +30,17 @@ export type AzureConnection = {
 
 const apiVersion = "2021-12-02";
 const scope = "https://storage.azure.com/.default";
-/** A token is asked for anew so long before it ends. */
+/** A token is refreshed this long before it expires. */
 const tokenMarginMs = 5 * 60_000;
-/** Keys and signatures are looked at again so often: where they are kept, they may have been replaced. */
+/** Keys and signatures are reloaded at this interval, to pick up rotation. */
 const secretAgeMaxMs = 60_000;
-/** In the order in which they are signed; all in lower case. */
+/** Lower case, in signing order. */
 const signedHeaders = [
   ...["content-encoding", "content-language", "content-length", "content-md5", "content-type", "date"],
   ...["if-modified-since", "if-match", "if-none-match", "if-unmodified-since", "range"],
 ];
 
-/** `AccountName=…;AccountKey=…;…` as the portal shows it. Throws `invalid`, without repeating it. */
+/** Parses `AccountName=…;AccountKey=…;…`. Throws `invalid` without quoting the secret. */
 export function parseConnectionString(text: string): AzureConnection {
   const fields = new Map<string, string>();
   for (const part of text.split(";")) {
@@ -57,7 +58,7 @@ export function parseConnectionString(text: string): AzureConnection {
       "option connectionString names no account: copy it from the account's access keys in Azure's portal";
     throw new HeadpondError("invalid", message);
   }
-  // Without a protocol it may still be a URL, which errors would show with the signature.
+  // Without a protocol it may still parse as a URL, and later errors would print it with the signature.
   if (!/^https?:\/\//i.test(endpoint) || !URL.canParse(endpoint)) {
     throw new HeadpondError(
       "invalid",
@@ -72,7 +73,7 @@ export function parseConnectionString(text: string): AzureConnection {
   };
 }
 
-/** `read` gives keys and signatures as they are kept now; what was read last goes on while they cannot be had. Throws as `read` does at first. */
+/** Caches the credentials from `read`. Throws if the first read fails; later failures keep the previous value. */
 export async function azureAccess(clock: Clock, read: () => Promise<AzureCredentials>): Promise<AzureAccess> {
   let latest = await read();
   let readMs = clock.monotonicMs();
@@ -84,13 +85,13 @@ export async function azureAccess(clock: Clock, read: () => Promise<AzureCredent
   };
 }
 
-/** `clientId`: of the managed identity, where the machine has several. */
+/** `clientId` selects a managed identity if the machine has several. */
 export function azureTokens(clock: Clock, clientId: string | undefined): AccessTokens {
   return new AccessTokens({ clock, open: () => openSource(clock, clientId) });
 }
 
 async function openSource(clock: Clock, clientId: string | undefined): Promise<TokenSource> {
-  // Half a second and forty megabytes: only for those who use it.
+  // Loaded on demand, because the import costs 0.5 s and 40 MB.
   const { DefaultAzureCredential } = await import("@azure/identity");
   const credential = new DefaultAzureCredential(
     clientId === undefined ? {} : { managedIdentityClientId: clientId, workloadIdentityClientId: clientId },
@@ -102,31 +103,30 @@ async function openSource(clock: Clock, clientId: string | undefined): Promise<T
       latest = await credential.getToken(scope);
       return latest.token;
     } catch (error) {
-      // Whoever gives tokens is away for a moment: this one is still good.
+      // The token service is unavailable, but the current token is still valid.
       if (latest !== undefined && latest.expiresOnTimestamp > clock.wallMs()) return latest.token;
       throw refusal(error, latest !== undefined);
     }
   };
 }
 
-/** `wasLetIn`: there has been a token before. */
-function refusal(error: unknown, wasLetIn: boolean): HeadpondError {
+function refusal(error: unknown, hadToken: boolean): HeadpondError {
   const { message, statusCode, errors } = error as {
     readonly message: string;
     readonly statusCode?: number;
     readonly errors?: readonly unknown[];
   };
-  const isTemporary = wasLetIn || (statusCode !== undefined && (statusCode >= 500 || statusCode === 429));
-  // Of several ways that were tried, each says in a paragraph that it is none.
+  const isTemporary = hadToken || (statusCode !== undefined && (statusCode >= 500 || statusCode === 429));
+  // An aggregate error has a paragraph for each credential source that was tried.
   const said = errors === undefined ? message.replace(/\s+/g, " ").slice(0, 300) : "this machine has no identity there";
   if (isTemporary) return new HeadpondError("under-store", `no token from Azure: ${said}`, { cause: error });
-  const cure =
+  const remedy =
     "give it one, or the mount accountKey, sasToken or connectionString, for public containers anonymous=true";
-  return new HeadpondError("denied", `no token from Azure: ${said}: ${cure}`, { cause: error });
+  return new HeadpondError("denied", `no token from Azure: ${said}: ${remedy}`, { cause: error });
 }
 
-/** Adds what lets the request in; `body` has the length that it says. */
-export async function letIntoAzure(
+/** Adds the version, date and authorization to a request. */
+export async function authenticateToAzure(
   request: ObjectRequest,
   credentials: AzureCredentials,
   clock: Clock,

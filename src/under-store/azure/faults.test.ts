@@ -21,7 +21,7 @@ import { ObjectUnderStore } from "../object/object-store.ts";
 import { ObjectRequests } from "../object/requests.ts";
 import { RequestGate } from "../requests/gate.ts";
 import { entryOrderKey, type UnderStore } from "../under-store.ts";
-import { AzureBlobs, azureManners } from "./blobs.ts";
+import { AzureBlobs, azureRequestHooks } from "./blobs.ts";
 import type { AzureCredentials } from "./credentials.ts";
 
 const seed = Math.floor(Math.random() * 2 ** 32);
@@ -46,7 +46,7 @@ function openStore(endpoint: string, given?: AzureCredentials, requestsMax = 64)
     gate: new RequestGate({ clock, random: new Random(seed), metrics, store: "az://models", limits }),
     http: new HttpClient({ clock }),
     requestTimeoutMs: 300,
-    ...azureManners(settings, clock),
+    ...azureRequestHooks(settings, clock),
   });
   const protocol = new AzureBlobs({ settings, requests, partSizeBytes: 64 * KiB, clock });
   const rest = { gate: requests.gate, requestTimeoutMs: 300, logger: silentLogger, metrics };
@@ -150,13 +150,13 @@ reads("refusals become the errors they mean, with the cure", async (server, stor
     [409, "PublicAccessNotPermitted", "denied", /leave out anonymous/],
     [409, "BlobArchived", "denied", /another tier/],
     [404, "ContainerNotFound", "not-found", /container models.*does not exist/],
-    [416, "InvalidRange", "invalid", /behind the end/],
+    [416, "InvalidRange", "invalid", /past the end/],
     [400, "Whatever", "under-store", /Whatever/],
   ] as const;
-  for (const [status, code, ours, cure] of cases) {
+  for (const [status, code, ours, remedy] of cases) {
     server.inject({ kind: "status", status, body: failure(code) });
     const error = await rejectsWith(ours, readBytes(store, "model.bin", whole));
-    assert.match(error.message, cure);
+    assert.match(error.message, remedy);
     assert.equal(error.retryable, false, code);
   }
 });

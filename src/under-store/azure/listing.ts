@@ -1,7 +1,8 @@
 /**
- * Pages of List Blobs in the order of keys. A directory is a prefix, a blob of which a note says that it is one (`hdi_isfolder`, as Hadoop, Azure's tools and accounts with a
- * hierarchical namespace have it), or both. Such a blob comes before the place of its directory: accounts with a hierarchical namespace list `a` before `a-b`, where
- * the others list `a-b` before `a/` (Azure/azure-sdk-for-go, issue 24210). So directories are held back until their turn; those that wait are prefixes of each other.
+ * Returns List Blobs pages in key order. A directory is a prefix, a blob marked `hdi_isfolder` (by Hadoop, Azure's
+ * tools or a hierarchical namespace), or both. Such a blob is listed too early: `a` comes before `a-b`, but `a/` sorts
+ * after it (Azure/azure-sdk-for-go, issue 24210). So directories are held back until their position is reached; the
+ * held names are prefixes of each other.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -9,16 +10,16 @@ import type { ObjectPage, StoredObject } from "../object/object-store.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
 import { compareCodePoints } from "../under-store.ts";
 
-/** What the store answers, in its own order. */
+/** One response, in the store's order. */
 export type BlobPage = {
   readonly files: readonly StoredObject[];
-  /** With a slash at the end. */
+  /** With a trailing slash. */
   readonly directories: readonly string[];
-  /** `""`: this was the last page. */
+  /** `""` on the last page. */
   readonly marker: string;
 };
 
-/** Where a listing goes on, and what was held back. */
+/** The continuation: the store's marker and the directories held back. */
 type Position = { readonly marker: string; readonly held: readonly string[] };
 
 export function parseBlobPage(xml: string): BlobPage {
@@ -39,10 +40,10 @@ export function parseBlobPage(xml: string): BlobPage {
   return { files, directories, marker: textIn(xml, "NextMarker") };
 }
 
-/** Asks the store for a page at `marker`, of so many names at most. */
-export type AskBlobs = (marker: string, limit: number) => Promise<BlobPage>;
+/** Requests the page at `marker`, with at most `limit` names. */
+export type ListBlobs = (marker: string, limit: number) => Promise<BlobPage>;
 
-export async function listInOrder(from: string | undefined, limit: number, ask: AskBlobs): Promise<ObjectPage> {
+export async function listInOrder(from: string | undefined, limit: number, ask: ListBlobs): Promise<ObjectPage> {
   const position = from === undefined ? { marker: "", held: [] } : (JSON.parse(from) as Position);
   const { files, directories, marker } = await ask(position.marker, Math.max(1, limit - position.held.length));
   const all = [...new Set([...position.held, ...directories])].sort(compareCodePoints);
@@ -50,7 +51,7 @@ export async function listInOrder(from: string | undefined, limit: number, ask: 
   const last = names.reduce((a, b) => (compareCodePoints(a, b) < 0 ? b : a), "");
   const due = marker === "" ? all : all.filter((name) => compareCodePoints(name, last) < 0);
   if (files.length + due.length > limit) {
-    // More have waited than fit: they go first, and the same page is asked for again.
+    // The held directories do not fit into this page: return them first, and request the same page again.
     const first = position.held.filter((name) => due.includes(name)).slice(0, limit);
     const held = position.held.filter((name) => !first.includes(name));
     return { files: [], directories: first, next: JSON.stringify({ marker: position.marker, held }) };
@@ -59,16 +60,16 @@ export async function listInOrder(from: string | undefined, limit: number, ask: 
   return { files, directories: due, next: marker === "" ? undefined : JSON.stringify({ marker, held }) };
 }
 
-/** In listings without quotes, in headers with them. */
+/** Normalizes to the quoted form: ETags are quoted in headers but not in listings. */
 export function azureEtag(etag: string | undefined, name: string): string {
   const plain = etag?.replace(/^W\//, "").replaceAll('"', "");
   if (plain) return `"${plain}"`;
-  throw new HeadpondError("under-store", `the store gives no ETag of ${name}: it cannot tell contents apart`, {
+  throw new HeadpondError("under-store", `the store gives no ETag of ${name}, so changes cannot be detected`, {
     retryable: false,
   });
 }
 
-/** Names that XML cannot hold are encoded as in URLs, and marked so. */
+/** Names that XML cannot represent are URL-encoded and flagged. */
 function nameIn(content: string): string {
   const [, encoded, name = ""] = /<Name( Encoded="true")?>(.*?)<\/Name>/s.exec(content) ?? [];
   const text = unescapeXml(name);

@@ -1,4 +1,4 @@
-/** From a mount's URI, options and the usual variables of Azure's command line to the account and what lets in there. */
+/** Resolves the Azure account and credentials from a mount's URI, its options and the Azure CLI's variables. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -14,7 +14,7 @@ import {
 } from "./credentials.ts";
 import type { AzurePlace } from "./uri.ts";
 
-/** `endpoint`: that of the options. Throws `invalid` for what does not go together. */
+/** `endpoint` is the mount option. Throws `invalid` for conflicting settings. */
 export async function readAzureSettings(
   place: AzurePlace,
   options: OptionReader,
@@ -23,7 +23,7 @@ export async function readAzureSettings(
   clock: Clock,
 ): Promise<AzureSettings> {
   const given = await givenConnection(options);
-  // What the environment says is for whoever says nothing in options.
+  // The environment applies only if no option gives credentials.
   const usual = given === undefined ? usualConnection(environment) : {};
   const accountName = options.text("accountName") ?? nameIn(place.host) ?? given?.accountName ?? usual.accountName;
   const found =
@@ -39,7 +39,7 @@ export async function readAzureSettings(
     if (other === undefined || other === name) continue;
     throw new HeadpondError("invalid", `the mount names two accounts, ${name} and ${other}: leave one out`);
   }
-  // Keys of one account in the environment say nothing of another.
+  // Ignore credentials in the environment that belong to another account.
   const others = usual.accountName === undefined || usual.accountName === name ? usual : {};
   const tokens = azureTokens(clock, options.text("clientId"));
   const isAnonymous = options.boolean("anonymous", false);
@@ -50,7 +50,7 @@ export async function readAzureSettings(
   return { container: place.container, endpoint: found, access };
 }
 
-/** Undefined: no option lets in by itself. */
+/** Undefined if no option gives credentials. */
 async function givenConnection(options: OptionReader): Promise<AzureConnection | undefined> {
   const secrets = ["connectionString", "accountKey", "sasToken"];
   const found = secrets.filter((name) => options.text(name) !== undefined);
@@ -81,11 +81,11 @@ function credentialsOf(
 ): AzureCredentials {
   if (accountKey !== undefined) {
     const key = Buffer.from(accountKey, "base64");
-    // Decoding leaves out what it does not know, and the store would only say that the signature is wrong.
+    // Node skips invalid base64 characters, and Azure would only report a wrong signature.
     if (accountName !== undefined && key.length > 0 && key.toString("base64") === accountKey) {
       return { kind: "key", accountName, key };
     }
-    const what = accountName === undefined ? "needs option accountName" : "is no key of an account: copy it whole";
+    const what = accountName === undefined ? "needs option accountName" : "is not valid base64: copy the complete key";
     throw new HeadpondError("invalid", `the account key ${what}`);
   }
   if (sasToken !== undefined) return { kind: "sas", query: sasToken.replace(/^\?/, "") };
@@ -101,6 +101,6 @@ function endpointOf(accountName: string | undefined): string | undefined {
   if (/^[a-z0-9]{3,24}$/.test(accountName)) return `https://${accountName}.blob.core.windows.net`;
   throw new HeadpondError(
     "invalid",
-    `${JSON.stringify(accountName)} is no name of a storage account: those have 3 to 24 small letters and digits`,
+    `${JSON.stringify(accountName)} is not a storage account name: use 3 to 24 lower-case letters and digits`,
   );
 }

@@ -1,6 +1,7 @@
 /**
- * Writing to Azure Blob Storage: a small body in one request, a larger one in blocks, a few at once, which a list makes a blob. It appears whole or not at all; blocks
- * that no list names go after a week. Memory: `blocksActiveMax + 1` blocks.
+ * Uploads to Azure Blob Storage: a small body in one request, a large one as concurrent blocks that a block list
+ * commits. The blob appears atomically; Azure deletes uncommitted blocks after a week. Memory: `blocksActiveMax + 1`
+ * blocks.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -8,7 +9,7 @@ import { Digest } from "../../io/hash/hash.ts";
 import { inParts, sendPieces, smallOrParts } from "../object/body-parts.ts";
 import { alreadyExists, commitObject } from "../object/commit.ts";
 import type { StoredObject } from "../object/object-store.ts";
-import type { Attempts, ObjectAnswer, ObjectRequest, ObjectRequests } from "../object/requests.ts";
+import type { Attempts, ObjectRequest, ObjectRequests, ObjectResponse } from "../object/requests.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
 import { bodyChunks, type WriteOptions } from "../under-store.ts";
 import { azureEtag } from "./listing.ts";
@@ -17,10 +18,9 @@ import { checkAzureName } from "./uri.ts";
 export type AzureUploadDependencies = {
   readonly requests: ObjectRequests;
   readonly partSizeBytes: number;
-  /** Of a blob. */
   readonly urlOf: (objectKey: string) => string;
-  /** The answer to HEAD; undefined: absent. */
-  readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<ObjectAnswer | undefined>;
+  /** The HEAD response, or undefined if the blob does not exist. */
+  readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<ObjectResponse | undefined>;
 };
 
 type Commit = {
@@ -28,14 +28,14 @@ type Commit = {
   readonly sizeBytes: number;
   readonly options: WriteOptions;
   readonly operation: string;
-  /** Without conditions and marks. */
+  /** Without the precondition and the write marker. */
   readonly request: ObjectRequest;
 };
 
 /** Azure's own limit. */
 const blocksMax = 50_000;
 const blocksActiveMax = 4;
-/** Metadata that keeps the mark of the write. Azure takes no hyphen there. */
+/** Metadata that stores the write marker. Azure allows no hyphen in the name. */
 const markHeader = "x-ms-meta-headpondwrite";
 
 export class AzureUpload {
@@ -90,7 +90,7 @@ export class AzureUpload {
           `${objectKey} is longer than ${blocksMax} blocks: announce its size or raise partSize`,
         );
       }
-      // All blocks of a blob have names of one length, also those that others left there: this is that of Azure's own libraries.
+      // All block ids of a blob must be equally long, also those of other writers. Azure's SDKs use this length.
       const id = Buffer.from(`${upload}${String(number).padStart(12, "0")}`).toString("base64");
       const request = {
         method: "PUT",
@@ -107,7 +107,7 @@ export class AzureUpload {
     const { ifAbsent = false, signal } = options;
     const mark = crypto.randomUUID();
     const headers = { ...request.headers, [markHeader]: mark, ...(ifAbsent ? { "if-none-match": "*" } : {}) };
-    const written = (answer: Pick<ObjectAnswer, "headers">): StoredObject => ({
+    const written = (answer: Pick<ObjectResponse, "headers">): StoredObject => ({
       objectKey,
       sizeBytes,
       etag: azureEtag(answer.headers["etag"], objectKey),
@@ -119,9 +119,9 @@ export class AzureUpload {
       } catch (error) {
         if (ifAbsent && isHeadpondError(error, "version-mismatch")) throw alreadyExists(objectKey);
         if (!isHeadpondError(error) || error.details?.["azureCode"] !== "InvalidBlockList") throw error;
-        // Another write of the blob was completed meanwhile: Azure throws away all blocks that its list does not name.
+        // Another write of the blob committed first, and Azure discarded all blocks that were not in its list.
         if (ifAbsent && (await this.#find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
-        const message = `another write of ${objectKey} was under way, and won: write it again`;
+        const message = `another write of ${objectKey} finished first: write it again`;
         throw new HeadpondError("under-store", message, { cause: error });
       }
     };
@@ -135,7 +135,7 @@ export class AzureUpload {
   }
 }
 
-/** Azure compares it with what arrived. */
+/** Azure verifies the received bytes against it. */
 function md5Of(bytes: Uint8Array): string {
   return Buffer.from(new Digest("md5").update(bytes).bytes()).toString("base64");
 }

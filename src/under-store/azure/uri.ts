@@ -1,6 +1,8 @@
 /**
- * What is said of a container on Azure, apart from its store. It is named as other programs do it: `az://container/prefix`, with the account beside it (fsspec, rclone); with the account in it
- * `az://container@account.blob.core.windows.net/prefix`, or `abfs[s]://` and `wasb[s]://` likewise (Hadoop, Spark, Alluxio).
+ * Azure URIs and option names, separate from the store so that parsing loads little code. Accepts the forms of other
+ * tools: `az://container/prefix` with the account as an option (fsspec, rclone),
+ * `az://container@account.blob.core.windows.net/prefix`, and likewise `abfs[s]://` and `wasb[s]://` (Hadoop, Spark,
+ * Alluxio).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -9,13 +11,13 @@ import { checkKey } from "../under-store.ts";
 
 export type AzurePlace = {
   readonly container: string;
-  /** Of the mount inside the container, without slashes around it; `""`: the whole container. */
+  /** The mount's key prefix without surrounding slashes; `""` for the whole container. */
   readonly prefix: string;
-  /** Of the account's blobs, e.g. `models.blob.core.windows.net`; undefined: the URI does not say. */
+  /** The blob host, such as `models.blob.core.windows.net`, if the URI has one. */
   readonly host: string | undefined;
 };
 
-/** Schemes that mean the same as `az`. */
+/** Aliases of `az`. */
 export const azureSchemes: readonly string[] = ["az", "abfs", "abfss", "wasb", "wasbs"];
 
 export const azureOptions: OptionTable = {
@@ -34,12 +36,12 @@ const advice =
 const containerPattern = /^(?:\$root|\$web|(?!.*--)[a-z0-9][a-z0-9-]{1,61}[a-z0-9])$/;
 const hostPattern = /^([a-z0-9]{3,24})\.(?:blob|dfs)\.([a-z0-9.-]+)$/;
 
-/** Throws `invalid`, without repeating what may be a secret. */
+/** Throws `invalid` without quoting the URI, which may contain a secret. */
 export function parseAzureUri(uri: string): AzurePlace {
   const [, authority = "", path = ""] = /^[a-z]+:\/\/([^/]*)\/?(.*)$/is.exec(uri) ?? [];
   if (/[?&]sig=/i.test(uri) || /:.*@/.test(authority)) {
     const message =
-      "a URI of a mount is shown to everybody: put the signature into option sasToken, a key into accountKey";
+      "a URI of a mount is visible to all users: put the signature into option sasToken, a key into accountKey";
     throw new HeadpondError("invalid", message);
   }
   const [container = "", host, ...more] = authority.split("@");
@@ -57,12 +59,12 @@ export function formatAzureUri({ container, prefix, host }: AzurePlace): string 
   return prefix === "" ? `az://${authority}` : `az://${authority}/${prefix}`;
 }
 
-/** What Azure would keep under another name: it takes a backslash for a slash, and drops dots at the end of a part. Throws `invalid`. */
+/** Throws `invalid` for a name that Azure would alter: it turns backslashes into slashes and drops trailing dots. */
 export function checkAzureName(objectKey: string): void {
   // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for.
   if (!/[\\\u0000-\u001f\u007f]|\.(?:\/|$)/.test(objectKey)) return;
   throw new HeadpondError(
     "invalid",
-    `Azure cannot keep ${JSON.stringify(objectKey)}: no name there has a backslash or control characters, or ends with a dot`,
+    `Azure cannot store ${JSON.stringify(objectKey)}: names must not contain a backslash or control characters, or end with a dot`,
   );
 }

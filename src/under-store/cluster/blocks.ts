@@ -1,9 +1,10 @@
 /**
- * Single blocks of another cluster, from its workers while they arrive there: as its workers take them from each other
- * (docs/formats/blocks.md). A block comes from a worker that holds it, else from its owner in the nearest region, which brings it in for everybody
- * there, too. So each byte leaves the other cluster's store once, and its workers once.
+ * Reads single blocks from another cluster's workers over the peer protocol (docs/formats/blocks.md), also while a
+ * block is still arriving there. The source is a worker that has the block cached, or else its owner in the nearest
+ * region, which fetches it for that cluster too. So each byte leaves the remote under store once, and the remote
+ * workers once.
  *
- * The bytes are not checked yet when they come. Their checksum follows, and whoever reads compares.
+ * Bytes are delivered unverified. The checksum follows them, and the caller must compare it.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
@@ -35,58 +36,58 @@ import {
 import type { RequestGate } from "../requests/gate.ts";
 import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
 
-/** What is known of who has a file: `all` of it, or these blocks. */
+/** A worker that has `all` of a file cached, or these blocks. */
 export type Holder = { readonly worker: WorkerAddress; readonly blocks: "all" | BlockBitmap };
 
 export type BlockRead = Pick<ReadOptions, "signal" | "onChunk" | "onUnused" | "into" | "budget"> & {
   readonly file: FileDescriptor;
   readonly holders: readonly Holder[];
   readonly block: BlockIndex;
-  /** Bytes of the block that are not wanted again. */
+  /** Offset in the block at which the read starts. */
   readonly from: number;
   readonly length: number;
 };
 
 export type HeadpondBlocksParts = {
   readonly client: Pick<HeadpondClient, "workers">;
-  /** Closed by whoever made it. */
+  /** Closed by its creator. */
   readonly http: HttpClient;
   readonly gate: RequestGate;
   readonly clock: Clock;
-  /** Where this process runs. */
+  /** Location of this process. */
   readonly place: Place | undefined;
-  /** The other cluster: after it was set up anew, the same ids mean other files. Undefined: it is not known. */
+  /** The remote cluster's id, if known. A re-created cluster reuses file ids for other files. */
   readonly clusterId: () => ClusterId | undefined;
 };
 
 const connectTimeoutMs = 1500;
-/** Silence after which a worker must show that it lives: it may itself wait for its store. */
+/** A worker that is idle this long gets a liveness probe: it may just be waiting for its under store. */
 const quietMs = 2000;
-/** How long the list of the other cluster's workers is taken for right, and how soon it is asked for again when one of them fails, or knows another. */
+/** Lifetime of the cached worker list, and its minimum age for a refresh after a failure or version mismatch. */
 const listMs = 15_000;
 const listAgainMs = 10;
-/** While lists change, workers may name each other the owner; after so many times the block comes in another way. */
+/** While the list changes, workers may disagree about the owner. After this many misses, use the client path. */
 const missesMax = 3;
 const errorBytesMax = 64 * 1024;
-/** Answers that say nothing of the content: a reader's way through any worker there may still lead to it. */
+/** Errors that are not about the content, so the ordinary client path may still succeed. */
 const otherWayCodes: ReadonlySet<ErrorCode> = new Set(["already-exists", "no-space", "unavailable"]);
 
 type Source = {
   readonly worker: WorkerAddress;
-  /** It is asked for what it holds, and not to bring the block in. */
+  /** Request the block only if it is cached; do not trigger a fetch. */
   readonly isHolder: boolean;
-  /** Better owners that do not answer. */
+  /** Preferred owners that were skipped as unreachable. */
   readonly skipped: readonly WorkerId[];
 };
 
-/** How far one read is. */
+/** State of one read across attempts. */
 type Progress = {
   doneBytes: number;
-  /** Said that they do not hold the block. */
+  /** Workers that reported not having the block. */
   readonly refused: Set<WorkerId>;
-  /** Times that a worker did not take itself for the owner. */
+  /** Number of times that a worker denied being the owner. */
   misses: number;
-  /** Ends the read without another attempt. */
+  /** An error that ends the read without a retry. */
   end: HeadpondError | undefined;
 };
 
@@ -101,8 +102,8 @@ export class HeadpondBlocks {
   }
 
   /**
-   * Hands over `length` bytes, to the end of the block, and resolves with the xxh64 of the whole block. Undefined: nothing was handed over,
-   * and the block is not to be had in this way. Errors of `onChunk` come as `CallerError`.
+   * Delivers `length` bytes, up to the end of the block, and returns the xxh64 of the whole block. Returns undefined if
+   * nothing was delivered and the caller should use the client path. Errors of `onChunk` are wrapped in `CallerError`.
    */
   async read(read: BlockRead): Promise<Uint8Array | undefined> {
     const progress: Progress = { doneBytes: 0, refused: new Set(), misses: 0, end: undefined };
@@ -110,7 +111,7 @@ export class HeadpondBlocks {
     if (checksum !== undefined || progress.end === undefined) return checksum;
     if (!otherWayCodes.has(progress.end.code)) throw progress.end;
     if (progress.doneBytes === 0 && read.from === 0) return undefined;
-    // What has come is not checked yet, and another way has no checksum of it: the block begins anew.
+    // The delivered bytes are unverified and the client path has no checksum for them, so the block must restart.
     throw new HeadpondError("under-store", progress.end.message, { cause: progress.end, retryable: false });
   }
 
@@ -119,7 +120,10 @@ export class HeadpondBlocks {
     const list = await this.#workers(false);
     const source = this.#choose(read, list, progress.refused);
     if (source === undefined) {
-      progress.end = new HeadpondError("unavailable", `no worker there gives block ${block} of ${file.path}`);
+      progress.end = new HeadpondError(
+        "unavailable",
+        `no worker of the remote cluster can serve block ${block} of ${file.path}`,
+      );
       return undefined;
     }
     const { worker } = source;
@@ -135,9 +139,9 @@ export class HeadpondBlocks {
         case "timeout":
         case "corrupt":
           this.#health.failed(worker.id);
-          // Others may have come in its place.
+          // The worker may have been replaced.
           await this.#workers(true);
-          // Should none of them be reached: whoever else reads here would wait as long.
+          // `storeSilent`: if no remote worker is reachable, other local workers would only wait as long.
           throw new HeadpondError("under-store", `worker ${worker.id} there: ${error.message}`, {
             cause: error,
             details: { storeSilent: true },
@@ -154,13 +158,13 @@ export class HeadpondBlocks {
           throw error;
         default:
       }
-      // What its own store says, no other worker there would say otherwise: it has been tried there.
+      // Errors from the remote under store were already retried there, and are the same on every worker.
       progress.end = error;
       return undefined;
     }
   }
 
-  /** A worker that holds the block, the nearest first and each for other blocks; else the block's owner. */
+  /** Picks the nearest worker that has the block, spreading blocks over equally near ones; else the block's owner. */
   #choose({ file, block, holders }: BlockRead, list: WorkerList, refused: ReadonlySet<WorkerId>): Source | undefined {
     const { place } = this.#parts;
     const near = (worker: WorkerAddress): number => (place === undefined ? 0 : nearness(place, worker.place));
@@ -186,7 +190,7 @@ export class HeadpondBlocks {
       if (!this.#health.isAvoided(owner)) return sourceOf(owner, false, skipped);
       skipped.push(owner);
     }
-    // All of them failed a moment ago: that may have been the network.
+    // All owners failed recently, which may have been a network problem: try the first again.
     const [first] = skipped;
     return first === undefined ? undefined : sourceOf(first, false, []);
   }
@@ -194,7 +198,7 @@ export class HeadpondBlocks {
   async #take(read: BlockRead, source: Source, listVersion: number, progress: Progress): Promise<Uint8Array> {
     const { file, block, from, length, signal, onChunk, into } = read;
     const { worker, isHolder, skipped } = source;
-    // All bytes came, and then the connection broke before the checksum: nobody gives an empty rest.
+    // If the connection broke just before the checksum, request the last byte again: an empty range is not served.
     const again = progress.doneBytes === length ? 1 : 0;
     const first = from + progress.doneBytes - again;
     const query = new URLSearchParams({ workers: String(listVersion), [tailParameter]: "1" });
@@ -250,14 +254,14 @@ export class HeadpondBlocks {
     return response.status === 204;
   }
 
-  /** The workers there. `again`: one of them knows of another list. */
+  /** The remote worker list. `again` refreshes it early. */
   #workers(again: boolean): Promise<WorkerList> {
     const { client, clock } = this.#parts;
     const nowMs = clock.monotonicMs();
     const known = this.#list;
     if (known !== undefined && nowMs - known.askedMs < (again ? listAgainMs : listMs)) return known.workers;
     const workers = client.workers().catch((error: unknown) => {
-      // Without masters the workers are still there.
+      // The workers keep serving while the masters are down.
       if (known !== undefined && isHeadpondError(error, "unavailable", "timeout", "not-leader")) return known.workers;
       this.#list = undefined;
       throw error;
@@ -267,12 +271,12 @@ export class HeadpondBlocks {
   }
 }
 
-/** Workers of the nearest region, which own its blocks: those that stay, unless all of them leave. */
+/** The block owners: the workers of the nearest region, without draining ones unless all are draining. */
 function ownersNear({ workers }: WorkerList, place: Place | undefined): readonly WorkerId[] {
   const domains = [...Map.groupBy(workers, (worker) => egressDomain(worker.place)).values()];
   const near = (domain: readonly WorkerAddress[]): number =>
     place === undefined ? 0 : Math.max(...domain.map((worker) => nearness(place, worker.place)));
-  // Of equals the largest: all who read here choose the same one.
+  // Ties go to the largest region, so that all local readers choose the same one.
   const [domain = []] = domains.toSorted((a, b) => near(b) - near(a) || b.length - a.length);
   const staying = domain.filter(({ draining }) => draining !== true);
   return (staying.length > 0 ? staying : domain).map(({ id }) => id);

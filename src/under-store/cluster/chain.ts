@@ -1,7 +1,7 @@
 /**
- * Whether the way through another cluster comes back to itself. A mount that would close a circle is refused; two that are made at the same
- * moment, or an address that leads elsewhere later, are found here: before a store is first used, now and then while it is, and whenever a request
- * takes long, because it may be waiting for itself. So no request goes round more than once.
+ * Detects mount cycles between clusters. Mounting rejects a cycle, but concurrent mounts or a changed address can still
+ * create one. So the chain is checked before a store's first use, periodically after that, and whenever a request is
+ * slow, because it may be waiting for itself. No request goes around a cycle more than once.
  */
 
 import { isChainError } from "../../base/cluster-chain.ts";
@@ -9,10 +9,10 @@ import type { HeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 
 export type ChainLimits = {
-  /** How long a good answer counts, and any other. */
+  /** How long a successful check is cached, and how long any other result. */
   readonly goodMs: number;
   readonly badMs: number;
-  /** A request that takes so long may wait for itself. */
+  /** A request that takes this long triggers a check. */
   readonly longMs: number;
 };
 
@@ -27,30 +27,30 @@ export class HeadpondChain {
   #verdict: Verdict | undefined;
   #asking: Promise<Verdict> | undefined;
 
-  /** `ask`: fails as `checkChain` of an under store. */
+  /** `ask` fails like `UnderStore.checkChain`. */
   constructor(parts: { readonly ask: () => Promise<void>; readonly clock: Clock; readonly limits?: ChainLimits }) {
     this.#ask = parts.ask;
     this.#clock = parts.clock;
     this.#limits = parts.limits ?? limitsDefault;
   }
 
-  /** Runs a request, unless it would go round: then throws the error that names the circle. */
+  /** Runs a request. Throws the error that names the cycle if there is one. */
   async run<T>(signal: AbortSignal | undefined, request: (signal: AbortSignal) => Promise<T>): Promise<T> {
     await this.#check();
-    const circle = new AbortController();
+    const cycle = new AbortController();
     let hasEnded = false;
     const watch = (): Timer =>
       this.#clock.timer(this.#limits.longMs, () => {
-        void this.#look().then(({ error }) => {
-          if (error !== undefined) circle.abort(error);
+        void this.#refresh().then(({ error }) => {
+          if (error !== undefined) cycle.abort(error);
           else if (!hasEnded) timer = watch();
         });
       });
     let timer = watch();
     try {
-      return await request(signal === undefined ? circle.signal : AbortSignal.any([signal, circle.signal]));
+      return await request(signal === undefined ? cycle.signal : AbortSignal.any([signal, cycle.signal]));
     } catch (error) {
-      throw circle.signal.aborted ? circle.signal.reason : error;
+      throw cycle.signal.aborted ? cycle.signal.reason : error;
     } finally {
       hasEnded = true;
       timer.clear();
@@ -60,21 +60,21 @@ export class HeadpondChain {
   async #check(): Promise<void> {
     const verdict = this.#verdict;
     const isOld = verdict === undefined || verdict.untilMs < this.#clock.monotonicMs();
-    const looking = isOld ? this.#look() : undefined;
-    // While a good answer is being renewed, it still counts.
+    const refreshing = isOld ? this.#refresh() : undefined;
+    // An expired success remains valid while it is being refreshed.
     const counts = verdict !== undefined && (verdict.error === undefined || !isOld);
-    const { error } = counts ? verdict : await (looking ?? this.#look());
+    const { error } = counts ? verdict : await (refreshing ?? this.#refresh());
     if (error !== undefined) throw error;
   }
 
-  #look(): Promise<Verdict> {
+  #refresh(): Promise<Verdict> {
     this.#asking ??= this.#askNow().finally(() => {
       this.#asking = undefined;
     });
     return this.#asking;
   }
 
-  /** What cannot be found out now stops nobody. */
+  /** An inconclusive check does not block requests. */
   async #askNow(): Promise<Verdict> {
     const { goodMs, badMs } = this.#limits;
     const verdictOf = (error: HeadpondError | undefined, forMs: number): Verdict => {

@@ -1,10 +1,11 @@
 /**
- * Bytes of files of another cluster. An etag and a path lead to one file version there, which is remembered together with who holds it:
- * its blocks are then read without a question to any master. When nobody there has that version any more, its path is looked at once
- * again, because the same content may be there under a newer version.
+ * Reads file contents from another cluster. A path and an etag resolve to one remote file version, which is cached with
+ * its locations, so block reads need no master. If that version is gone, the path is synced and resolved once more,
+ * because the same content may exist under a newer version.
  */
 
 import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
@@ -16,37 +17,37 @@ import type { FileLocation } from "../../rpc/master-service.ts";
 import { handOver, type ReadOptions } from "../under-store.ts";
 import type { HeadpondBlocks, Holder } from "./blocks.ts";
 
-/** File versions that are remembered, and how long it counts who holds them. */
+/** Size of the version cache, and the age at which an entry's locations are refreshed. */
 const openedMax = 4096;
 const holdersMs = 30_000;
-/** Workers with parts of a file that are asked which. */
+/** Maximum number of partial holders that are asked for their block bitmaps. */
 const partHoldersMax = 8;
 const holdingsTimeoutMs = 1000;
 
 export type HeadpondContentsParts = {
   readonly client: Pick<HeadpondClient, "location" | "openVersion" | "sync">;
   readonly blocks: Pick<HeadpondBlocks, "read">;
-  /** Closed by whoever made it. */
+  /** Closed by its creator. */
   readonly http: HttpClient;
   readonly clock: Clock;
-  /** How long the masters may take to look at their own store. */
+  /** Time that the remote masters may take to query their under store. */
   readonly requestTimeoutMs: number;
 };
 
-/** `isUnchecked`: what has come is vouched for only by the checksum of its whole block. */
+/** `isUnchecked`: the delivered bytes can be verified only against the checksum of their whole block. */
 type Progress = { doneBytes: number; isUnchecked: boolean };
-type Opened = { readonly file: FileDescriptor; readonly holders: readonly Holder[]; readonly lookedMs: number };
+type Opened = { readonly file: FileDescriptor; readonly holders: readonly Holder[]; readonly locatedMs: number };
 
 export class HeadpondContents {
   readonly #parts: HeadpondContentsParts;
-  /** By path and etag, the one used longest ago first. */
-  readonly #opened = new Map<string, Promise<Opened>>();
+  /** By path and etag. */
+  readonly #opened = new BoundedMap<string, Promise<Opened>>({ entriesMax: openedMax });
 
   constructor(parts: HeadpondContentsParts) {
     this.#parts = parts;
   }
 
-  /** As `read` of an under store; errors of `onChunk` come as `CallerError`. */
+  /** Like `UnderStore.read`. Errors of `onChunk` are wrapped in `CallerError`. */
   async read(path: Path, options: ReadOptions): Promise<void> {
     const { etag } = options;
     const progress: Progress = { doneBytes: 0, isUnchecked: false };
@@ -64,11 +65,11 @@ export class HeadpondContents {
         this.#opened.delete(keyOf(path, etag));
         if (goneId !== undefined) break;
         goneId = opened.file.id;
-        // The masters there may not have seen yet that their store has something else.
-        await this.#lookAgain(path, options.signal);
+        // The remote masters may not have noticed yet that the file changed in their under store.
+        await this.#sync(path, options.signal);
       }
     }
-    throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is not to be had any more`);
+    throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is no longer available`);
   }
 
   async #readVersion(opened: Opened, options: ReadOptions, progress: Progress): Promise<void> {
@@ -97,7 +98,7 @@ export class HeadpondContents {
         ...(into === undefined ? {} : { into: into.subarray(doneBytes, length) }),
         ...(budget === undefined ? {} : { budget }),
       });
-      // Where access is on there, blocks are for its own parts: then the bytes come as readers get them.
+      // With authentication on, the remote cluster serves blocks only to its own nodes: read as a client instead.
       const xxh64 = await asked.catch((error: unknown) => {
         if (isHeadpondError(error, "unauthenticated")) return undefined;
         throw error;
@@ -117,43 +118,38 @@ export class HeadpondContents {
     }
   }
 
-  /** The version of that content. Throws `version-mismatch` where the path has another one. */
+  /** Resolves `etag` to a file version. Throws `version-mismatch` if the path has other content. */
   async #open(path: Path, etag: string): Promise<Opened> {
     const key = keyOf(path, etag);
     const known = this.#opened.get(key);
-    const opened = await (known ?? this.#remember(key, this.#look(path, etag)));
-    const ageMs = this.#parts.clock.monotonicMs() - opened.lookedMs;
+    const opened = await (known ?? this.#remember(key, this.#locate(path, etag)));
+    const ageMs = this.#parts.clock.monotonicMs() - opened.locatedMs;
     if (ageMs > holdersMs && this.#opened.get(key) === known) {
-      // Nobody waits for it: what is known is good enough meanwhile.
-      const looking = this.#look(path, etag);
+      // Refresh in the background; the stale entry is good enough until then.
+      const locating = this.#locate(path, etag);
       void this.#remember(
         key,
-        looking.catch(() => ({ ...opened, lookedMs: this.#parts.clock.monotonicMs() })),
+        locating.catch(() => ({ ...opened, locatedMs: this.#parts.clock.monotonicMs() })),
       );
     }
     return opened;
   }
 
-  /** Many blocks of a file begin at once: one of them asks, and no signal of the others ends that. */
+  /** Concurrent block reads share one lookup, which none of their signals can abort. */
   #remember(key: string, opening: Promise<Opened>): Promise<Opened> {
-    this.#opened.delete(key);
     this.#opened.set(key, opening);
     opening.catch(() => {
       if (this.#opened.get(key) === opening) this.#opened.delete(key);
     });
-    for (const oldest of this.#opened.keys()) {
-      if (this.#opened.size <= openedMax) break;
-      this.#opened.delete(oldest);
-    }
     return opening;
   }
 
-  async #look(path: Path, etag: string): Promise<Opened> {
+  async #locate(path: Path, etag: string): Promise<Opened> {
     const { client, clock, requestTimeoutMs: timeoutMs } = this.#parts;
     const { file, holders } = await client.location(path, { timeoutMs, isLong: true });
     const found = etagOf(file);
     if (found !== etag) throw new HeadpondError("version-mismatch", `${path} is ${found}, not ${etag}`);
-    return { file, holders: await this.#holders(file, holders), lookedMs: clock.monotonicMs() };
+    return { file, holders: await this.#holders(file, holders), locatedMs: clock.monotonicMs() };
   }
 
   async #holders(file: FileDescriptor, given: FileLocation["holders"]): Promise<readonly Holder[]> {
@@ -173,7 +169,7 @@ export class HeadpondContents {
           const body = await response.bytes(Math.ceil(count / 8) + 4096);
           return response.status === 200 ? [{ worker, blocks: BlockBitmap.fromBytes(body, count) }] : [];
         } catch {
-          // The owners of its blocks find out.
+          // The block owners will locate the data.
           return [];
         }
       }),
@@ -181,7 +177,7 @@ export class HeadpondContents {
     return found.flat();
   }
 
-  async #lookAgain(path: Path, signal: AbortSignal | undefined): Promise<void> {
+  async #sync(path: Path, signal: AbortSignal | undefined): Promise<void> {
     const { client, requestTimeoutMs: timeoutMs } = this.#parts;
     const options = { timeoutMs, ...(signal === undefined ? {} : { signal }) };
     try {
@@ -193,7 +189,7 @@ export class HeadpondContents {
   }
 }
 
-/** That of the other cluster's own store; a file outside of its mounts has none, and no bytes. */
+/** The etag from the remote under store. A file outside its mounts has none (and is empty), so its id is used. */
 export function etagOf({ id, etag }: Pick<FileDescriptor, "id" | "etag">): string {
   return etag === "" ? `"${id}"` : etag;
 }

@@ -1,9 +1,9 @@
 /**
- * Another Headpond cluster as an under store. Its masters say what there is and where, its workers give the bytes: what that cluster
- * holds comes from there before any origin is asked, and what it does not hold it fetches once, for itself and for us.
+ * Another Headpond cluster as an under store. Its masters supply metadata and locations, and its workers the bytes. It
+ * serves cached data without contacting the origin, and fetches the rest once for both clusters.
  *
- * A content is known by the etag that it has in the other cluster's own store. Read is one file version of the other cluster, which never
- * changes, so that contents cannot mix. Leaves out: modes, attributes and pins of the other cluster.
+ * Etags are those of the remote cluster's own under store. Each read uses one immutable remote file version, so
+ * versions never mix. Remote modes, attributes and pins are not exposed.
  */
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
@@ -44,29 +44,29 @@ import { type ClusterPlace, formatClusterUri } from "./uri.ts";
 
 export type HeadpondUnderStoreDependencies = {
   readonly place: ClusterPlace;
-  /** Of the other cluster; its `timeoutMs` is how long a leader is looked for there. Closed with the store. */
+  /** Client of the remote cluster; its `timeoutMs` bounds the search for a leader. Closed with the store. */
   readonly client: HeadpondClient;
-  /** For blocks. Both are closed with the store. */
+  /** For block reads. Both are closed with the store. */
   readonly http: HttpClient;
   readonly gate: RequestGate;
   readonly clock: Clock;
   readonly metrics: UnderStoreMetrics;
-  /** Where this process runs. */
+  /** Location of this process. */
   readonly near?: Place | undefined;
-  /** How long the other cluster may be silent. */
+  /** Idle timeout for the remote cluster. */
   readonly requestTimeoutMs: number;
 };
 
-/** Of one call to the masters there. */
-type Asking = { readonly signal: AbortSignal; readonly timeoutMs: number; readonly isLong: true };
+/** Options of one call to the remote masters. */
+type MasterCall = { readonly signal: AbortSignal; readonly timeoutMs: number; readonly isLong: true };
 
 /**
- * Deeper than any path: each file stands for itself. There may be stores behind the other cluster whose digests say nothing of each other, so
- * files share their bytes in the caches only after those have vouched (`confirm`).
+ * Deeper than any path, so each file is its own repository. The remote cluster may mount stores that must not trust
+ * each other's digests, so files share cached bytes only after `confirm`.
  */
 const repositoryDepth = 4096;
 const listPageMax = 1000;
-/** The question whether clusters show each other in a circle, which goes through all of them. */
+/** Timeout of the cycle check across all chained clusters. */
 const chainMsMax = 4000;
 
 export class HeadpondUnderStore implements UnderStore {
@@ -78,7 +78,7 @@ export class HeadpondUnderStore implements UnderStore {
   readonly #gate: RequestGate;
   readonly #metrics: UnderStoreMetrics;
   readonly #requestTimeoutMs: number;
-  /** Of the other cluster, once it has said so. */
+  /** Learned from the first chain check. */
   #clusterId: ClusterId | undefined;
   readonly #chain: HeadpondChain;
   readonly #listings: HeadpondListings;
@@ -94,12 +94,12 @@ export class HeadpondUnderStore implements UnderStore {
     this.#metrics = metrics;
     this.#requestTimeoutMs = requestTimeoutMs;
     this.traits = {
-      // What is mounted read-only there is refused there.
+      // The remote cluster refuses writes to its own read-only mounts.
       writable: true,
       exclusiveWrites: true,
-      // As the other cluster's own store does it.
+      // The remote under store may rename by copying.
       rename: "copy",
-      // The masters there ask their own store for the digest of a file that is opened, if it is larger than a block.
+      // The remote masters fetch the digest when a file larger than one block is opened.
       digestsByHead: true,
       digestsByHeadBytesMin: blockSizeBytesDefault + 1,
       repositoryDepth,
@@ -120,7 +120,7 @@ export class HeadpondUnderStore implements UnderStore {
   async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
     checkKey(directoryKey);
     const limited = Math.max(1, Math.min(limit ?? listPageMax, listPageMax));
-    return this.#ask("list", signal, async (options) => {
+    return this.#call("list", signal, async (options) => {
       try {
         const page = await this.#listings.page({ directoryKey, continuation, limit: limited, signal: options.signal });
         const isEmpty = continuation === undefined && page.entries.length === 0 && page.next === undefined;
@@ -135,7 +135,7 @@ export class HeadpondUnderStore implements UnderStore {
 
   async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {
     checkKey(key);
-    return this.#ask("head", signal, async (options) => {
+    return this.#call("head", signal, async (options) => {
       if (key === "") {
         await this.#checkRoot(options);
         return { kind: "directory", key };
@@ -143,8 +143,8 @@ export class HeadpondUnderStore implements UnderStore {
       const status = await this.#find(key, options);
       if (status === undefined || status.kind === "directory") return status && { kind: "directory", key };
       const entry = entryOf(status, key);
-      const isTold = status.digest !== undefined || status.sizeBytes <= blockSizeBytesDefault;
-      if (entry === undefined || isTold) return entry;
+      const hasFinalInfo = status.digest !== undefined || status.sizeBytes <= blockSizeBytesDefault;
+      if (entry === undefined || hasFinalInfo) return entry;
       const { file } = await this.#client.location(status.path, options);
       return { kind: "file", info: infoOf(file, key) };
     });
@@ -182,7 +182,7 @@ export class HeadpondUnderStore implements UnderStore {
       }
     }
     try {
-      return await this.#ask("write", signal, async (call) => {
+      return await this.#call("write", signal, async (call) => {
         await this.#client.write(path, body(), {
           ...call,
           ...(sizeBytes === undefined ? {} : { sizeBytes }),
@@ -200,7 +200,7 @@ export class HeadpondUnderStore implements UnderStore {
   async makeDirectory(key: string, { signal }: CallOptions = {}): Promise<void> {
     checkKey(key);
     if (key === "") return;
-    await this.#ask("make-directory", signal, (options) => this.#makeDirectory(this.#pathOf(key), options));
+    await this.#call("make-directory", signal, (options) => this.#makeDirectory(this.#pathOf(key), options));
   }
 
   async remove(key: string, { signal }: CallOptions = {}): Promise<void> {
@@ -217,7 +217,7 @@ export class HeadpondUnderStore implements UnderStore {
     checkFileKey(from);
     checkFileKey(to);
     if (to.startsWith(`${from}/`)) throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}`);
-    await this.#ask("rename", signal, async (options) => {
+    await this.#call("rename", signal, async (options) => {
       if ((await this.#find(from, options)) === undefined) {
         throw new HeadpondError("not-found", `${from} does not exist`);
       }
@@ -228,24 +228,24 @@ export class HeadpondUnderStore implements UnderStore {
     });
   }
 
-  /** The other cluster asks its own store. */
+  /** The remote cluster delegates to its own under store. */
   async authorize(key: string, access: AccessRequest, { signal }: CallOptions = {}): Promise<AccessNotes> {
     checkKey(key);
-    return this.#ask("authorize", signal, async (options) => {
+    return this.#call("authorize", signal, async (options) => {
       try {
         return await this.#client.authorize(this.#pathOf(key), { ...options, ...access });
       } catch (error) {
-        // A release that cannot be asked has no store that judges.
+        // Releases without this call have no store that authorizes callers.
         if (isHeadpondError(error, "unsupported")) return {};
         throw error;
       }
     });
   }
 
-  /** What the other cluster tells of a content is as true as what its own store says. */
+  /** The remote cluster's digests are only as trustworthy as its under store's. */
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
     checkFileKey(key);
-    return this.#ask("confirm", signal, async (options) => {
+    return this.#call("confirm", signal, async (options) => {
       try {
         return await this.#client.confirm(this.#pathOf(key), etag, options);
       } catch (error) {
@@ -270,19 +270,19 @@ export class HeadpondUnderStore implements UnderStore {
     await Promise.all([this.#http.close(), this.#client.close()]);
   }
 
-  /** What was just written: a write that cannot be looked at has not failed. */
-  async #written(key: string, options: Asking): Promise<ObjectInfo> {
+  /** Describes the file just written. A failure here must not be reported as a failed write. */
+  async #written(key: string, options: MasterCall): Promise<ObjectInfo> {
     try {
       return infoOf((await this.#client.location(this.#pathOf(key), options)).file, key);
     } catch (error) {
-      throw new HeadpondError("unknown-outcome", `${key} was written, and could not be looked at afterwards`, {
+      throw new HeadpondError("unknown-outcome", `${key} was written, but its metadata could not be read afterwards`, {
         cause: error,
       });
     }
   }
 
   async #remove(key: string, kind: FileStatus["kind"], signal: AbortSignal | undefined): Promise<void> {
-    await this.#ask("remove", signal, async (options) => {
+    await this.#call("remove", signal, async (options) => {
       const status = await this.#find(key, options);
       if (status === undefined) return;
       if (status.kind !== kind) {
@@ -296,7 +296,7 @@ export class HeadpondUnderStore implements UnderStore {
     });
   }
 
-  async #makeDirectory(path: Path, options: Asking): Promise<void> {
+  async #makeDirectory(path: Path, options: MasterCall): Promise<void> {
     try {
       await this.#client.mkdir(path, { ...options, recursive: true });
     } catch (error) {
@@ -305,8 +305,8 @@ export class HeadpondUnderStore implements UnderStore {
     }
   }
 
-  /** Undefined: absent, or still being written. Fails when that only looks so, because nothing is mounted there any more. */
-  async #find(key: string, options: Asking): Promise<FileStatus | undefined> {
+  /** Undefined if the file is absent or incomplete. Throws if it is absent because the remote path was unmounted. */
+  async #find(key: string, options: MasterCall): Promise<FileStatus | undefined> {
     try {
       const status = await this.#client.stat(this.#pathOf(key), options);
       return status.complete || status.kind === "directory" ? status : undefined;
@@ -320,14 +320,14 @@ export class HeadpondUnderStore implements UnderStore {
   async *#listRows(directory: Path, after: string | undefined, signal: AbortSignal): AsyncGenerator<FileStatus> {
     const options = after === undefined ? { signal } : { signal, afterName: after };
     for await (const row of this.#client.list(directory, options)) {
-      // A file is its own listing.
+      // Listing a file returns the file itself.
       if (row.path === directory) throw new HeadpondError("not-a-directory", `${directory} is a file`);
       yield row;
     }
   }
 
-  /** A path that was unmounted there must not look like a directory that was emptied: everything would be forgotten here. */
-  async #checkRoot(options: Asking): Promise<void> {
+  /** An unmounted remote path must not look like an empty directory, or sync would delete every local entry. */
+  async #checkRoot(options: MasterCall): Promise<void> {
     const root = this.#root;
     const status = await this.#client.stat(root, options).catch((error: unknown) => {
       if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
@@ -345,11 +345,11 @@ export class HeadpondUnderStore implements UnderStore {
     return parsePath(this.#root === rootPath ? `/${key}` : `${this.#root}/${key}`);
   }
 
-  /** Counts a request, and lets its errors name the cluster that they come from. */
-  async #ask<T>(
+  /** Runs and counts a request, and adds the remote cluster's URI to its errors. */
+  async #call<T>(
     operation: string,
     signal: AbortSignal | undefined,
-    request: (options: Asking) => Promise<T>,
+    request: (options: MasterCall) => Promise<T>,
   ): Promise<T> {
     throwIfCancelled(signal);
     const store = this.uri;
@@ -368,7 +368,7 @@ export class HeadpondUnderStore implements UnderStore {
   }
 }
 
-/** Undefined: a file without content yet. */
+/** Undefined for an incomplete file. */
 function entryOf(status: FileStatus, key: string): ListEntry | undefined {
   if (status.kind === "directory") return { kind: "directory", key };
   if (!status.complete) return undefined;
@@ -386,16 +386,16 @@ function infoOf(content: Content, key: string): ObjectInfo {
   return { key, sizeBytes, etag: etagOf(content), modifiedMs, ...(digest === undefined ? {} : { digest }) };
 }
 
-/** Whoever cannot be reached there is a fault of this store here. */
+/** Prefixes the URI, and turns an unreachable remote cluster into an `under-store` error. */
 function named(error: HeadpondError, uri: string): HeadpondError {
   const { code, message, retryable, outcome, details } = error;
-  const isAway = outcome === "none" && (code === "unavailable" || code === "not-leader" || code === "timeout");
-  // It has been waited for: no other worker would get an answer.
-  const told = isAway ? { ...details, storeSilent: true } : details;
-  return new HeadpondError(isAway ? "under-store" : code, `${uri}: ${message}`, {
+  const isUnreachable = outcome === "none" && (code === "unavailable" || code === "not-leader" || code === "timeout");
+  // The timeout has already passed, and no other worker would get a response either.
+  const allDetails = isUnreachable ? { ...details, storeSilent: true } : details;
+  return new HeadpondError(isUnreachable ? "under-store" : code, `${uri}: ${message}`, {
     cause: error,
     retryable,
     outcome,
-    ...(told === undefined ? {} : { details: told }),
+    ...(allDetails === undefined ? {} : { details: allDetails }),
   });
 }

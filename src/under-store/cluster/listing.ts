@@ -1,8 +1,8 @@
 /**
- * Directories of another cluster in pages. It lists by plain names; an under store lists a directory as if its name ended with a slash
- * (`compareEntries`). So a directory is held back while names follow that come before it: `a`, then `a-b`. The held ones are part of the
- * continuation, and any page can be made from that alone. The listing behind a page is kept open for a while, because the other
- * cluster may have to look at its own store for each new one.
+ * Paginates directories of another cluster. The cluster sorts by plain name, while an under store sorts a directory as
+ * if it ended with a slash (`compareEntries`). So a directory `a` is held back while names such as `a-b` follow. The
+ * continuation includes the held names and is enough to produce any page. The remote listing stays open briefly between
+ * pages, because each new one may make that cluster list its own under store.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,9 +10,9 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { compareCodePoints, type ListEntry, type ListPage, lastName } from "../under-store.ts";
 
-/** Listings that are kept open for whoever turns the pages, and for how long. */
-const keptMax = 16;
-const keptMs = 5000;
+/** Limit and idle timeout for listings that stay open between pages. */
+const idleListingsMax = 16;
+const idleTimeoutMs = 5000;
 
 export type ListingRequest = {
   readonly directoryKey: string;
@@ -21,24 +21,24 @@ export type ListingRequest = {
   readonly signal: AbortSignal | undefined;
 };
 
-/** Children of a directory behind the name `after`, by plain names. The signal ends the whole listing. */
+/** Yields the children after the name `after`, sorted by plain name. The signal ends the whole listing. */
 export type ListRows = (
   directoryKey: string,
   after: string | undefined,
   signal: AbortSignal,
 ) => AsyncIterable<FileStatus>;
 
-type Place = {
-  /** The last name that was taken. */
+type Position = {
+  /** The last name consumed. */
   readonly after?: string;
-  /** Directories that were taken and not shown, the one to show first at the end. */
+  /** Stack of directories that were consumed but not yet returned. */
   readonly held: readonly string[];
 };
 
 type Open = {
   readonly rows: AsyncIterator<FileStatus>;
   readonly stop: AbortController;
-  /** Taken from `rows`, and still to be looked at. */
+  /** Read from `rows` but not yet processed. */
   next: FileStatus | undefined;
 };
 
@@ -47,11 +47,11 @@ export class HeadpondListings {
   readonly #toInfo: (status: FileStatus, key: string) => ListEntry | undefined;
   readonly #clock: Clock;
   /** By directory and continuation. */
-  readonly #kept = new Map<string, { readonly open: Open; readonly timer: Timer }>();
+  readonly #idle = new Map<string, { readonly open: Open; readonly timer: Timer }>();
 
   constructor(parts: {
     readonly listRows: ListRows;
-    /** Undefined: not to be shown. */
+    /** Returns undefined to omit the entry. */
     readonly toInfo: (status: FileStatus, key: string) => ListEntry | undefined;
     readonly clock: Clock;
   }) {
@@ -61,7 +61,7 @@ export class HeadpondListings {
   }
 
   async page({ directoryKey, continuation, limit, signal }: ListingRequest): Promise<ListPage> {
-    const place = continuation === undefined ? { held: [] } : parsePlace(continuation);
+    const place = continuation === undefined ? { held: [] } : parsePosition(continuation);
     const open = this.#take(directoryKey, continuation) ?? this.#begin(directoryKey, place.after);
     const onAbort = (): void => open.stop.abort(signal?.reason);
     signal?.addEventListener("abort", onAbort, { once: true });
@@ -79,10 +79,10 @@ export class HeadpondListings {
   }
 
   close(): void {
-    for (const [key, { open, timer }] of this.#kept) this.#drop(key, open, timer);
+    for (const [key, { open, timer }] of this.#idle) this.#drop(key, open, timer);
   }
 
-  async #fill(directoryKey: string, place: Place, open: Open, limit: number): Promise<ListPage> {
+  async #fill(directoryKey: string, place: Position, open: Open, limit: number): Promise<ListPage> {
     const keyOf = (name: string): string => (directoryKey === "" ? name : `${directoryKey}/${name}`);
     const entries: ListEntry[] = [];
     const held = [...place.held];
@@ -121,43 +121,43 @@ export class HeadpondListings {
 
   #take(directoryKey: string, continuation: string | undefined): Open | undefined {
     const key = `${directoryKey}\n${continuation}`;
-    const kept = this.#kept.get(key);
+    const kept = this.#idle.get(key);
     if (kept === undefined) return undefined;
     kept.timer.clear();
-    this.#kept.delete(key);
+    this.#idle.delete(key);
     return kept.open;
   }
 
   #keep(directoryKey: string, continuation: string, open: Open): void {
     const key = `${directoryKey}\n${continuation}`;
-    const before = this.#kept.get(key);
+    const before = this.#idle.get(key);
     if (before !== undefined) this.#drop(key, before.open, before.timer);
-    const timer = this.#clock.timer(keptMs, () => this.#drop(key, open, timer));
-    this.#kept.set(key, { open, timer });
-    for (const [oldest, given] of this.#kept) {
-      if (this.#kept.size <= keptMax) break;
+    const timer = this.#clock.timer(idleTimeoutMs, () => this.#drop(key, open, timer));
+    this.#idle.set(key, { open, timer });
+    for (const [oldest, given] of this.#idle) {
+      if (this.#idle.size <= idleListingsMax) break;
       this.#drop(oldest, given.open, given.timer);
     }
   }
 
   #drop(key: string, open: Open, timer: Timer): void {
     timer.clear();
-    this.#kept.delete(key);
+    this.#idle.delete(key);
     end(open);
   }
 }
 
 function end({ rows, stop }: Open): void {
-  stop.abort(new HeadpondError("cancelled", "nobody turns the pages any more"));
-  // It has ended, or ends with what the signal says: nobody waits for either.
+  stop.abort(new HeadpondError("cancelled", "the listing was closed"));
+  // The iterator has ended or will reject with the abort reason; neither needs awaiting.
   rows.return?.().catch(() => {});
 }
 
-function parsePlace(continuation: string): Place {
+function parsePosition(continuation: string): Position {
   try {
     const { after, held } = JSON.parse(continuation) as { after?: unknown; held: readonly unknown[] };
     return { held: held.map(String), ...(after === undefined ? {} : { after: String(after) }) };
   } catch (error) {
-    throw new HeadpondError("invalid", "the continuation is none of this store", { cause: error });
+    throw new HeadpondError("invalid", "the continuation does not belong to this store", { cause: error });
   }
 }

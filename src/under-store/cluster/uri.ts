@@ -1,4 +1,4 @@
-/** `headpond://host:port,host:port/path`: masters of another cluster, any of them, and a directory there. */
+/** Parses `headpond://host:port,host:port/path`: one or more masters of another cluster, and a directory in it. */
 
 import { formatAddress, parseMasterAddresses } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -21,7 +21,7 @@ export function parseClusterUri(uri: string): ClusterPlace {
   const [, hosts = "", rest = ""] = /^[a-z]+:\/\/([^/]*)(.*)$/is.exec(uri) ?? [];
   const advice = "write headpond://host:port/path, with several masters headpond://h1:7070,h2:7070/path";
   if (hosts.includes("@")) {
-    throw new HeadpondError("invalid", `a headpond:// URI is shown to everybody and takes no credentials: ${advice}`);
+    throw new HeadpondError("invalid", `a headpond:// URI is visible to all users and takes no credentials: ${advice}`);
   }
   const masters = parseMasterAddresses(hosts).map(formatAddress);
   if (masters.length === 0) throw new HeadpondError("invalid", `the URI names no master: ${advice}`);
@@ -36,7 +36,7 @@ export function parseClusterUri(uri: string): ClusterPlace {
   return { masters, directory: parsePath(`/${path.replace(/^\/+|\/+$/g, "")}`) };
 }
 
-/** What is written here is read again: a percent sign that is part of a name must stay one. */
+/** The result is parsed again, so a percent sign in a name must be escaped. */
 export function formatClusterUri({ masters, directory }: ClusterPlace): string {
   return `${scheme}${masters.join(",")}${directory.replaceAll("%", "%25")}`;
 }

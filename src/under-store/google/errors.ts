@@ -1,17 +1,16 @@
-/** The answers of Google Cloud Storage in our words: "HTTP status and error codes for JSON" in its documentation. */
+/** Translates Google Cloud Storage error responses ("HTTP status and error codes for JSON" in its documentation). */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
-import { isOfOneName, oneNameError } from "./limit.ts";
+import { isObjectRateLimit, objectRateLimitError } from "./limit.ts";
 
-/** What the store answers when it does not do what it was asked for. */
 export type GoogleFailure = {
   readonly status: number;
-  /** E.g. `rateLimitExceeded`; `""`: none was given. */
+  /** For example `rateLimitExceeded`; `""` if absent. */
   readonly reason: string;
   readonly message: string;
-  /** The store says that there is no such object, in a bucket that there is. */
+  /** The store reports that the bucket exists but the object does not. */
   readonly isAbsentObject: boolean;
 };
 
@@ -24,7 +23,7 @@ export function googleFailure(status: number, body: string): GoogleFailure {
   try {
     parsed = JSON.parse(body) as ErrorBody;
   } catch {
-    // Not the store's own words, or a text for people.
+    // Plain text, or a response from a proxy.
   }
   const reason = parsed.error?.errors?.[0]?.reason ?? "";
   const message = (parsed.error?.message ?? body).slice(0, 300);
@@ -32,7 +31,7 @@ export function googleFailure(status: number, body: string): GoogleFailure {
   return { status, reason, message, isAbsentObject };
 }
 
-/** The same in our words. `what` was asked for. */
+/** `what` names the requested object in the message. */
 export function googleError(
   { status, reason, message, isAbsentObject }: GoogleFailure,
   headers: Readonly<Record<string, string | undefined>>,
@@ -42,17 +41,17 @@ export function googleError(
   const said = `${reason === "" ? "" : `${reason} `}(${status})${message === "" ? "" : `: ${message}`}`;
   const make = (code: HeadpondError["code"], text: string): HeadpondError =>
     new HeadpondError(code, `${what}: ${text}`);
-  if (status === 429 && isOfOneName(message)) return oneNameError(`${what}: ${said}`);
+  if (status === 429 && isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${said}`);
   if (status === 429 || status === 503 || /rateLimitExceeded/i.test(reason)) {
-    // "Retry strategy" in Google's documentation begins with a second.
+    // Google's "Retry strategy" page starts with a delay of one second.
     const pauseMs = retryAfterMs(headers, clock.wallMs()) ?? (status === 429 ? 1000 : undefined);
     return new HeadpondError("overloaded", `${what}: the store asks for fewer requests ${said}`, {
       ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
     });
   }
-  if (/quotaExceeded/i.test(reason)) return make("no-space", `the store takes no more ${said}`);
+  if (/quotaExceeded/i.test(reason)) return make("no-space", `a quota or size limit of the store is exceeded ${said}`);
   if (/requester pays/i.test(message)) {
-    return make("denied", `whoever reads this bucket pays for it ${said}: set option userProject to your project`);
+    return make("denied", `this is a Requester Pays bucket ${said}: set option userProject to your project`);
   }
   if (status === 401 || status === 403) {
     return make(
@@ -63,11 +62,11 @@ export function googleError(
   if (status === 404 && message.startsWith("No such object")) return make("not-found", "does not exist");
   if (status === 404) {
     const absent = isAbsentObject ? "the object or the bucket" : "the bucket";
-    return make("not-found", `${absent} does not exist, or something else than the store answers ${said}`);
+    return make("not-found", `${absent} does not exist, or the endpoint is not Cloud Storage ${said}`);
   }
-  if (status === 412 || status === 304) return make("version-mismatch", "the content is another one by now");
-  if (status === 416) return make("invalid", "the range lies behind the end of the object");
-  // A conflict is of another create of the same name: nothing was written by this one.
+  if (status === 412 || status === 304) return make("version-mismatch", "the content has changed");
+  if (status === 416) return make("invalid", "the range is past the end of the object");
+  // A 409 is a conflict with a concurrent create of the same name; this request wrote nothing.
   const isTemporary = status >= 500 || status === 408 || status === 409;
   return new HeadpondError("under-store", `${what}: ${said}`, { retryable: isTemporary });
 }

@@ -21,7 +21,7 @@ import { ObjectUnderStore } from "../object/object-store.ts";
 import { ObjectRequests } from "../object/requests.ts";
 import { RequestGate } from "../requests/gate.ts";
 import type { UnderStore } from "../under-store.ts";
-import { GoogleObjects, googleManners } from "./objects.ts";
+import { GoogleObjects, googleRequestHooks } from "./objects.ts";
 
 const seed = Math.floor(Math.random() * 2 ** 32);
 const bytes = new Random(seed).bytes(1_000_000);
@@ -46,7 +46,7 @@ function openStore(
     gate: new RequestGate({ clock, random: new Random(seed), metrics, store: "gs://b", limits }),
     http: new HttpClient({ clock }),
     requestTimeoutMs: 300,
-    ...googleManners(settings, clock),
+    ...googleRequestHooks(settings, clock),
   });
   const store = new ObjectUnderStore({
     uri: "gs://b",
@@ -171,13 +171,13 @@ reads("refusals become the errors they mean, with the cure", async (server, stor
       /option userProject/,
     ],
     [404, "notFound", "The specified bucket does not exist.", "not-found", /bucket b/],
-    [416, "requestedRangeNotSatisfiable", "Request range not satisfiable", "invalid", /behind the end/],
+    [416, "requestedRangeNotSatisfiable", "Request range not satisfiable", "invalid", /past the end/],
     [400, "invalid", "whatever", "under-store", /whatever/],
   ] as const;
-  for (const [status, reason, said, code, cure] of cases) {
+  for (const [status, reason, said, code, remedy] of cases) {
     server.inject({ kind: "status", status, body: failure(reason, said) });
     const error = await rejectsWith(code, readBytes(store, "model.bin", whole));
-    assert.match(error.message, cure);
+    assert.match(error.message, remedy);
     assert.equal(error.retryable, false);
   }
 });

@@ -1,17 +1,17 @@
 /**
- * Google Cloud Storage takes about one create, update or delete of one object name a second ("Quotas & limits" in its documentation), and says so with 429,
- * by its own interface as by the one that resembles S3. This is not a busy store: only the request for that name has to wait.
+ * Recognizes Google Cloud Storage's limit of about one mutation per object name and second ("Quotas & limits" in its
+ * documentation). Both the JSON and the S3-compatible API report it as 429. Only requests for that name must wait.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 
-const oneNamePauseMs = 1000;
+const objectRetryDelayMs = 1000;
 
-export function isOfOneName(message: string): boolean {
+export function isObjectRateLimit(message: string): boolean {
   return /rate limit for object mutation/i.test(message);
 }
 
-/** It may be tried again, after a pause of its own. */
-export function oneNameError(message: string, cause?: unknown): HeadpondError {
-  return new HeadpondError("under-store", message, { cause, details: { retryAfterMs: oneNamePauseMs } });
+/** A retryable error whose delay applies to this request only. */
+export function objectRateLimitError(message: string, cause?: unknown): HeadpondError {
+  return new HeadpondError("under-store", message, { cause, details: { retryAfterMs: objectRetryDelayMs } });
 }

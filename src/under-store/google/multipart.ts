@@ -1,6 +1,6 @@
-/** Uploads to Google Cloud Storage in one request: "Multipart upload" in the documentation of its JSON interface. */
+/** Builds the body of a single-request upload ("Multipart upload" in the Cloud Storage JSON API documentation). */
 
-/** What is said of an object, and the object, in one body. */
+/** Combines the JSON metadata `about` and the object's bytes. */
 export function multipart(
   about: string,
   { sizeBytes, chunks }: { readonly sizeBytes: number; readonly chunks: () => AsyncIterable<Uint8Array> },

@@ -1,6 +1,6 @@
 /**
- * A bucket of Google Cloud Storage by its JSON interface, which has conditions for everything; the one that resembles S3 has not. The number that Google gives
- * to each content of a name, its generation, is the etag.
+ * `ObjectProtocol` for Google Cloud Storage. Uses the JSON API because, unlike the S3-compatible API, it supports
+ * preconditions on every operation. An object's generation serves as its etag.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -13,10 +13,10 @@ import {
   type ObjectPage,
   type ObjectProtocol,
   pageOfKeys,
-  type RangeAnswer,
+  type RangeResponse,
   type StoredObject,
 } from "../object/object-store.ts";
-import type { ObjectAnswer, ObjectRequest, ObjectRequests, ObjectRequestsDependencies } from "../object/requests.ts";
+import type { ObjectRequest, ObjectRequests, ObjectRequestsDependencies, ObjectResponse } from "../object/requests.ts";
 import { contentCoding } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
 import type { WriteOptions } from "../under-store.ts";
@@ -25,13 +25,13 @@ import { type GoogleResource, GoogleUpload, listedFields, objectFields } from ".
 
 export type GoogleSettings = {
   readonly bucket: string;
-  /** Of the mount inside the bucket, without slashes around it; `""`: the whole bucket. */
+  /** The mount's key prefix without surrounding slashes; `""` for the whole bucket. */
   readonly prefix: string;
   /** `https://host[:port]`. */
   readonly endpoint: string;
-  /** Absent: requests carry none. */
+  /** Absent for anonymous access. */
   readonly tokens?: AccessTokens;
-  /** The project that pays, for buckets whose readers do. */
+  /** The project to bill for a Requester Pays bucket. */
   readonly userProject?: string;
 };
 
@@ -80,9 +80,9 @@ export class GoogleObjects implements ObjectProtocol {
     return /^\d{1,20}$/.test(etag);
   }
 
-  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse> {
     const url = `${this.#urlOf(objectKey)}?alt=media&ifGenerationMatch=${etag}`;
-    // Google unpacks what was stored as gzip, and then ignores ranges, unless gzip is accepted ("Transcoding of gzip-compressed files").
+    // Without this, Google decompresses gzip objects and ignores ranges ("Transcoding of gzip-compressed files").
     const headers = { range, "accept-encoding": "gzip" };
     return this.#requests.get(objectKey, { method: "GET", url, headers }, signal);
   }
@@ -100,7 +100,7 @@ export class GoogleObjects implements ObjectProtocol {
     return storedObject(await this.#upload.write(objectKey, options));
   }
 
-  /** Google copies in steps where it takes longer ("Objects: rewrite"). */
+  /** A long copy takes several requests ("Objects: rewrite"). */
   async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
     const target = `rewriteTo/b/${this.#settings.bucket}/o/${encodeURIComponent(targetKey)}`;
     for (let token = ""; ; ) {
@@ -140,15 +140,15 @@ export class GoogleObjects implements ObjectProtocol {
     return this.#requests.close();
   }
 
-  /** `hasTurn`: asked within a turn of the gate, where waiting for another one might never end. */
+  /** `holdsSlot`: the caller holds a slot of the gate, so waiting for a second one could deadlock. */
   async #find(
     objectKey: string,
     signal: AbortSignal | undefined,
-    hasTurn = false,
+    holdsSlot = false,
   ): Promise<GoogleResource | undefined> {
     const request = { method: "GET", url: `${this.#urlOf(objectKey)}?fields=${objectFields}` };
     try {
-      const { body } = hasTurn
+      const { body } = holdsSlot
         ? await this.#requests.once(objectKey, request, signal, [200])
         : await this.#requests.call("head", objectKey, () => request, signal);
       return JSON.parse(body) as GoogleResource;
@@ -167,13 +167,13 @@ export class GoogleObjects implements ObjectProtocol {
   }
 }
 
-/** How requests to a bucket are let in, and what its refusals mean. */
-export function googleManners(
+/** Request authentication and error translation for a bucket. */
+export function googleRequestHooks(
   { bucket, tokens, userProject }: GoogleSettings,
   clock: Clock,
-): Pick<ObjectRequestsDependencies, "letIn" | "error"> {
+): Pick<ObjectRequestsDependencies, "authenticate" | "error"> {
   return {
-    letIn: async (request) => {
+    authenticate: async (request) => {
       const token = await tokens?.get();
       const headers = {
         ...request.headers,
@@ -182,7 +182,7 @@ export function googleManners(
       };
       return { ...request, headers };
     },
-    error: ({ status, headers, body }: ObjectAnswer, key: string, sent: ObjectRequest): HeadpondError => {
+    error: ({ status, headers, body }: ObjectResponse, key: string, sent: ObjectRequest): HeadpondError => {
       const failure = googleFailure(status, body);
       const what = `bucket ${bucket}${key === "" ? "" : `, object ${JSON.stringify(key)}`}`;
       const ours = googleError(failure, headers, what, clock);
@@ -195,14 +195,14 @@ export function googleManners(
   };
 }
 
-/** The store itself says that there is no such object; not that there is no such bucket. */
+/** The bucket exists but the object does not. */
 function isAbsence(error: unknown): boolean {
   return isHeadpondError(error, "not-found") && error.details?.["isAbsentObject"] === true;
 }
 
 function storedObject({ name, size, generation, timeCreated, crc32c }: GoogleResource): StoredObject {
   if (generation === undefined) {
-    const message = `the store gives no generation of ${name}: it cannot tell contents apart`;
+    const message = `the store gives no generation of ${name}, so changes cannot be detected`;
     throw new HeadpondError("under-store", message, { retryable: false });
   }
   const digest: ContentDigest | undefined = crc32c

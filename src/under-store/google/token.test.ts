@@ -42,7 +42,7 @@ async function inCloudOf(body: (server: AnsweringServer, directory: string) => P
   }
 }
 
-test("gs: a machine in Google's cloud is let in by its own account", () =>
+test("gs: a machine in Google's cloud authenticates with its own account", () =>
   inCloudOf(async (server) => {
     const token = JSON.stringify({ access_token: "of-the-machine", expires_in: 3600, token_type: "Bearer" });
     server.answer({ status: 200, headers: { ...json, "metadata-flavor": "Google" }, body: token }, listing, listing);

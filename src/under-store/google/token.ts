@@ -1,6 +1,7 @@
 /**
- * Tokens for Google Cloud Storage, found as all programs of Google's find them: by the file that `GOOGLE_APPLICATION_CREDENTIALS` names, the user's own
- * (`gcloud auth application-default login`), or the account of the machine or pod. A mount may name others. Google's library keeps them and renews them in time.
+ * Access tokens for Google Cloud Storage, from the mount's credentials or from Application Default Credentials:
+ * `GOOGLE_APPLICATION_CREDENTIALS`, `gcloud auth application-default login`, or the service account of the machine or
+ * pod. Google's library caches and refreshes them.
  */
 
 import type { IdentityPoolClientOptions } from "google-auth-library";
@@ -10,11 +11,12 @@ import { AccessTokens, type TokenSource } from "../object/access-tokens.ts";
 
 const scope = "https://www.googleapis.com/auth/devstorage.read_write";
 
-/** What files of credentials hold, as far as it is looked at here. */
+/** The part of a credentials file that is inspected here. */
 type Credentials = { readonly type: string } & Readonly<Record<string, string>>;
 
 /**
- * `read`: gives what a file of credentials holds, as it is now; absent, or nothing given: what Google's library finds. Throws `invalid` when it is no such thing.
+ * `read` returns the current contents of a credentials file, or undefined to use the default credentials. Throws
+ * `invalid` for a malformed file.
  */
 export async function googleTokens(
   clock: Clock,
@@ -44,7 +46,7 @@ async function openSource(credentials: Credentials | undefined): Promise<TokenSo
 type GetToken = () => Promise<string | null | undefined>;
 
 async function defaultSource(): Promise<GetToken> {
-  // Only for those who use it.
+  // Loaded on demand.
   const { GoogleAuth } = await import("google-auth-library");
   const auth = new GoogleAuth({ scopes: [scope] });
   return () => auth.getAccessToken();
@@ -72,7 +74,7 @@ function parseCredentials(text: string): Credentials {
     const parsed = JSON.parse(text) as Credentials | null;
     if (/^(service_account|authorized_user|external_account)$/.test(parsed?.type ?? "")) return parsed as Credentials;
   } catch {
-    // The parser's message would repeat what is secret.
+    // The parser's message would quote the secret.
   }
   throw notCredentials();
 }
@@ -80,7 +82,7 @@ function parseCredentials(text: string): Credentials {
 function notCredentials(): HeadpondError {
   return new HeadpondError(
     "invalid",
-    "option credentials is no key of a service account, a user or a federated identity: write file:/path/to/key.json",
+    "option credentials is not the key of a service account, a user or a federated identity: write file:/path/to/key.json",
   );
 }
 
@@ -98,12 +100,12 @@ function refusal(error: unknown, areGiven: boolean): HeadpondError {
   };
   const answered = status ?? response?.status;
   const said = message.replace(/\. Browse to .*|\.$/s, "");
-  // Whoever gives tokens is away, or busy: it will be back.
+  // The token service is unreachable or overloaded.
   const isTemporary =
     answered === undefined ? /^E[A-Z]+$/.test(String(code)) && code !== "ENOENT" : answered >= 500 || answered === 429;
   if (isTemporary) return new HeadpondError("under-store", `no token from Google: ${said}`, { cause: error });
-  const cure = areGiven
+  const remedy = areGiven
     ? "check the key in option credentials"
     : "set GOOGLE_APPLICATION_CREDENTIALS, give the machine an account, or read a public bucket with anonymous=true";
-  return new HeadpondError("denied", `no token from Google: ${said}: ${cure}`, { cause: error });
+  return new HeadpondError("denied", `no token from Google: ${said}: ${remedy}`, { cause: error });
 }

@@ -1,6 +1,7 @@
 /**
- * Writing to Google Cloud Storage: a small body in one request, a larger one piece by piece to a session ("Resumable uploads"). The object appears whole when the last
- * piece has come, and its condition is judged then. Memory: three pieces. Google compares all bytes with the CRC32C that goes with the last of them.
+ * Uploads to Google Cloud Storage: a small body in one request, a large one in chunks ("Resumable uploads"). The object
+ * appears atomically with the last chunk, which is when Google evaluates the precondition and verifies the CRC32C of
+ * the whole body. Memory: three chunks.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -8,21 +9,21 @@ import { KiB } from "../../base/units.ts";
 import { Crc32c } from "../../io/hash/crc32c.ts";
 import { inParts, smallOrParts } from "../object/body-parts.ts";
 import { alreadyExists, commitObject } from "../object/commit.ts";
-import type { Attempts, ObjectAnswer, ObjectRequests } from "../object/requests.ts";
+import type { Attempts, ObjectRequests, ObjectResponse } from "../object/requests.ts";
 import { bodyChunks, type WriteOptions } from "../under-store.ts";
 import { multipart } from "./multipart.ts";
 
-/** What is asked of an object's description in listings, and where the mark of its write matters. */
+/** Object fields to request in listings; `objectFields` adds the metadata with the write marker. */
 export const listedFields = "name,size,generation,timeCreated,crc32c";
 export const objectFields = `${listedFields},metadata`;
 
-/** As the store describes an object. */
+/** The object resource of the JSON API. */
 export type GoogleResource = {
   readonly name: string;
   readonly size?: string;
   readonly generation?: string;
   readonly timeCreated?: string;
-  /** Base64 of four bytes. Google has it of every object; of what it composed, too. */
+  /** Four bytes in base64. Present on every object, including composite ones. */
   readonly crc32c?: string;
   readonly metadata?: Readonly<Record<string, string>>;
 };
@@ -31,18 +32,18 @@ export type GoogleUploadDependencies = {
   readonly endpoint: string;
   readonly bucket: string;
   readonly requests: ObjectRequests;
-  /** Rounded up to what Google takes. */
+  /** Rounded up to a multiple of `pieceStepBytes`. */
   readonly partSizeBytes: number;
   readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<GoogleResource | undefined>;
 };
 
-/** Pieces of a session are multiples of this, except the last one. */
+/** All chunks of a session but the last must be multiples of this. */
 const pieceStepBytes = 256 * KiB;
-/** Name of the metadata that keeps the mark of the write. */
+/** Metadata key that stores the write marker. */
 const markName = "headpond-write";
 
 type Session = {
-  /** Lets in whoever knows it. */
+  /** A secret: the URL alone authorizes requests. */
   readonly url: string;
   readonly objectKey: string;
   readonly mark: string;
@@ -117,12 +118,12 @@ export class GoogleUpload {
         crc.update(bytes);
         const piece = { bytes, position, isLast: next.done === true, crc32c: base64Of(crc) };
         if (next.done === true) return await this.#commitLast(session, piece);
-        await this.#requests.gate.run("put-part", signal, (turn) => this.#send(session, piece, turn));
+        await this.#requests.gate.run("put-part", signal, (attemptNumber) => this.#send(session, piece, attemptNumber));
         position += bytes.length;
         bytes = next.value;
       }
     } catch (error) {
-      // Google would forget it after a week; what the object is does not change by it.
+      // Best effort: the session expires after a week anyway, and cancelling it does not affect the object.
       await this.#requests
         .call(
           "abort-upload",
@@ -138,8 +139,8 @@ export class GoogleUpload {
 
   #commitLast(session: Session, piece: Piece): Promise<GoogleResource> {
     const { objectKey, mark, options } = session;
-    return this.#commit("complete-upload", objectKey, mark, options, async (attempts, turn) => {
-      const answer = await this.#send(session, piece, turn, attempts);
+    return this.#commit("complete-upload", objectKey, mark, options, async (attempts, attemptNumber) => {
+      const answer = await this.#send(session, piece, attemptNumber, attempts);
       if (answer !== undefined) return answer;
       throw new HeadpondError("under-store", `the store does not complete the upload of ${objectKey}`);
     });
@@ -150,7 +151,7 @@ export class GoogleUpload {
     objectKey: string,
     mark: string,
     options: WriteOptions,
-    send: (attempts: Attempts, turn: number) => Promise<ObjectAnswer>,
+    send: (attempts: Attempts, attemptNumber: number) => Promise<ObjectResponse>,
   ): Promise<GoogleResource> {
     const { ifAbsent = false, signal } = options;
     return commitObject({
@@ -159,9 +160,9 @@ export class GoogleUpload {
       key: objectKey,
       ifAbsent,
       signal,
-      send: async (attempts, turn) => {
+      send: async (attempts, attemptNumber) => {
         try {
-          return JSON.parse((await send(attempts, turn)).body) as GoogleResource;
+          return JSON.parse((await send(attempts, attemptNumber)).body) as GoogleResource;
         } catch (error) {
           throw refusedBy(error, objectKey, options);
         }
@@ -173,13 +174,13 @@ export class GoogleUpload {
     });
   }
 
-  /** Resolves when the store has the piece; with its answer if that was the last one. */
+  /** Resolves when the store has persisted the chunk. Returns the response for the last chunk. */
   async #send(
     { url, objectKey, options: { signal } }: Session,
     { bytes, position, isLast, crc32c }: Piece,
-    turn: number,
+    attemptNumber: number,
     attempts?: Attempts,
-  ): Promise<ObjectAnswer | undefined> {
+  ): Promise<ObjectResponse | undefined> {
     const end = position + bytes.length;
     const total = isLast ? String(end) : "*";
     const put = (range: string, body: Uint8Array, headers: Readonly<Record<string, string>> = {}) =>
@@ -190,8 +191,8 @@ export class GoogleUpload {
         [200, 201, 308],
         attempts,
       );
-    // How much has come is asked after a fault, and told in every answer.
-    let answer = turn === 1 ? undefined : await put("*", new Uint8Array());
+    // After a failure, query how many bytes were persisted. Every later response reports that too.
+    let answer = attemptNumber === 1 ? undefined : await put("*", new Uint8Array());
     for (let storedBytes = answer === undefined ? position : storedBytesOf(answer); ; ) {
       if (answer !== undefined && answer.status !== 308) return answer;
       if (storedBytes < position || storedBytes > end) {
@@ -204,7 +205,7 @@ export class GoogleUpload {
       answer = await put(`${storedBytes}-${end - 1}`, bytes.subarray(storedBytes - position), hash);
       storedBytes = storedBytesOf(answer);
       if (answer.status === 308 && storedBytes === beforeBytes) {
-        throw new HeadpondError("under-store", `the store takes nothing of ${objectKey}`);
+        throw new HeadpondError("under-store", `the upload of ${objectKey} makes no progress`);
       }
     }
   }
@@ -218,21 +219,21 @@ export class GoogleUpload {
     return `${this.#url}?${query}`;
   }
 
-  /** At the endpoint that the mount names: the store may know itself by another name. */
-  #sessionUrl({ headers }: ObjectAnswer): string {
+  /** Uses the mount's endpoint, because the store may advertise another host name. */
+  #sessionUrl({ headers }: ObjectResponse): string {
     const location = URL.parse(headers["location"] ?? "", this.#url);
     if (location?.searchParams.has("upload_id"))
       return `${new URL(this.#url).origin}${location.pathname}${location.search}`;
-    throw new HeadpondError("under-store", "the store opens no session for an upload", { retryable: false });
+    throw new HeadpondError("under-store", "the store did not return an upload session", { retryable: false });
   }
 }
 
-/** A condition that does not hold is that of an exclusive write. */
+/** The only precondition is that of an exclusive write, so its failure means that the object exists. */
 function refusedBy(error: unknown, key: string, { ifAbsent = false }: WriteOptions): unknown {
   return ifAbsent && isHeadpondError(error, "version-mismatch") ? alreadyExists(key) : error;
 }
 
-function storedBytesOf({ headers }: ObjectAnswer): number {
+function storedBytesOf({ headers }: ObjectResponse): number {
   const last = /^bytes=0-(\d{1,16})$/.exec(headers["range"] ?? "")?.[1];
   return last === undefined ? 0 : Number(last) + 1;
 }

@@ -1,4 +1,4 @@
-/** What the Hub is asked: repositories, their revisions, their files. Each call is one question, or one a page; nothing is remembered. */
+/** Calls to the Hub's API for repositories, revisions and file trees. Each sends one request per page; none caches. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { HubCall, HubClient } from "./client.ts";
@@ -6,9 +6,9 @@ import { type HubTree, HubTreeBuilder } from "./tree.ts";
 import { apiPath, commitPattern, type HubRepository, resolvePath } from "./uri.ts";
 
 export type RepositoryFacts = {
-  /** As it is called now: a moved repository has a new name. */
+  /** The current name, which changes when a repository moves. */
   readonly id: string;
-  /** The commit of its main branch. */
+  /** The commit of the main branch. */
   readonly sha: string;
   readonly private: boolean;
   readonly gated: false | "auto" | "manual";
@@ -16,29 +16,29 @@ export type RepositoryFacts = {
   readonly tags: readonly string[];
 };
 
-/** `refused`: in the Hub's words. */
+/** `refusal` carries the Hub's own error. */
 export type AuthVerdict = { readonly allowed: true } | { readonly allowed: false; readonly refusal: HeadpondError };
 
 export type HubRef = { readonly name: string; readonly commit: string };
 
-type Asking = Omit<HubCall, "repository">;
+type CallContext = Omit<HubCall, "repository">;
 
-/** Files and directories of a commit. The Hub advises to have no more than 100,000 files ("Storage limits" in its documentation). */
+/** Limit on a commit's files and directories. The Hub recommends at most 100,000 files ("Storage limits"). */
 const treeItemsMax = 200_000;
 const refsMax = 10_000;
 
 export class HubApi {
   readonly #client: HubClient;
-  /** Whether this endpoint tells commits with files, and when they were made; found out by asking. */
-  #tells = { commits: true, dates: true };
+  /** Whether this endpoint reports commits in file responses, and commit dates. Cleared when it turns out not to. */
+  #reports = { commits: true, dates: true };
 
   constructor(client: HubClient) {
     this.#client = client;
   }
 
-  /** Public for gated repositories, too. Throws as the Hub refuses. */
-  async repository(repository: HubRepository, asking: Asking): Promise<RepositoryFacts> {
-    const { value } = await this.#client.question(apiPath(repository), { ...asking, repository });
+  /** This metadata is public for gated repositories too. Throws the Hub's error. */
+  async repository(repository: HubRepository, context: CallContext): Promise<RepositoryFacts> {
+    const { value } = await this.#client.getJson(apiPath(repository), { ...context, repository });
     const { id, sha, gated, tags, cardData, ...facts } = record(value);
     const allTags = Array.isArray(tags) ? tags.filter((tag) => typeof tag === "string") : [];
     const tagged = allTags.find((tag) => tag.startsWith("license:"))?.slice("license:".length);
@@ -46,7 +46,7 @@ export class HubApi {
     return {
       id: typeof id === "string" ? id : repository.name,
       sha: typeof sha === "string" ? sha : "",
-      // What is not said to be public is not taken to be.
+      // Private unless explicitly public.
       private: facts["private"] !== false,
       gated: gated === false ? false : gated === "auto" ? "auto" : "manual",
       license: typeof license === "string" ? license : undefined,
@@ -54,11 +54,11 @@ export class HubApi {
     };
   }
 
-  /** Whether the token may read files. Throws what keeps the Hub from saying so: nobody may take that for a yes. */
-  async authCheck(repository: HubRepository, asking: Asking): Promise<AuthVerdict> {
-    const call = { ...asking, repository };
+  /** Checks whether the token may read files. Throws if the Hub gives no verdict, which must never count as allowed. */
+  async authCheck(repository: HubRepository, context: CallContext): Promise<AuthVerdict> {
+    const call = { ...context, repository };
     try {
-      await this.#client.answer(`${apiPath(repository)}/auth-check`, call);
+      await this.#client.getText(`${apiPath(repository)}/auth-check`, call);
       return { allowed: true };
     } catch (error) {
       if (isHeadpondError(error, "unauthenticated", "denied", "not-found")) return { allowed: false, refusal: error };
@@ -66,20 +66,20 @@ export class HubApi {
     }
   }
 
-  /** The commit that a revision means now; undefined: there is none. */
+  /** The commit that a revision points to now; undefined if the revision does not exist. */
   async commitOf(repository: HubRepository, revision: string, signal: AbortSignal): Promise<string | undefined> {
     const call = { repository, signal };
-    if (this.#tells.commits) {
-      // Answers about files tell the commit, also of files that are not there, and the Hub allows six times as many of them.
-      const { status, headers } = await this.#client.look(`${resolvePath(repository, revision)}/.gitattributes`, call);
+    if (this.#reports.commits) {
+      // File responses name the commit even for a missing file, and their rate limit is six times that of the API.
+      const { status, headers } = await this.#client.head(`${resolvePath(repository, revision)}/.gitattributes`, call);
       const commit = headers["x-repo-commit"];
       if (commit !== undefined && commitPattern.test(commit)) return commit;
       if (headers["x-error-code"] === "RevisionNotFound") return undefined;
-      if (status === 200 || (status === 404 && headers["x-error-code"] === undefined)) this.#tells.commits = false;
+      if (status === 200 || (status === 404 && headers["x-error-code"] === undefined)) this.#reports.commits = false;
     }
     try {
       const path = `${apiPath(repository)}/revision/${encodeURIComponent(revision)}`;
-      const { sha } = record((await this.#client.question(path, call)).value);
+      const { sha } = record((await this.#client.getJson(path, call)).value);
       if (typeof sha === "string" && commitPattern.test(sha)) return sha;
     } catch (error) {
       if (isHeadpondError(error, "not-found") && error.details?.["hubError"] === "RevisionNotFound") return undefined;
@@ -90,7 +90,7 @@ export class HubApi {
     });
   }
 
-  /** Branches, tags and conversions; undefined: this endpoint does not list them. Pull requests, of which there may be hundreds, are left out. */
+  /** Branches, tags and conversions, but not pull requests (often hundreds). Undefined if the endpoint cannot list. */
   async refs(repository: HubRepository, signal: AbortSignal): Promise<readonly HubRef[] | undefined> {
     const lists = await this.#orNothing(`${apiPath(repository)}/refs`, { repository, signal });
     if (lists === undefined) return undefined;
@@ -103,15 +103,15 @@ export class HubApi {
     });
   }
 
-  /** All files of a commit. Throws `not-found` if there is no such one. */
+  /** All files of a commit. Throws `not-found` for an unknown commit. */
   async tree(repository: HubRepository, commit: string, signal: AbortSignal): Promise<HubTree> {
     const builder = new HubTreeBuilder();
     const call = { repository, signal };
     let next: string | undefined = `${apiPath(repository)}/tree/${commit}?recursive=true&expand=false`;
     while (next !== undefined) {
-      const page = await this.#client.question(next, call);
+      const page = await this.#client.getJson(next, call);
       builder.add(page.value);
-      // Counted are all that came, so that pages which lead in a circle end here, too.
+      // The count includes duplicates, so this also stops a pagination loop.
       if (builder.itemCount > treeItemsMax) {
         throw new HeadpondError(
           "unsupported",
@@ -123,20 +123,20 @@ export class HubApi {
     return builder.finish();
   }
 
-  /** When a commit was made, in ms since 1970; 0: the endpoint does not say. */
+  /** The commit date in ms since 1970; 0 if the endpoint does not report it. */
   async dateOf(repository: HubRepository, commit: string, signal: AbortSignal): Promise<number> {
-    if (!this.#tells.dates) return 0;
+    if (!this.#reports.dates) return 0;
     const commits = await this.#orNothing(`${apiPath(repository)}/commits/${commit}?limit=1`, { repository, signal });
-    if (commits === undefined) this.#tells.dates = false;
+    if (commits === undefined) this.#reports.dates = false;
     const { date } = record(Array.isArray(commits) ? commits[0] : undefined);
     const dateMs = Date.parse(String(date));
     return Number.isNaN(dateMs) ? 0 : dateMs;
   }
 
-  /** Undefined: the endpoint does not know such questions, as mirrors of the Hub often do not. */
+  /** Undefined if the endpoint does not implement the call, as is common for Hub mirrors. */
   async #orNothing(path: string, call: HubCall): Promise<unknown> {
     try {
-      return (await this.#client.question(path, call)).value;
+      return (await this.#client.getJson(path, call)).value;
     } catch (error) {
       const isUnknown = isHeadpondError(error, "denied", "not-found", "under-store", "unsupported") && !error.retryable;
       if (isUnknown && error.details?.["hubError"] === undefined) return undefined;

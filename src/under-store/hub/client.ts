@@ -1,12 +1,10 @@
 /**
- * Requests to the Hub. The token goes to the configured endpoint and to nobody else. Where the Hub sends us is followed by these rules:
+ * HTTP client for the Hub. The token is sent only to the configured endpoint. To prevent request forgery, redirects are
+ * followed only to the same host (all loopback addresses count as one; never from https to http) and to https under
+ * hf.co and huggingface.co, where the Hub stores files ("Downloading models" in its documentation).
  *
- * - the same host, unless from https to http; all of loopback is one;
- * - https under hf.co and huggingface.co, where its files lie ("Downloading models" in its documentation);
- * - nowhere else: whoever can make the endpoint answer must not be able to make us ask others.
- *
- * One budget of the Hub's that has run out leaves the others alone, so each has a gate of its own. Questions with a caller's token go through none:
- * what he has used up must not keep others waiting.
+ * The Hub's rate limits are independent, so each has its own gate. Requests with a caller's token bypass the gates, so
+ * that one caller's exhausted quota does not delay others.
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -20,24 +18,24 @@ import { hubError } from "./errors.ts";
 import type { HubRepository } from "./uri.ts";
 
 export type HubGates = {
-  /** To the API, by the mount. */
+  /** API requests with the mount's token. */
   readonly questions: RequestGate;
-  /** To the API, without a token. */
+  /** API requests without a token. */
   readonly anonymous: RequestGate;
-  /** Where files are. */
+  /** Lookups of download locations. */
   readonly places: RequestGate;
-  /** Bytes that the Hub gives itself: small files. */
+  /** Downloads from the Hub itself: small files. */
   readonly files: RequestGate;
-  /** Bytes from where it sends us, which it does not count. */
+  /** Downloads from redirect targets, which the Hub does not rate-limit. */
   readonly bytes: RequestGate;
 };
 
 export type HubClientDependencies = {
-  /** Without a slash at its end. */
+  /** Without a trailing slash. */
   readonly endpoint: string;
-  /** Of the mount. */
+  /** The mount's token. */
   readonly token?: string;
-  /** Looks for the token again when the Hub does not know it any more: where it is kept, there may be a new one. */
+  /** Reloads the token after the Hub rejects it, in case it was rotated. */
   readonly renewToken: () => Promise<string | undefined>;
   /** Closed with the store. */
   readonly gates: HubGates;
@@ -50,17 +48,17 @@ export type HubClientDependencies = {
 export type HubCall = {
   readonly repository: HubRepository | undefined;
   readonly signal: AbortSignal | undefined;
-  /** Instead of the mount's; null: none. */
+  /** Overrides the mount's token; null sends none. */
   readonly token?: string | null;
 };
 
 export type HubDocument = {
   readonly value: unknown;
-  /** Path and query of the next page, as `question` takes it. */
+  /** Path and query of the next page, for `getJson`. */
   readonly next?: string;
 };
 
-type HubAnswer = { readonly text: string; readonly link: string | undefined };
+type HubText = { readonly text: string; readonly link: string | undefined };
 
 const redirectsMax = 5;
 const documentBytesMax = 64 * MiB;
@@ -91,29 +89,29 @@ export class HubClient {
     return this.#token !== undefined;
   }
 
-  /** A document of the API. `path` is encoded, and begins with a slash. Throws what `hubError` says. */
-  async question(path: string, call: HubCall): Promise<HubDocument> {
-    const { text, link } = await this.answer(path, call);
+  /** Fetches a JSON document from the API. `path` is encoded and starts with a slash. Throws as `hubError` maps. */
+  async getJson(path: string, call: HubCall): Promise<HubDocument> {
+    const { text, link } = await this.getText(path, call);
     const next = nextPage(link);
     return { value: parseJson(text, this.endpoint), ...(next === undefined ? {} : { next: this.#own(next) }) };
   }
 
-  /** As `question`, of what need not be a document. */
-  async answer(path: string, call: HubCall): Promise<HubAnswer> {
+  /** Like `getJson`, without parsing the body. */
+  async getText(path: string, call: HubCall): Promise<HubText> {
     const { questions, anonymous } = this.#gates;
-    if (call.token === undefined) return questions.run("question", call.signal, () => this.#answerOnce(path, call));
-    if (call.token === null) return anonymous.run("question", call.signal, () => this.#answerOnce(path, call));
+    if (call.token === undefined) return questions.run("question", call.signal, () => this.#getOnce(path, call));
+    if (call.token === null) return anonymous.run("question", call.signal, () => this.#getOnce(path, call));
     try {
-      return await this.#answerOnce(path, call);
+      return await this.#getOnce(path, call);
     } catch (error) {
       throwIfCancelled(call.signal);
       if (!isHeadpondError(error, "under-store", "timeout") || !error.retryable) throw error;
-      return this.#answerOnce(path, call);
+      return this.#getOnce(path, call);
     }
   }
 
-  /** What the Hub says of a file without giving it; whatever its status. Of redirects only those of moved repositories are followed. */
-  look(path: string, call: HubCall): Promise<HttpClientResponse> {
+  /** Sends HEAD for a file. Throws only for throttling, quota and server errors; follows only repository moves. */
+  head(path: string, call: HubCall): Promise<HttpClientResponse> {
     return this.#gates.places.run("look", call.signal, async () => {
       const response = await this.#follow("HEAD", new URL(this.endpoint + path), {}, call);
       response.destroy();
@@ -123,12 +121,12 @@ export class HubClient {
     });
   }
 
-  /** For requests of bytes at a place that `look` has found. */
+  /** The gate for downloads from a location that `head` returned. */
   gateOf(place: URL): RequestGate {
     return place.origin === this.#origin.origin ? this.#gates.files : this.#gates.bytes;
   }
 
-  /** A request for bytes at a place that `look` has found. */
+  /** Downloads from a location that `head` returned. */
   async bytes(place: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
     let url = place;
     for (let redirects = 0; ; redirects++) {
@@ -141,7 +139,7 @@ export class HubClient {
     }
   }
 
-  /** Where `location` leads, if we may go there. */
+  /** Resolves a redirect. Throws if its target is not allowed. */
   target(from: URL, location: string): URL {
     const to = URL.parse(location, from.href);
     const isSameHost = to !== null && hostOf(to) === hostOf(this.#origin);
@@ -174,7 +172,7 @@ export class HubClient {
     await this.#http.close();
   }
 
-  async #answerOnce(path: string, call: HubCall): Promise<HubAnswer> {
+  async #getOnce(path: string, call: HubCall): Promise<HubText> {
     const response = await this.#follow("GET", new URL(this.endpoint + path), { accept: "application/json" }, call);
     try {
       if (response.status !== 200) throw this.error(response, call);
@@ -184,7 +182,7 @@ export class HubClient {
     }
   }
 
-  /** Moved repositories lead to their new names; an answer that tells a commit is about a file, wherever that lies. */
+  /** Follows redirects of moved repositories. A response that names a commit is about a file, and is returned. */
   async #follow(method: string, first: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
     let url = first;
     for (let redirects = 0; ; redirects++) {
@@ -232,7 +230,7 @@ export class HubClient {
   }
 
   async #hasOtherToken(refused: string): Promise<boolean> {
-    // One that cannot be read now is none.
+    // Keep the old token if the new one cannot be read.
     if (this.#token === refused) this.#token = (await this.#renewToken().catch(() => undefined)) ?? refused;
     return this.#token !== refused;
   }
@@ -241,7 +239,7 @@ export class HubClient {
     return token === undefined ? this.#token : (token ?? undefined);
   }
 
-  /** The next page as the endpoint has it: the Hub names its own host, also behind a proxy. */
+  /** Makes a next-page link relative to the endpoint: the Hub names its own host even behind a proxy. */
   #own(next: URL): string {
     const path = next.pathname + next.search;
     const base = this.#origin.pathname.replace(/\/$/, "");
@@ -257,7 +255,7 @@ function redirectOf({ status, headers }: HttpClientResponse): string | undefined
   return redirectStatuses.includes(status) ? headers["location"] : undefined;
 }
 
-/** Of `Link: <https://...>; rel="next"`. */
+/** Parses `Link: <https://...>; rel="next"`. */
 export function nextPage(link: string | undefined): URL | undefined {
   const target = /<([^<>]*)>\s*;\s*rel="?next"?/.exec(link ?? "")?.[1];
   return (target === undefined ? undefined : URL.parse(target, "http://relative.invalid")) ?? undefined;

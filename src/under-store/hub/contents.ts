@@ -1,10 +1,11 @@
 /**
- * Bytes of files on the Hub. It is asked once for each file and hour where the bytes are, for the whole cluster if the file is large; ranges are then
- * read there, which costs nothing of what it allows. An address that has expired is asked for again, and the read goes on at the same byte.
+ * Reads file contents from the Hub. The download URL of a file is resolved once per hour (for a large file, once per
+ * cluster), and range reads from it do not count against the Hub's rate limits. An expired URL is resolved again and
+ * the read resumes at the same byte.
  *
- * Neither the Hub's files nor the servers that it leads to take conditions, and the latter know contents by names of their own. So a content is made sure
- * of by what the Hub says of the file at that commit, by the size in every answer, and where a small file is read whole, by its bytes. Those of large
- * files are checked by whoever has them whole, against their SHA-256.
+ * Neither the Hub nor its CDN supports conditional requests, and the CDN has its own ETags. So the version is verified
+ * by the Hub's etag for the file at that commit, by the size in every response, and, for a small file read whole, by
+ * its Git hash. Workers verify a large file against its SHA-256 once it is fully cached.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -21,12 +22,12 @@ import { commitPattern, type HubRepository, resolvePath } from "./uri.ts";
 
 export type HubFile = { readonly repository: HubRepository; readonly commit: string; readonly path: string };
 
-/** Where a file's bytes are. */
+/** The download location of a file. */
 type Place = {
   readonly url: URL;
   /** Monotonic. */
   readonly untilMs: number;
-  /** Undefined: the endpoint does not say. */
+  /** Undefined if the endpoint does not report it. */
   readonly etag: string | undefined;
   readonly sizeBytes: number | undefined;
 };
@@ -36,18 +37,18 @@ type Signpost = { readonly url: string; readonly keptMs: number; readonly sizeBy
 export type HubContentsDependencies = {
   readonly client: HubClient;
   readonly clock: Clock;
-  /** What the list of files says of one; for endpoints whose answers about files do not. Throws `not-found`. */
+  /** A file's etag from the tree listing, for endpoints that omit it from file responses. Throws `not-found`. */
   readonly etagOf: (file: HubFile, signal: AbortSignal | undefined) => Promise<string>;
   readonly count: (bytes: number) => void;
 };
 
 const placesMax = 10_000;
-/** Signed addresses last an hour, and are not used in their last minutes. */
+/** Signed URLs are valid for an hour, and are not used in their last minutes. */
 const placeMsMax = 60 * 60 * 1000;
 const placeMarginMs = 5 * 60 * 1000;
-/** Small files are held until they are checked. The Hub takes none above 10 MB without LFS. */
+/** Small files are buffered until verified. The Hub requires LFS above 10 MB. */
 const checkedBytesMax = 16 * MiB;
-/** A longer body is not read for a part of it. */
+/** Largest response that is accepted although it ignores the range. */
 const wholeBodyBytesMax = 16 * MiB;
 
 export class HubContents {
@@ -70,7 +71,7 @@ export class HubContents {
     else await this.#readRange(file, options);
   }
 
-  /** Where the bytes are and for how long, for other instances of this store: see `#told`. */
+  /** Serializes the download location and its lifetime for other nodes; see `#fromSignpost`. */
   async signpost(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<string> {
     const { url, sizeBytes, untilMs } = await this.#checkedPlace(file, etag, signal);
     const keptMs = Math.max(0, Math.floor(untilMs - this.#deps.clock.monotonicMs()));
@@ -78,10 +79,10 @@ export class HubContents {
     return JSON.stringify(signpost);
   }
 
-  /** Whether the Hub itself, not its list of files, calls the file so, and has a first byte of it to give. */
+  /** Checks that the Hub's file endpoint, not just its tree listing, reports this etag and serves the first byte. */
   async confirm(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<boolean> {
     try {
-      const place = await this.#places.get(questionOf(file), signal, (until) => this.#look(file, until));
+      const place = await this.#places.get(cacheKey(file), signal, (until) => this.#resolve(file, until));
       if (place.etag !== etag) return false;
       if (place.sizeBytes !== 0)
         await this.#readRange(file, { position: 0, length: 1, etag, signal, onChunk: () => {} });
@@ -92,14 +93,14 @@ export class HubContents {
     }
   }
 
-  /** Hands over nothing before it is known to be right, if it is the whole file. */
+  /** If the read covers the whole file, delivers nothing until its hash is verified. */
   async #readChecked(file: HubFile, options: ReadOptions): Promise<void> {
     const { length, etag, into, onChunk, onUnused } = options;
     const bytes = into ?? new Uint8Array(length);
     for (let attempt = 1; ; attempt++) {
       let filledBytes = 0;
       const onPart = (part: Uint8Array): void => {
-        // What lies there already stays as it is.
+        // A no-op if the bytes were received in place.
         bytes.set(part, filledBytes);
         filledBytes += part.length;
       };
@@ -109,13 +110,13 @@ export class HubContents {
         return;
       }
       onUnused?.(filledBytes);
-      this.#places.forget(questionOf(file));
+      this.#places.forget(cacheKey(file));
       if (attempt < 2) continue;
-      throw new HeadpondError("corrupt", `${nameOf(file)}: the Hub sends other bytes than those of its id ${etag}`);
+      throw new HeadpondError("corrupt", `${nameOf(file)}: the bytes from the Hub do not match the Git id ${etag}`);
     }
   }
 
-  /** Resolves with the size of the file, if it was told. */
+  /** Returns the file's size, if a response reported it. */
   async #readRange(file: HubFile, options: ReadOptions): Promise<number | undefined> {
     const { client, count } = this.#deps;
     const { etag } = options;
@@ -127,13 +128,13 @@ export class HubContents {
       gate: client.gateOf(place.url),
       name,
       get: async (range, signal) => {
-        const response = await this.#ask(file, place, range, call(signal));
+        const response = await this.#getRange(file, place, range, call(signal));
         if (![401, 403, 404, 410].includes(response.status)) return response;
-        // The address is too old, or the right to read has gone: the Hub says which.
+        // Either the URL expired or access was revoked; resolving it again shows which.
         response.destroy();
-        this.#places.forget(questionOf(file), place);
-        place = await this.#asked(this.#checkedPlace(file, etag, signal));
-        return this.#ask(file, place, range, call(signal));
+        this.#places.forget(cacheKey(file), place);
+        place = await this.#withoutRetry(this.#checkedPlace(file, etag, signal));
+        return this.#getRange(file, place, range, call(signal));
       },
       etagOf: (_, sizeBytes) => {
         totalBytes = sizeBytes ?? place.sizeBytes;
@@ -147,7 +148,7 @@ export class HubContents {
     return totalBytes;
   }
 
-  async #ask(file: HubFile, place: Place, range: string, call: HubCall): Promise<HttpClientResponse> {
+  async #getRange(file: HubFile, place: Place, range: string, call: HubCall): Promise<HttpClientResponse> {
     const response = await this.#deps.client.bytes(place.url, { range }, call);
     const { status, lengthBytes = Number.POSITIVE_INFINITY } = response;
     if (status !== 200 || lengthBytes <= wholeBodyBytesMax) return response;
@@ -155,8 +156,8 @@ export class HubContents {
     throw new HeadpondError("under-store", `${nameOf(file)}: the Hub sends the whole file instead of a range`);
   }
 
-  /** Questions to the Hub have been tried often enough when they fail: the read that needs them does not begin again. */
-  async #asked<T>(question: Promise<T>): Promise<T> {
+  /** A failed lookup has already been retried, so wrap its error to keep the read from retrying too. */
+  async #withoutRetry<T>(question: Promise<T>): Promise<T> {
     try {
       return await question;
     } catch (error) {
@@ -170,24 +171,25 @@ export class HubContents {
     signal: AbortSignal | undefined,
     signpost?: ReadOptions["signpost"],
   ): Promise<Place> {
-    const place = await this.#places.get(questionOf(file), signal, async (until) => {
-      // A small file is read by one machine, which may as well ask itself.
-      const told = signpost === undefined || etag.length !== 64 ? undefined : await this.#told(etag, signpost(until));
-      return told ?? this.#look(file, until);
+    const place = await this.#places.get(cacheKey(file), signal, async (until) => {
+      // Only one node reads a small file, so it resolves the location itself.
+      const shared =
+        signpost === undefined || etag.length !== 64 ? undefined : await this.#fromSignpost(etag, signpost(until));
+      return shared ?? this.#resolve(file, until);
     });
     const found = place.etag ?? (await this.#deps.etagOf(file, signal));
     if (found === etag) return place;
     throw new HeadpondError("version-mismatch", `${nameOf(file)} is ${found}, not ${etag}`);
   }
 
-  /** Of a `signpost`; undefined: none was to be had, and the Hub has to be asked. */
-  async #told(etag: string, asked: Promise<string | undefined>): Promise<Answer<Place> | undefined> {
+  /** Parses a `signpost`. Undefined if none is available and this node must ask the Hub. */
+  async #fromSignpost(etag: string, asked: Promise<string | undefined>): Promise<Answer<Place> | undefined> {
     const { client, clock } = this.#deps;
     let text: string | undefined;
     try {
       text = await asked;
     } catch (error) {
-      // If the Hub wants fewer questions, it does so from everybody.
+      // Throttling applies to this node as well.
       if (isHeadpondError(error, "overloaded")) throw error;
     }
     if (text === undefined) return undefined;
@@ -198,15 +200,15 @@ export class HubContents {
       etag,
       sizeBytes,
     };
-    return { value: place, keptMs };
+    return { value: place, ttlMs: keptMs };
   }
 
-  async #look(file: HubFile, signal: AbortSignal): Promise<Answer<Place>> {
+  async #resolve(file: HubFile, signal: AbortSignal): Promise<Answer<Place>> {
     const { client, clock } = this.#deps;
     const { repository, commit, path } = file;
     const call = { repository, signal };
     const own = `${resolvePath(repository, commit)}/${path.split("/").map(encodeURIComponent).join("/")}`;
-    const response = await client.look(own, call);
+    const response = await client.head(own, call);
     const { status, headers } = response;
     const location = headers["location"];
     if (status >= 300 && status < 400 && location !== undefined) {
@@ -215,23 +217,21 @@ export class HubContents {
       const sizeBytes = size === undefined ? undefined : Number(size);
       const keptMs = lifetimeMs(url, headers["date"], clock.wallMs());
       const untilMs = clock.monotonicMs() + keptMs;
-      return { value: { url, untilMs, etag: contentName(headers["x-linked-etag"]), sizeBytes }, keptMs };
+      return { value: { url, untilMs, etag: contentName(headers["x-linked-etag"]), sizeBytes }, ttlMs: keptMs };
     }
     if (status !== 200) throw client.error(response, call);
-    // An endpoint that gives the bytes itself.
+    // The endpoint serves the bytes itself.
     const place = {
       url: new URL(client.endpoint + own),
       untilMs: clock.monotonicMs() + placeMsMax,
       etag: contentName(headers["etag"]),
       sizeBytes: response.lengthBytes,
     };
-    return { value: place, keptMs: placeMsMax };
+    return { value: place, ttlMs: placeMsMax };
   }
 }
 
-/**
- * How long a signed address may be used. Its end is a time of the server's clock, `serverDate` what that said then: this machine's may be another.
- */
+/** How long a signed URL may be used. Measures its expiry against `serverDate`, to tolerate clock skew. */
 export function lifetimeMs(url: URL, serverDate: string | undefined, wallMs: number): number {
   const seconds = Number(url.searchParams.get("X-Amz-Expires") ?? Number.NaN);
   const untilSeconds = Number(url.searchParams.get("Expires") ?? Number.NaN);
@@ -241,7 +241,7 @@ export function lifetimeMs(url: URL, serverDate: string | undefined, wallMs: num
   return Math.max(0, wholeMs - placeMarginMs);
 }
 
-/** An ETag that names a content as the Hub's lists do. */
+/** The ETag as a content hash, if it has the form used in tree listings. */
 function contentName(etag: string | undefined): string | undefined {
   const name = etag?.replace(/^W\//, "").replaceAll('"', "");
   return name !== undefined && commitPattern.test(name) ? name : undefined;
@@ -251,7 +251,7 @@ function gitId(bytes: Uint8Array): string {
   return new Digest("sha1").update(`blob ${bytes.length}\0`).update(bytes).hex();
 }
 
-function questionOf({ repository, commit, path }: HubFile): string {
+function cacheKey({ repository, commit, path }: HubFile): string {
   return `${repository.kind} ${repository.name} ${commit} ${path}`;
 }
 

@@ -1,6 +1,7 @@
 /**
- * Refusals of the Hub in our words: which repository, why, and what cures it. `details` keep the Hub's own: `hubStatus`, `hubError` (`X-Error-Code`) and
- * `hubMessage`, so that whoever serves clients of the Hub can answer them as it would. A token never gets into any of them.
+ * Translates Hub error responses into errors that name the repository, the cause and the remedy. `details` preserves
+ * `hubStatus`, `hubError` (`X-Error-Code`) and `hubMessage`, so that the Hub gateway can pass them on. Tokens are
+ * masked.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,12 +12,12 @@ import type { HubRepository } from "./uri.ts";
 export type HubRefusal = {
   readonly status: number;
   readonly headers: HttpHeaders;
-  /** Whom the request was about; undefined: the Hub as such. */
+  /** Undefined if the request was not about a repository. */
   readonly repository: HubRepository | undefined;
-  /** Without a slash at its end. */
+  /** Without a trailing slash. */
   readonly endpoint: string;
   readonly hasToken: boolean;
-  /** Whether the mount has asked for itself, not for a caller: then its options cure it. */
+  /** The request used the mount's token rather than a caller's, so the remedy is a mount option. */
   readonly isOfMount: boolean;
   readonly wallMs: number;
 };
@@ -41,23 +42,23 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   if (status === 429 || (status === 503 && headers["retry-after"] !== undefined)) {
     const pauseMs = rateLimitPauseMs(headers) ?? retryAfterMs(headers, refusal.wallMs);
     const more = pauseMs === undefined ? {} : { retryAfterMs: pauseMs };
-    const cure = hasToken ? "" : `; with a token${option} it allows more`;
-    return new HeadpondError("overloaded", `${what}: the Hub asks for fewer requests (${status})${cure}`, {
+    const remedy = hasToken ? "" : `; with a token${option} it allows more`;
+    return new HeadpondError("overloaded", `${what}: the Hub asks for fewer requests (${status})${remedy}`, {
       details: { ...details, ...more },
     });
   }
   if (code === "GatedRepo") {
-    const cure = hasToken
+    const remedy = hasToken
       ? ` is gated, and the account of the token has no access yet: ask for it at ${page}`
       : ` is gated: accept its conditions at ${page}, then give a token of that account${option}`;
-    return make(status === 401 ? "unauthenticated" : "denied", cure);
+    return make(status === 401 ? "unauthenticated" : "denied", remedy);
   }
   if (status === 401) {
     return make(
       "unauthenticated",
       hasToken
         ? `: the Hub does not know the token (${said}): check ${isOfMount ? "option token" : "it"}`
-        : `: the Hub shows it to nobody without a token: check the name, or give a token if it is private${option}`,
+        : `: not visible without a token: check the name, or give a token if it is private${option}`,
     );
   }
   if (status === 402) {
@@ -75,13 +76,13 @@ export function hubError(refusal: HubRefusal): HeadpondError {
       hasToken ? " does not exist, or the account of the token may not see it" : " does not exist",
     );
   }
-  if (status === 416) return make("invalid", ": the range lies behind the end");
+  if (status === 416) return make("invalid", ": the range is past the end");
   return make("under-store", `: the Hub answers ${said}`, status === 408 || (status >= 500 && status !== 501));
 }
 
 /**
- * How long a caller is to wait by `RateLimit: "api";r=0;t=55` ("RateLimit header fields for HTTP", an Internet-Draft that the Hub follows): until the
- * last budget that has run out is whole again.
+ * The wait implied by `RateLimit: "api";r=0;t=55` (Internet-Draft "RateLimit header fields for HTTP", which the Hub
+ * follows): until the last exhausted quota resets.
  */
 export function rateLimitPauseMs(headers: HttpHeaders): number | undefined {
   const budgets = (headers["ratelimit"] ?? "").split(",").flatMap((item) => {
@@ -98,13 +99,13 @@ function nameOf({ repository, endpoint }: HubRefusal): string {
   return repository === undefined ? host : `${repository.kind} ${repository.name} on ${host}`;
 }
 
-/** Where people see a repository, and accept its conditions. */
+/** The repository's web page, where users accept its conditions. */
 function pageOf({ repository, endpoint }: HubRefusal): string {
   if (repository === undefined) return endpoint;
   return `${endpoint}/${repository.kind === "model" ? "" : `${repository.kind}s/`}${repository.name}`;
 }
 
-/** Text of a server's, on one line and without what looks like a token of the Hub's. */
+/** Reduces a server message to one line and masks anything that looks like a Hub token. */
 function shownMessage(text: string): string {
   return text
     .replace(/[^\x20-\x7e]+/g, " ")

@@ -264,7 +264,7 @@ test("hub: a repository is found by its old name, and a list in pages is read to
   assert.deepEqual(hosts, new Set([new URL(endpoint).host]));
 });
 
-test("hub: whoever is not the Hub is not followed", async (context) => {
+test("hub: redirects to other hosts are not followed", async (context) => {
   const { hub, store, commit } = await start(context);
   const key = `snapshots/${commit}/onnx/model.onnx`;
   const { etag } = await fileAt(store, key);
@@ -280,7 +280,7 @@ test("hub: whoever is not the Hub is not followed", async (context) => {
   }
 });
 
-test("hub: each refusal names the repository, the cause and the cure, keeps the Hub's own code, and no token", async (context) => {
+test("hub: each refusal names the repository, the cause and the remedy, keeps the Hub's own code, and no token", async (context) => {
   const { hub } = await start(context);
   for (const name of ["org/gated", "org/private"]) hub.addCommit(name, files);
   hub.setTraits("org/gated", { gated: "manual" });
@@ -462,7 +462,7 @@ test("hub: a content is confirmed by the Hub itself, not by its list", async (co
   await rejectsWith("unauthenticated", store.confirm?.(key, etag) as Promise<boolean>);
 });
 
-test("hub: each caller may have what the Hub lets him have, and it is asked once for all who show one token", async (context) => {
+test("hub: callers get the access that the Hub grants them, with one check per token", async (context) => {
   const { hub } = await start(context);
   for (const name of ["org/gated", "org/private"]) hub.addCommit(name, files);
   hub.setTraits("org/m", { license: "apache-2.0" });

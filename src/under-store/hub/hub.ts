@@ -1,9 +1,11 @@
 /**
- * The Hugging Face Hub as an under store, read-only, in the layout of its clients' cache: `refs/main` is a file with the commit that `main` means now,
- * `snapshots/COMMIT` has the files of that commit. Mounted whole, each repository has a directory: `models--org--name`, `datasets--org--name`.
+ * The Hugging Face Hub as a read-only under store, in the layout of the Hub clients' cache: the file `refs/main`
+ * contains the current commit of `main`, and `snapshots/COMMIT` contains that commit's files. A mount of the whole Hub
+ * has one directory per repository: `models--org--name`, `datasets--org--name`.
  *
- * A commit never changes, so its list of files is asked for once. Which commit a revision means is asked each time; how often that is, the mount says.
- * Neither all repositories nor all revisions can be listed: such listings tell what is known, and the rest is found by its name.
+ * A commit is immutable, so its file tree is fetched once. Revisions are resolved on every call; the mount's sync
+ * interval decides how often that is. Repositories and revisions cannot be listed completely: those listings are
+ * partial, and other entries are found by name.
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -43,8 +45,8 @@ export type HubUnderStoreDependencies = {
   readonly requestTimeoutMs: number;
 };
 
-/** What a key names, by its form; `path` is `""` for the directory itself. */
-type Place =
+/** A parsed key. `path` is `""` for the directory itself. */
+type ParsedKey =
   | { readonly kind: "hub" }
   | { readonly kind: "nothing" }
   | { readonly kind: "repository"; readonly repository: HubRepository }
@@ -55,27 +57,27 @@ type Place =
 type CommitTree = { readonly tree: HubTree; readonly modifiedMs: number };
 
 const listPageMax = 1000;
-/** Memory of remembered lists of files, about. */
+/** Approximate memory limit for cached trees. */
 const treesBytesMax = 64 * MiB;
 const treeItemBytes = 300;
-/** A list that was made without access to the repository. */
-const veiledMs = 60_000;
-/** So that the pages of a listing are of the same revisions. */
+/** Cache lifetime of a tree that was listed without access to the repository. */
+const redactedMs = 60_000;
+/** Long enough that all pages of a listing show the same revisions. */
 const refsMs = 5000;
-/** A reader of a revision's file is answered by what was told so lately. */
+/** Reads of a `refs/` file reuse a resolution up to this age. */
 const commitTextMs = 60_000;
 const rememberedMax = 10_000;
 
 export class HubUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
-  /** Of one repository: the files of the revision that the URI names, or of `main`. */
+  /** Only for a mount of one repository: the snapshot of the URI's revision, or of `main`. */
   readonly currentRoot?: NonNullable<UnderStore["currentRoot"]>;
-  /** Undefined: the whole Hub is shown. */
+  /** Undefined if the whole Hub is mounted. */
   readonly #own: HubRepository | undefined;
   readonly #client: HubClient;
   readonly #api: HubApi;
-  readonly #rights: HubPermissions;
+  readonly #permissions: HubPermissions;
   readonly #contents: HubContents;
   readonly #metrics: UnderStoreMetrics;
   readonly #commits: HubResponses<string | undefined>;
@@ -90,7 +92,7 @@ export class HubUnderStore implements UnderStore {
     if (repository !== undefined) this.currentRoot = (signal) => this.#rootAt(repository, revision, signal);
     this.#client = client;
     this.#api = new HubApi(client);
-    this.#rights = new HubPermissions(this.#api, clock);
+    this.#permissions = new HubPermissions(this.#api, clock);
     this.#metrics = metrics;
     this.#commits = new HubResponses(clock, rememberedMax);
     this.#refs = new HubResponses(clock, treesBytesMax);
@@ -122,9 +124,9 @@ export class HubUnderStore implements UnderStore {
     checkKey(directoryKey);
     throwIfCancelled(options.signal);
     try {
-      return await this.#list(directoryKey, this.#placeOf(directoryKey), options);
+      return await this.#list(directoryKey, this.#parseKey(directoryKey), options);
     } catch (error) {
-      // A repository that has gone, or may not be seen any more, must not look like one whose directories are empty.
+      // A deleted or inaccessible repository must not look like one with empty directories.
       const isRoot = this.#own === undefined || directoryKey === "";
       if (isRoot || !isHeadpondError(error, "not-found") || !isAboutRepository(error)) throw error;
       throw new HeadpondError("denied", error.message, {
@@ -138,7 +140,7 @@ export class HubUnderStore implements UnderStore {
     checkKey(key);
     throwIfCancelled(signal);
     try {
-      return await this.#head(key, this.#placeOf(key), signal);
+      return await this.#head(key, this.#parseKey(key), signal);
     } catch (error) {
       const isAbsent = isHeadpondError(error, "not-found") && (this.#own === undefined || !isAboutRepository(error));
       if (isAbsent) return undefined;
@@ -149,7 +151,7 @@ export class HubUnderStore implements UnderStore {
   async read(key: string, options: ReadOptions): Promise<void> {
     checkFileKey(key);
     throwIfCancelled(options.signal);
-    const place = this.#placeOf(key);
+    const place = this.#parseKey(key);
     try {
       if (place.kind === "commit" && place.path !== "") await this.#contents.read(place, options);
       else if (place.kind === "refs" && place.path !== "") await this.#readRef(place.repository, place.path, options);
@@ -162,21 +164,21 @@ export class HubUnderStore implements UnderStore {
 
   async authorize(key: string, access: AccessRequest, { signal }: CallOptions = {}): Promise<AccessNotes> {
     checkKey(key);
-    const place = this.#placeOf(key);
-    // The Hub itself has no secrets but in its repositories.
+    const place = this.#parseKey(key);
+    // Only repositories have access restrictions.
     if (place.kind === "hub") return {};
     if (place.kind === "nothing") throw this.#absent(key);
-    return this.#rights.authorize(place.repository, access, signal);
+    return this.#permissions.authorize(place.repository, access, signal);
   }
 
   async signpost(key: string, etag: string, signal?: AbortSignal): Promise<string> {
-    const place = this.#placeOf(key);
+    const place = this.#parseKey(key);
     if (place.kind === "commit") return this.#contents.signpost(place, etag, signal);
     throw this.#absent(key);
   }
 
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
-    const place = this.#placeOf(key);
+    const place = this.#parseKey(key);
     try {
       return place.kind === "commit" && (await this.#contents.confirm(place, etag, signal));
     } catch (error) {
@@ -214,7 +216,7 @@ export class HubUnderStore implements UnderStore {
     await this.#client.close();
   }
 
-  #placeOf(key: string): Place {
+  #parseKey(key: string): ParsedKey {
     const names = key === "" ? [] : key.split("/");
     let repository = this.#own;
     if (repository === undefined) {
@@ -232,7 +234,7 @@ export class HubUnderStore implements UnderStore {
     return { kind: "commit", repository, commit: second, path: names.slice(2).join("/") };
   }
 
-  async #list(key: string, place: Place, options: ListOptions): Promise<ListPage> {
+  async #list(key: string, place: ParsedKey, options: ListOptions): Promise<ListPage> {
     const { signal } = options;
     switch (place.kind) {
       case "nothing":
@@ -251,7 +253,7 @@ export class HubUnderStore implements UnderStore {
         );
       }
       case "snapshots": {
-        // Whoever takes all that is listed wants the model, not each of its proposals and conversions, too.
+        // List only `main`: a recursive load should not also fetch every pull request and conversion.
         const commit = await this.#commitOf(place.repository, "main", signal);
         const entries = commit === undefined ? [] : [{ kind: "directory", name: commit } as const];
         return { ...this.#page(key, entries, 0, options), partial: true };
@@ -290,7 +292,7 @@ export class HubUnderStore implements UnderStore {
     };
   }
 
-  async #head(key: string, place: Place, signal: AbortSignal | undefined): Promise<ListEntry | undefined> {
+  async #head(key: string, place: ParsedKey, signal: AbortSignal | undefined): Promise<ListEntry | undefined> {
     switch (place.kind) {
       case "nothing":
         return undefined;
@@ -326,14 +328,14 @@ export class HubUnderStore implements UnderStore {
     }
     const commit = await this.#commitOf(repository, revision, signal);
     if (commit !== undefined) return listEntry(key, refEntry(revision, commit), 0);
-    // What names of revisions have before a slash is a directory.
+    // The part of a revision name before a slash is a directory.
     const known = this.#refs.last(nameOf(repository))?.value.directories.has(revision) === true;
     return known ? { kind: "directory", key } : undefined;
   }
 
   async #readRef(repository: HubRepository, revision: string, options: ReadOptions): Promise<void> {
     const { position, length, etag, signal, onChunk } = options;
-    const last = this.#commits.last(questionOf(repository, revision));
+    const last = this.#commits.last(cacheKey(repository, revision));
     const isLate = last === undefined || last.value !== etag || last.ageMs > commitTextMs;
     const commit = isLate ? await this.#commitOf(repository, revision, signal) : last.value;
     if (commit === undefined) throw new HeadpondError("not-found", `${repository.name} has no revision ${revision}`);
@@ -351,38 +353,38 @@ export class HubUnderStore implements UnderStore {
   }
 
   #commitOf(repository: HubRepository, revision: string, signal: AbortSignal | undefined): Promise<string | undefined> {
-    return this.#commits.get(questionOf(repository, revision), signal, async (until) => {
-      return { value: await this.#api.commitOf(repository, revision, until), keptMs: 0 };
+    return this.#commits.get(cacheKey(repository, revision), signal, async (until) => {
+      return { value: await this.#api.commitOf(repository, revision, until), ttlMs: 0 };
     });
   }
 
-  /** As far as the endpoint tells them: as a tree, of which the files are revisions and their etags commits. */
+  /** The revisions that the endpoint lists, as a tree with one file per revision whose etag is the commit. */
   #refsOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<HubTree> {
     return this.#refs.get(nameOf(repository), signal, async (until) => {
       const refs = (await this.#api.refs(repository, until)) ?? [];
       const builder = new HubTreeBuilder();
       builder.add(refs.map(({ name, commit }) => ({ type: "file", path: name, oid: commit, size: commit.length })));
-      return { value: builder.finish(), keptMs: refsMs, weight: treeItemBytes * (refs.length + 1) };
+      return { value: builder.finish(), ttlMs: refsMs, weight: treeItemBytes * (refs.length + 1) };
     });
   }
 
   #tree(repository: HubRepository, commit: string, signal: AbortSignal | undefined): Promise<CommitTree> {
-    return this.#trees.get(questionOf(repository, commit), signal, async (until) => {
+    return this.#trees.get(cacheKey(repository, commit), signal, async (until) => {
       const [tree, modifiedMs] = await Promise.all([
         this.#api.tree(repository, commit, until),
-        // Files can do without a time.
+        // The modification time is optional.
         this.#api.dateOf(repository, commit, until).catch(() => 0),
       ]);
-      const keptMs = tree.isVeiled ? veiledMs : Number.POSITIVE_INFINITY;
-      return { value: { tree, modifiedMs }, keptMs, weight: treeItemBytes * (tree.itemCount + 1) };
+      const ttlMs = tree.isRedacted ? redactedMs : Number.POSITIVE_INFINITY;
+      return { value: { tree, modifiedMs }, ttlMs, weight: treeItemBytes * (tree.itemCount + 1) };
     });
   }
 
-  /** Makes sure, once, that there is a Hub, and that it knows the token. */
+  /** Verifies once that the endpoint responds and accepts the token. */
   async #reach(signal: AbortSignal | undefined): Promise<void> {
     if (this.#isReached) return;
     try {
-      await this.#client.answer("/api/whoami-v2", { repository: undefined, signal });
+      await this.#client.getText("/api/whoami-v2", { repository: undefined, signal });
     } catch (error) {
       const isTokenWrong = isHeadpondError(error, "unauthenticated") && this.#client.hasToken;
       const hasAnswered = isHeadpondError(error) && error.details?.["hubStatus"] !== undefined;
@@ -398,7 +400,7 @@ export class HubUnderStore implements UnderStore {
   #readOnly(): HeadpondError {
     return new HeadpondError(
       "read-only",
-      `${this.uri} is read here: what is to be published is uploaded to the Hub itself`,
+      `${this.uri} is read-only: to publish files, upload them to the Hub directly`,
     );
   }
 }
@@ -418,11 +420,11 @@ function nameOf({ kind, name }: HubRepository): string {
   return `${kind} ${name}`;
 }
 
-function questionOf(repository: HubRepository, about: string): string {
+function cacheKey(repository: HubRepository, about: string): string {
   return `${nameOf(repository)} ${about}`;
 }
 
-/** Whether the Hub has said that there is no such repository, not no such revision or file. */
+/** Whether the Hub reported a missing repository, as opposed to a missing revision or file. */
 function isAboutRepository({ details }: HeadpondError): boolean {
   return details?.["hubStatus"] === 404 && !/^(Revision|Entry)NotFound$/.test(String(details["hubError"]));
 }

@@ -35,15 +35,15 @@ test("hub names: a URI is written in one way, as the Hub's own clients read it",
 });
 
 test("hub names: what names no repository is refused with what to write, and without what may be secret", () => {
-  for (const [uri, cure] of [
+  for (const [uri, remedy] of [
     ["hf://gpt2", /hf:\/\/organisation\/gpt2/],
     ["hf://datasets/squad", /without its organisation/],
     ["hf://datasets", /organisation\/name/],
     ["hf://org/name/config.json", /a whole repository/],
     ["hf://org/name@main/config.json", /leave out the path/],
-    ["hf://org/name@", /no revision/],
-    ["hf://org/name@a..b", /no revision/],
-    ["hf://org/name@%ff", /no revision/],
+    ["hf://org/name@", /not a valid Hub revision/],
+    ["hf://org/name@a..b", /not a valid Hub revision/],
+    ["hf://org/name@%ff", /not a valid Hub revision/],
     ["hf://org/na--me", /not a repository/],
     ["hf://user:hf_secret@org/name", /option token/],
     ["hf://org/name?token=hf_secret", /option token/],
@@ -52,7 +52,7 @@ test("hub names: what names no repository is refused with what to write, and wit
     assert.throws(
       () => normaliseUnderStoreUri(uri),
       (error: HeadpondError) =>
-        error.code === "invalid" && cure.test(error.message) && !error.message.includes("secret"),
+        error.code === "invalid" && remedy.test(error.message) && !error.message.includes("secret"),
       uri,
     );
   }
@@ -199,9 +199,9 @@ test("hub headers: pauses, next pages and lives of addresses are read, and nonse
 test("hub answers: one question at a time, kept as long as said, and within the weight that they may have", async () => {
   const answers = new HubResponses<string>(new NodeClock(), 10);
   let asked = 0;
-  const ask = (value: string, keptMs: number, weight: number) => async () => {
+  const ask = (value: string, ttlMs: number, weight: number) => async () => {
     asked++;
-    return { value, keptMs, weight };
+    return { value, ttlMs, weight };
   };
   const first = await Promise.all(["a", "a", "a"].map((name) => answers.get(name, undefined, ask("1", 1e9, 4))));
   assert.deepEqual([first, asked], [["1", "1", "1"], 1]);
@@ -224,9 +224,9 @@ test("hub answers: who leaves does not take the answer from others, and the last
   const answers = new HubResponses<string>(new NodeClock(), 10);
   const { promise, resolve } = Promise.withResolvers<string>();
   let ended: AbortSignal | undefined;
-  const ask = async (signal: AbortSignal): Promise<{ value: string; keptMs: number }> => {
+  const ask = async (signal: AbortSignal): Promise<{ value: string; ttlMs: number }> => {
     ended = signal;
-    return { value: await promise, keptMs: 0 };
+    return { value: await promise, ttlMs: 0 };
   };
   const [leaving, staying] = [new AbortController(), new AbortController()];
   const left = answers.get("q", leaving.signal, ask);
@@ -246,5 +246,5 @@ test("hub answers: who leaves does not take the answer from others, and the last
   alone.abort(new HeadpondError("cancelled", "left"));
   await rejectsWith("cancelled", waiting);
   assert.equal(ended?.aborted, true);
-  assert.equal(await answers.get("s", undefined, async () => ({ value: "anew", keptMs: 0 })), "anew");
+  assert.equal(await answers.get("s", undefined, async () => ({ value: "anew", ttlMs: 0 })), "anew");
 });

@@ -1,9 +1,9 @@
 /**
- * Who may have what, as the Hub judges it for a caller and the token that he shows:
+ * Authorizes callers by asking the Hub about their tokens.
  *
- * - what is public is so for everybody. The Hub is asked that without a token, and no more often than every ten minutes while it is wanted;
- * - names in a gated repository are public, its bytes are for those whom the Hub lets read them;
- * - a yes holds for five minutes, a no for one. Without a verdict nobody gets anything, except that what was public stays so while the Hub is away.
+ * Public repositories are open to all; that status is checked without a token and cached for ten minutes. In a gated
+ * repository, names are public but contents need the Hub's approval. An approval is cached for five minutes, a denial
+ * for one. Without a verdict access is denied, except that a public repository stays public during a Hub outage.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -14,7 +14,7 @@ import type { HubApi, RepositoryFacts } from "./api.ts";
 import { type Answer, HubResponses } from "./responses.ts";
 import type { HubRepository } from "./uri.ts";
 
-/** What everybody may know; or why nobody may without a token. */
+/** The public metadata, or the error that anonymous callers get. */
 type Publicity = { readonly facts: RepositoryFacts } | { readonly refusal: HeadpondError };
 type Verdict = { readonly refusal: HeadpondError | undefined };
 
@@ -22,14 +22,14 @@ const minuteMs = 60_000;
 const publicMs = 10 * minuteMs;
 const allowedMs = 5 * minuteMs;
 const refusedMs = minuteMs;
-/** How long the last word on what is public stands while the Hub cannot be reached. */
-const awayMsMax = 24 * 60 * minuteMs;
+/** Maximum age of a cached public status that is used during an outage. */
+const staleMsMax = 24 * 60 * minuteMs;
 const rememberedMax = 10_000;
 
 export class HubPermissions {
   readonly #api: HubApi;
   readonly #publicity: HubResponses<Publicity>;
-  /** By repository and a digest of the token: tokens of callers are not kept. */
+  /** Keyed by repository and a hash of the token; callers' tokens are not stored. */
   readonly #verdicts: HubResponses<Verdict>;
 
   constructor(api: HubApi, clock: Clock) {
@@ -38,7 +38,7 @@ export class HubPermissions {
     this.#verdicts = new HubResponses(clock, rememberedMax);
   }
 
-  /** Throws what the Hub says to this caller. */
+  /** Throws the error that the Hub gives this caller. */
   async authorize(
     repository: HubRepository,
     { token, to }: AccessRequest,
@@ -50,41 +50,41 @@ export class HubPermissions {
     if (token === undefined) {
       throw "refusal" in publicity ? publicity.refusal : gatedError(repository);
     }
-    const question = `${to} ${digestHex("sha256", token)} ${repository.kind} ${repository.name}`;
-    const { refusal } = await this.#verdicts.get(question, signal, (until) => this.#judge(repository, token, until));
+    const key = `${to} ${digestHex("sha256", token)} ${repository.kind} ${repository.name}`;
+    const { refusal } = await this.#verdicts.get(key, signal, (until) => this.#judge(repository, token, until));
     if (refusal !== undefined) throw refusal;
     return facts === undefined ? { private: "true" } : notesOf(facts);
   }
 
   async #publicityOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<Publicity> {
-    const question = `${repository.kind} ${repository.name}`;
+    const key = `${repository.kind} ${repository.name}`;
     try {
-      return await this.#publicity.get(question, signal, (until) => this.#askPublicity(repository, until));
+      return await this.#publicity.get(key, signal, (until) => this.#askPublicity(repository, until));
     } catch (error) {
-      const last = this.#publicity.last(question);
-      const isAway = isHeadpondError(error, "under-store", "timeout", "overloaded");
-      if (isAway && last !== undefined && last.ageMs < awayMsMax) return last.value;
+      const last = this.#publicity.last(key);
+      const isUnavailable = isHeadpondError(error, "under-store", "timeout", "overloaded");
+      if (isUnavailable && last !== undefined && last.ageMs < staleMsMax) return last.value;
       throw error;
     }
   }
 
   async #askPublicity(repository: HubRepository, signal: AbortSignal): Promise<Answer<Publicity>> {
     try {
-      return { value: { facts: await this.#api.repository(repository, { signal, token: null }) }, keptMs: publicMs };
+      return { value: { facts: await this.#api.repository(repository, { signal, token: null }) }, ttlMs: publicMs };
     } catch (error) {
       if (!isHeadpondError(error, "unauthenticated", "denied", "not-found")) throw error;
-      return { value: { refusal: error }, keptMs: refusedMs };
+      return { value: { refusal: error }, ttlMs: refusedMs };
     }
   }
 
   async #judge(repository: HubRepository, token: string, signal: AbortSignal): Promise<Answer<Verdict>> {
     const verdict = await this.#api.authCheck(repository, { signal, token });
-    if (verdict.allowed) return { value: { refusal: undefined }, keptMs: allowedMs };
-    return { value: { refusal: verdict.refusal }, keptMs: refusedMs };
+    if (verdict.allowed) return { value: { refusal: undefined }, ttlMs: allowedMs };
+    return { value: { refusal: verdict.refusal }, ttlMs: refusedMs };
   }
 }
 
-/** As the Hub answers who has no token, without asking it. */
+/** The Hub's error for an anonymous caller, built without a request. */
 function gatedError({ kind, name }: HubRepository): HeadpondError {
   const message = `Access to ${kind} ${name} is restricted. You must have access to it and be authenticated to access it. Please log in.`;
   return new HeadpondError(

@@ -1,16 +1,16 @@
 /**
- * Answers of the Hub, each asked for once however many want it at the same time, and remembered for as long as it may be. What is
- * remembered has a bounded weight; what was wanted least lately goes first. When all who wait for an answer have left, the question ends.
+ * A cache of Hub responses with single-flight requests, per-entry lifetimes and LRU eviction by weight. A request is
+ * aborted when its last waiter leaves.
  */
 
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 
-/** `weight` counts against the limit; 1 if absent. `keptMs` 0: for those only who have asked already. */
-export type Answer<Value> = { readonly value: Value; readonly keptMs: number; readonly weight?: number };
+/** `weight` counts against the limit (default 1). With `ttlMs` 0, only current waiters share the response. */
+export type Answer<Value> = { readonly value: Value; readonly ttlMs: number; readonly weight?: number };
 
-type Known<Value> = {
+type Entry<Value> = {
   readonly value: Value;
   readonly weight: number;
   readonly sinceMs: number;
@@ -21,8 +21,8 @@ type Flight<Value> = { readonly answer: Promise<Value>; readonly controller: Abo
 export class HubResponses<Value> {
   readonly #clock: Clock;
   readonly #weightMax: number;
-  /** Least lately wanted first. Those whose time is over stay, for `last`, until others need the room. */
-  readonly #known = new Map<string, Known<Value>>();
+  /** Least recently used first. Expired entries remain available to `last` until they are evicted. */
+  readonly #entries = new Map<string, Entry<Value>>();
   readonly #flights = new Map<string, Flight<Value>>();
   #weight = 0;
 
@@ -31,21 +31,21 @@ export class HubResponses<Value> {
     this.#weightMax = weightMax;
   }
 
-  /** `ask` must end when its signal fires. */
+  /** `ask` must stop when its signal fires. */
   async get(
-    question: string,
+    key: string,
     signal: AbortSignal | undefined,
     ask: (signal: AbortSignal) => Promise<Answer<Value>>,
   ): Promise<Value> {
     throwIfCancelled(signal);
-    const known = this.#known.get(question);
+    const known = this.#entries.get(key);
     if (known !== undefined && known.untilMs > this.#clock.monotonicMs()) {
-      this.#known.delete(question);
-      this.#known.set(question, known);
+      this.#entries.delete(key);
+      this.#entries.set(key, known);
       return known.value;
     }
-    let flight = this.#flights.get(question);
-    if (flight === undefined || flight.controller.signal.aborted) flight = this.#begin(question, ask);
+    let flight = this.#flights.get(key);
+    if (flight === undefined || flight.controller.signal.aborted) flight = this.#begin(key, ask);
     flight.waiters++;
     try {
       return await untilAborted(flight.answer, signal);
@@ -54,48 +54,49 @@ export class HubResponses<Value> {
       throw error;
     } finally {
       flight.waiters--;
-      if (flight.waiters === 0) flight.controller.abort(new HeadpondError("cancelled", "nobody waits for the answer"));
+      if (flight.waiters === 0)
+        flight.controller.abort(new HeadpondError("cancelled", "all callers cancelled the request"));
     }
   }
 
-  /** The last answer, also one whose time is over, and how old it is. */
-  last(question: string): { readonly value: Value; readonly ageMs: number } | undefined {
-    const known = this.#known.get(question);
+  /** The latest response and its age, even if it has expired. */
+  last(key: string): { readonly value: Value; readonly ageMs: number } | undefined {
+    const known = this.#entries.get(key);
     return known && { value: known.value, ageMs: this.#clock.monotonicMs() - known.sinceMs };
   }
 
-  /** `value`: only if that is what is remembered. */
-  forget(question: string, value?: Value): void {
-    const known = this.#known.get(question);
+  /** If `value` is given, removes the entry only if it still has that value. */
+  forget(key: string, value?: Value): void {
+    const known = this.#entries.get(key);
     if (known === undefined || (value !== undefined && known.value !== value)) return;
-    this.#known.delete(question);
+    this.#entries.delete(key);
     this.#weight -= known.weight;
   }
 
-  #begin(question: string, ask: (signal: AbortSignal) => Promise<Answer<Value>>): Flight<Value> {
+  #begin(key: string, ask: (signal: AbortSignal) => Promise<Answer<Value>>): Flight<Value> {
     const controller = new AbortController();
     const answer = ask(controller.signal)
-      .then(({ value, keptMs, weight = 1 }) => {
-        this.#keep(question, value, keptMs, weight);
+      .then(({ value, ttlMs, weight = 1 }) => {
+        this.#keep(key, value, ttlMs, weight);
         return value;
       })
       .finally(() => {
-        if (this.#flights.get(question) === flight) this.#flights.delete(question);
+        if (this.#flights.get(key) === flight) this.#flights.delete(key);
       });
-    // Whoever has left does not hear of it.
+    // Avoids an unhandled rejection if all waiters have left.
     answer.catch(() => {});
     const flight: Flight<Value> = { answer, controller, waiters: 0 };
-    this.#flights.set(question, flight);
+    this.#flights.set(key, flight);
     return flight;
   }
 
-  #keep(question: string, value: Value, keptMs: number, weight: number): void {
-    this.forget(question);
+  #keep(key: string, value: Value, ttlMs: number, weight: number): void {
+    this.forget(key);
     if (weight > this.#weightMax) return;
     const sinceMs = this.#clock.monotonicMs();
-    this.#known.set(question, { value, weight, sinceMs, untilMs: sinceMs + keptMs });
+    this.#entries.set(key, { value, weight, sinceMs, untilMs: sinceMs + ttlMs });
     this.#weight += weight;
-    for (const oldest of this.#known.keys()) {
+    for (const oldest of this.#entries.keys()) {
       if (this.#weight <= this.#weightMax) return;
       this.forget(oldest);
     }

@@ -1,4 +1,4 @@
-/** The files of one commit of the Hub, by directory, out of the pages of `/tree`. Pure. */
+/** Builds the file tree of one Hub commit from the pages of `/tree`. Does no I/O. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { pathBytesMax } from "../../base/path.ts";
@@ -9,26 +9,26 @@ export type TreeFile = {
   readonly kind: "file";
   readonly name: string;
   readonly sizeBytes: number;
-  /** SHA-256 of the content if `isLarge`, else the name that Git gives it. */
+  /** The content's SHA-256 if `isLarge`, else its Git object id. */
   readonly etag: string;
-  /** Kept by LFS or Xet. Only then is the etag a digest of the content: Git, too, may name contents by 64 digits. */
+  /** Stored in LFS or Xet. Only then is the etag a content digest; a Git id may have 64 digits too. */
   readonly isLarge: boolean;
 };
 export type TreeEntry = TreeFile | { readonly kind: "directory"; readonly name: string };
 
 export type TreeDirectory = {
-  /** In the order of listings. */
+  /** In listing order. */
   readonly entries: readonly TreeEntry[];
-  /** Names that no path can spell. */
+  /** Count of names that are invalid in the namespace. */
   readonly skipped: number;
 };
 
-/** By path within the commit; `""` is always there. */
+/** By path within the commit; always contains `""`. */
 export type HubTree = {
   readonly directories: ReadonlyMap<string, TreeDirectory>;
   readonly itemCount: number;
-  /** Whoever asked may not read the repository: what is told of its files may change when he may. */
-  readonly isVeiled: boolean;
+  /** The Hub masked hashes because the token lacks access. The tree may change once access is granted. */
+  readonly isRedacted: boolean;
 };
 
 type Growing = { readonly entries: Map<string, TreeEntry>; readonly impossible: Set<string> };
@@ -36,13 +36,13 @@ type Growing = { readonly entries: Map<string, TreeEntry>; readonly impossible: 
 export class HubTreeBuilder {
   readonly #directories = new Map<string, Growing>([["", { entries: new Map(), impossible: new Set() }]]);
   #itemCount = 0;
-  #isVeiled = false;
+  #isRedacted = false;
 
   get itemCount(): number {
     return this.#itemCount;
   }
 
-  /** A page as the Hub answers it. Throws `under-store` for what is none. */
+  /** Adds one response page. Throws `under-store` if it is malformed. */
   add(page: unknown): void {
     if (!Array.isArray(page)) throw notATree("no list");
     this.#itemCount += page.length;
@@ -55,22 +55,22 @@ export class HubTreeBuilder {
       const sorted = [...entries.values()].sort((a, b) => compareCodePoints(orderName(a), orderName(b)));
       directories.set(path, { entries: sorted, skipped: impossible.size });
     }
-    return { directories, itemCount: this.#itemCount, isVeiled: this.#isVeiled };
+    return { directories, itemCount: this.#itemCount, isRedacted: this.#isRedacted };
   }
 
   #addItem(item: unknown): void {
     const { type, path, oid, size, lfs, xetHash } = (item ?? {}) as Readonly<Record<string, unknown>>;
     if (typeof path !== "string" || typeof type !== "string") throw notATree("an entry without path and type");
-    // Git has no empty directories: they come with their files.
+    // Git has no empty directories, so directories are derived from file paths.
     if (type !== "file") return;
     const large = lfs as { readonly oid?: unknown; readonly size?: unknown } | undefined;
     const etag = large?.oid ?? oid;
     const sizeBytes = Number(large?.size ?? size);
-    if (typeof xetHash === "string" && xetHash.includes("*")) this.#isVeiled = true;
+    if (typeof xetHash === "string" && xetHash.includes("*")) this.#isRedacted = true;
     if (typeof etag === "string" && /^\*+$/.test(etag)) {
       throw new HeadpondError(
         "denied",
-        "the Hub does not tell the contents of a gated repository without access to it",
+        "the Hub hides the file hashes of a gated repository: use a token that has access to it",
       );
     }
     const isLarge = large !== undefined;
@@ -84,7 +84,7 @@ export class HubTreeBuilder {
     else directory.entries.set(name, { kind: "file", name, sizeBytes, etag, isLarge });
   }
 
-  /** Made with all above it; undefined: one of the names is impossible, and counted. */
+  /** Creates the directory and its parents. Counts an invalid name and returns undefined for it. */
   #directory(names: readonly string[]): Growing | undefined {
     const path = names.join("/");
     const known = this.#directories.get(path);
@@ -103,7 +103,6 @@ export class HubTreeBuilder {
   }
 }
 
-/** The entry at `path`; undefined: none. */
 export function treeEntryAt({ directories }: HubTree, path: string): TreeEntry | undefined {
   const slash = path.lastIndexOf("/");
   const name = path.slice(slash + 1);
@@ -115,7 +114,7 @@ export function treeEntryAt({ directories }: HubTree, path: string): TreeEntry |
   return undefined;
 }
 
-/** Entries behind `after`, the order name of one (undefined: from the first on), and that of the last if there are more. */
+/** The page after the order name `after` (or the first page), and a continuation if more entries follow. */
 export function treePage(
   entries: readonly TreeEntry[],
   after: string | undefined,
@@ -140,11 +139,11 @@ function firstFrom(entries: readonly TreeEntry[], order: string): number {
   return low;
 }
 
-/** As `entryOrderKey`, within one directory. */
+/** Like `entryOrderKey`, within one directory. */
 function orderName({ kind, name }: TreeEntry): string {
   return kind === "file" ? name : `${name}/`;
 }
 
 function notATree(what: string): HeadpondError {
-  return new HeadpondError("under-store", `the Hub's list of files is none: ${what}`, { retryable: false });
+  return new HeadpondError("under-store", `the Hub's file listing is malformed: ${what}`, { retryable: false });
 }

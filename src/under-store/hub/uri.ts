@@ -1,33 +1,32 @@
 /**
- * Names of the Hugging Face Hub: repositories in URIs, and as caches of its clients name their directories.
- *
- * `hf://` is the whole Hub, `hf://[datasets/|spaces/]org/name[@revision]` one repository ("HF URIs" in the documentation of huggingface_hub).
- * Paths in a repository and names without an organisation, which that has, too, name no mount.
+ * Parses Hub URIs and the directory names of Hub client caches. `hf://` is the whole Hub, and
+ * `hf://[datasets/|spaces/]org/name[@revision]` one repository ("HF URIs" in the huggingface_hub documentation). Paths
+ * inside a repository and names without an organisation are valid there, but cannot be mounted.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 
 export type RepositoryKind = "model" | "dataset" | "space";
-/** `name`: `org/name`, or `gpt2`, as the oldest ones are still called by their users. */
+/** `name` is `org/name`, or a legacy name such as `gpt2`. */
 export type HubRepository = { readonly kind: RepositoryKind; readonly name: string };
 
 export type HubUri = {
-  /** Undefined: all that the Hub has. */
+  /** Undefined for the whole Hub. */
   readonly repository: HubRepository | undefined;
-  /** `main`, `refs/pr/1`, a commit; the store itself shows all revisions, whatever is named here. */
+  /** `main`, `refs/pr/1` or a commit. The store itself exposes all revisions regardless. */
   readonly revision: string | undefined;
 };
 
 const kinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
-/** The Hub allows no `--` and no `..` in names, so that directories can be named after them. */
+/** The Hub forbids `--` and `..` in names, which makes the directory names unambiguous. */
 const namePart = /^(?!.*(?:--|\.\.))[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,94}[A-Za-z0-9_])?$/;
 const specialRevision = /^refs\/(?:pr\/\d+|convert\/[A-Za-z0-9_-]+)(?=\/|$)/;
 const revisionLengthMax = 200;
 
-/** Full names of commits, with SHA-1 or SHA-256. */
+/** A full commit id, SHA-1 or SHA-256. */
 export const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
 
-/** Throws `invalid`, without repeating what may be a secret. */
+/** Throws `invalid` without quoting the URI, which may contain a secret. */
 export function parseHubUri(uri: string): HubUri {
   const text = uri.replace(/^hf:\/\//i, "");
   if (text === "") return { repository: undefined, revision: undefined };
@@ -74,13 +73,13 @@ function parseRevision(text: string): string {
 
 function decodeRevision(text: string): string {
   const revision = URL.canParse(`http://h/${text}`) ? safeDecode(text) : "";
-  // Names of Git have no spaces, control characters or any of ~^:?*[\ (git-check-ref-format).
+  // Git ref names contain no spaces, control characters or any of ~^:?*[\ (git-check-ref-format).
   const isName =
     revision !== "" &&
     revision.length <= revisionLengthMax &&
     !/[\s\p{Cc}~^:?*[\\@#]|\.\.|^\/|\/$|\/\//u.test(revision);
   if (isName) return revision;
-  throw new HeadpondError("invalid", "what follows the @ is no revision of the Hub: write a branch, a tag or a commit");
+  throw new HeadpondError("invalid", "the text after @ is not a valid Hub revision: write a branch, a tag or a commit");
 }
 
 function safeDecode(text: string): string {
@@ -92,11 +91,11 @@ function safeDecode(text: string): string {
 }
 
 function notARepository(): HeadpondError {
-  const cure = "write hf://organisation/name, hf://datasets/organisation/name, or hf:// for all of them";
-  return new HeadpondError("invalid", `not a repository of the Hub: ${cure} (a token belongs into option token)`);
+  const remedy = "write hf://organisation/name, hf://datasets/organisation/name, or hf:// for all of them";
+  return new HeadpondError("invalid", `not a repository of the Hub: ${remedy} (a token belongs into option token)`);
 }
 
-/** Of `models--org--name`. Undefined: no repository can have this directory. */
+/** Parses `models--org--name`. Undefined if it is not a valid repository directory. */
 export function repositoryOfDirectory(directory: string): HubRepository | undefined {
   const [plural, ...parts] = directory.split("--");
   const kind = kinds.find((each) => plural === `${each}s`);
@@ -111,7 +110,7 @@ export function apiPath({ kind, name }: HubRepository): string {
   return `/api/${kind}s/${name}`;
 }
 
-/** `/datasets/org/name/resolve/COMMIT`; a revision is one part of it, whatever it is called. */
+/** `/datasets/org/name/resolve/COMMIT`. The revision is encoded as a single path segment. */
 export function resolvePath({ kind, name }: HubRepository, revision: string): string {
   return `${kind === "model" ? "" : `/${kind}s`}/${name}/resolve/${encodeURIComponent(revision)}`;
 }

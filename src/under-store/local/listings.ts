@@ -1,22 +1,23 @@
 /**
- * Directories in pages. The operating system gives all names of a directory at once and in no order, so they are read
- * and sorted once, kept while somebody turns the pages, and read again if they were dropped meanwhile: a page is defined
- * by the name that it follows, not by a position. Memory: about 100 bytes a name, for few directories at once.
+ * Paginates local directories. The operating system returns all names at once and unordered, so they are sorted once
+ * and cached until the last page is read. A continuation is a name, not a position, so it survives eviction from that
+ * cache. Memory: about 100 bytes per name, for a few directories at a time.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { compareCodePoints, isValidName } from "../under-store.ts";
 
-/** A directory with more names is refused: they would not fit into memory beside everything else. */
+/** Larger directories are refused to bound memory. */
 const namesMax = 4_000_000;
-/** Directories whose names are kept at once. */
-const listingsKeptMax = 4;
+/** Directories whose names are cached at a time. */
+const listingsCachedMax = 4;
 
 type Listing = {
-  /** By `orderKey`; a directory that sorts apart from its name ends with a slash. */
+  /** Sorted. A directory name has a trailing slash if that affects its position. */
   readonly orderKeys: readonly string[];
-  /** Names that cannot be expressed, counted on the first page. */
+  /** Count of names that are invalid in the namespace; reported on the first page. */
   readonly unreadable: number;
 };
 
@@ -24,34 +25,28 @@ export type NamePage = { readonly names: readonly string[]; readonly next?: stri
 
 export class LocalListings {
   readonly #disk: Disk;
-  /** By path; the first was used longest ago. */
-  readonly #kept = new Map<string, Listing>();
+  /** By path. */
+  readonly #cache = new BoundedMap<string, Listing>({ entriesMax: listingsCachedMax });
 
   constructor(disk: Disk) {
     this.#disk = disk;
   }
 
   clear(): void {
-    this.#kept.clear();
+    this.#cache.clear();
   }
 
-  /** `continuation` is the order key of the last name on the page before. */
+  /** `continuation` is the order key of the last name on the previous page. */
   async page(directory: string, continuation: string | undefined, limit: number): Promise<NamePage> {
-    const kept = continuation === undefined ? undefined : this.#kept.get(directory);
-    const listing = kept ?? (await this.#read(directory));
-    this.#kept.delete(directory);
+    const cached = continuation === undefined ? undefined : this.#cache.get(directory);
+    const listing = cached ?? (await this.#read(directory));
+    this.#cache.delete(directory);
     const { orderKeys } = listing;
     const start = continuation === undefined ? 0 : positionAfter(orderKeys, continuation);
     const end = start + limit;
     const page = orderKeys.slice(start, end);
     const next = end < orderKeys.length ? page.at(-1) : undefined;
-    if (next !== undefined) {
-      this.#kept.set(directory, listing);
-      for (const oldest of this.#kept.keys()) {
-        if (this.#kept.size <= listingsKeptMax) break;
-        this.#kept.delete(oldest);
-      }
-    }
+    if (next !== undefined) this.#cache.set(directory, listing);
     return {
       names: page.map((key) => (key.endsWith("/") ? key.slice(0, -1) : key)),
       unreadable: continuation === undefined ? listing.unreadable : 0,
@@ -74,8 +69,8 @@ export class LocalListings {
   }
 
   /**
-   * Directories sort as if their names ended with a slash. That matters only for a name that is followed by itself plus
-   * a character below the slash (`a`, `a-b`): only those are looked at.
+   * Directories sort as if their names ended with a slash. That matters only for a name followed by itself plus a
+   * character below the slash (`a`, `a-b`), so only those names need a `stat`.
    */
   async #orderKeys(directory: string, names: string[]): Promise<readonly string[]> {
     let changed = false;
@@ -93,12 +88,12 @@ export class LocalListings {
   }
 }
 
-/** Left by a write that is under way, or that died. */
+/** Matches the temporary file of a running or crashed write. */
 export function isTemporaryName(name: string): boolean {
   return name.startsWith(".headpond-") && name.endsWith(".tmp");
 }
 
-/** How many keys are not behind `key`. */
+/** Index of the first key greater than `key`. */
 function positionAfter(orderKeys: readonly string[], key: string): number {
   let low = 0;
   let high = orderKeys.length;

@@ -1,12 +1,12 @@
 /**
- * A directory as an under store: a local disk, or anything the operating system mounts (NFS, Lustre, ...), as long as
- * master and workers see the same files under the same path.
+ * A directory as an under store: a local disk or any mounted file system (NFS, Lustre, ...) that masters and workers
+ * see under the same path.
  *
- * The identity of a content is inode, size and time of modification (microseconds); it is checked before and after
- * every range that is read, so a file that changes meanwhile is noticed (as far as the file system's clock ticks: two
- * changes of equal size within one tick look alike). Writes go to a temporary file, are flushed, and take their name in
- * one step. Links are followed inside the mount only, unless the option `links=all` says otherwise: that guards against
- * mistakes and surprises, not against somebody who may write into the directory and races with us.
+ * The etag is inode, size and mtime in microseconds. It is checked before and after each range read, which detects
+ * concurrent changes, except two of equal size within one tick of the file system's clock. Writes go to a temporary
+ * file, are flushed, and get their name atomically. Symbolic links are followed only inside the mount unless
+ * `links=all` is set. That check prevents mistakes; it does not stop a user with write access to the directory who
+ * races with it.
  */
 
 import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -44,12 +44,12 @@ export type LocalUnderStoreDependencies = {
 };
 
 const readChunkBytes = MiB;
-/** What is read from its beginning and no longer than this is mostly a whole small file. */
+/** A read from offset 0 of at most this length is usually a whole small file. */
 const smallReadBytes = 64 * KiB;
-/** Buffers kept for later reads; more may be in use at once. */
+/** Idle buffers retained for reuse; more may be in use at once. */
 const spareBuffersMax = 8;
 const listPageMax = 1000;
-/** Files looked at at once while a page is made. */
+/** Concurrent `stat` calls per listing page. */
 const statsActiveMax = 32;
 
 export class LocalUnderStore implements UnderStore {
@@ -66,9 +66,9 @@ export class LocalUnderStore implements UnderStore {
   readonly #random: Random;
   readonly #logger: Logger;
   readonly #links: "inside" | "all";
-  /** With every link resolved. */
+  /** With all symbolic links resolved. */
   readonly #root: string;
-  /** If the root becomes another directory, a file system went away below us: that is no reason to forget its files. */
+  /** Detects an unmounted file system, which must not be mistaken for the deletion of its files. */
   readonly #rootInode: number;
   readonly #listings: LocalListings;
   readonly #spareBuffers: Uint8Array[] = [];
@@ -85,7 +85,7 @@ export class LocalUnderStore implements UnderStore {
     this.#listings = new LocalListings(dependencies.disk);
   }
 
-  /** Throws `not-found` and `not-a-directory` for a root that cannot be one. */
+  /** Throws `not-found` or `not-a-directory` for an unusable root. */
   static async open(dependencies: LocalUnderStoreDependencies): Promise<LocalUnderStore> {
     const { root, disk } = dependencies;
     try {
@@ -114,7 +114,7 @@ export class LocalUnderStore implements UnderStore {
       for (let at = 0; at < names.length; at += statsActiveMax) {
         throwIfCancelled(options.signal);
         const found = await Promise.all(
-          names.slice(at, at + statsActiveMax).map((name) => this.#look(directory, directoryKey, name)),
+          names.slice(at, at + statsActiveMax).map((name) => this.#statEntry(directory, directoryKey, name)),
         );
         for (const entry of found) {
           if (entry === "skipped") skipped++;
@@ -152,7 +152,7 @@ export class LocalUnderStore implements UnderStore {
     const buffer = this.#spareBuffers.pop() ?? Buffer.allocUnsafeSlow(readChunkBytes);
     try {
       const path = await this.#resolve(key);
-      // Opening a pipe would wait for its writer.
+      // Opening a FIFO would block until it has a writer.
       checkKind(key, await this.#disk.stat(path));
       file = await this.#disk.open(path, "read");
       const { sizeBytes } = await checkUnchanged(file, key, etag);
@@ -194,7 +194,7 @@ export class LocalUnderStore implements UnderStore {
     });
   }
 
-  /** The same in one step of another thread: of a small file the calls cost more than the bytes. */
+  /** Reads in a single call to another thread: for a small file the system calls cost more than the bytes. */
   async #readSmall(
     key: string,
     length: number,
@@ -219,7 +219,7 @@ export class LocalUnderStore implements UnderStore {
     return (await this.#smallReader?.(paths, smallReadBytes)) ?? [];
   }
 
-  /** The first `length` bytes, if they are of this content. */
+  /** Returns the first `length` bytes if the file matched `etag` before and after the read. */
   #checkSmall(key: string, length: number, etag: string, read: SmallRead | Error | undefined): Uint8Array {
     if (read === undefined) throw new HeadpondError("internal", "this disk has no reader");
     if (read instanceof Error) throw read;
@@ -241,7 +241,7 @@ export class LocalUnderStore implements UnderStore {
     try {
       const directory = await this.#resolveParent(key, true);
       const path = `${directory}/${lastName(key)}`;
-      // What rename would refuse is refused before the body is read.
+      // Fail before reading the body if the final rename would fail.
       const kind = await this.#kindOf(path);
       if (kind === "directory") throw new HeadpondError("is-a-directory", `${key} is a directory`);
       if (ifAbsent && kind !== "absent") throw new HeadpondError("already-exists", `${key} already exists`);
@@ -340,8 +340,8 @@ export class LocalUnderStore implements UnderStore {
     this.#spareBuffers.length = 0;
   }
 
-  /** One name of a listing. What leaves the mount, loops, or is neither file nor directory is skipped, and said in the log. */
-  async #look(directory: string, directoryKey: string, name: string): Promise<ListEntry | "skipped" | "gone"> {
+  /** Stats one name of a listing. Skips and logs links that leave the mount or loop, and special files. */
+  async #statEntry(directory: string, directoryKey: string, name: string): Promise<ListEntry | "skipped" | "gone"> {
     const key = directoryKey === "" ? name : `${directoryKey}/${name}`;
     try {
       let path = `${directory}/${name}`;
@@ -363,7 +363,7 @@ export class LocalUnderStore implements UnderStore {
       return stat.kind === "directory" ? { kind: "directory", key } : { kind: "file", info: infoOf(key, stat) };
     } catch (error) {
       if (!isAbsence(error) && errnoOf(error) !== "ELOOP") throw error;
-      // Removed since the names were read, a dangling link, or bytes that are not UTF-8 and so have no name for us.
+      // The name was removed since the listing, is a dangling link, or is not valid UTF-8.
       if (errnoOf(error) === "ENOENT" && !name.includes("\ufffd")) return "gone";
       this.#logger.warn("under store: skipped a name", {
         uri: this.uri,
@@ -374,7 +374,7 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
-  /** The real path of something that exists. */
+  /** The real path of an existing key. */
   async #resolve(key: string): Promise<string> {
     const path = await this.#disk.realPath(key === "" ? this.#root : `${this.#root}/${key}`);
     this.#checkAllowed(key, path);
@@ -386,7 +386,7 @@ export class LocalUnderStore implements UnderStore {
     throw new HeadpondError("denied", `${key} is a link that leaves the mount: mount with links=all to follow it`);
   }
 
-  /** The real path of the directory that holds `key`, made if `create`. */
+  /** The real path of the parent directory of `key`, which is created if `create` is set. */
   async #resolveParent(key: string, create: boolean): Promise<string> {
     let directory = this.#root;
     for (const name of key.split("/").slice(0, -1)) {

@@ -1,14 +1,15 @@
 /**
- * Tokens by which a cloud's store lets requests in. The cloud's own library finds, keeps and renews them; one that the store refuses all the same is
- * looked up anew, where it may have been replaced meanwhile: a file, the account of the machine.
+ * Access tokens for cloud object stores. The provider's library finds, caches and refreshes them. If the store still
+ * rejects a token, credentials are loaded again from their source (a file, the machine's identity), which may have been
+ * rotated.
  */
 
 import type { Clock } from "../../io/clock.ts";
 
-/** Gives a token that is good for a while; the same one as long as it can. */
+/** Returns a valid token, the same one until it nears expiry. */
 export type TokenSource = () => Promise<string>;
 
-/** Whoever is refused with new tokens, too, has no rights, and must not make the store's requests many. */
+/** Minimum time between reloads, so that missing permissions do not multiply requests. */
 const renewalGapMs = 60_000;
 
 export class AccessTokens {
@@ -18,7 +19,7 @@ export class AccessTokens {
   #latest: string | undefined;
   #renewedMs = Number.NEGATIVE_INFINITY;
 
-  /** `open`: looks for credentials from the beginning; throws `denied` or what may be temporary. */
+  /** `open` loads credentials from scratch. It throws `denied` or a transient error. */
   constructor({ clock, open }: { readonly clock: Clock; readonly open: () => Promise<TokenSource> }) {
     this.#clock = clock;
     this.#open = open;
@@ -36,7 +37,7 @@ export class AccessTokens {
     }
   }
 
-  /** The store has refused `token`. Returns whether there may be a better one. */
+  /** Reports that the store rejected `token`. Returns whether a retry may get a different one. */
   renew(token: string): boolean {
     if (token !== this.#latest) return true;
     const nowMs = this.#clock.monotonicMs();

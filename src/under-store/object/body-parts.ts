@@ -1,6 +1,6 @@
-/** A body in parts of one size, for stores that take large objects piece by piece. Memory: one part, and what the reader keeps. */
+/** Splits a body into equal parts for multipart uploads. Memory: one part, plus those that the consumer holds. */
 
-/** The body in parts of exactly `partSizeBytes`, the last one shorter; nothing for an empty body. */
+/** Yields parts of exactly `partSizeBytes`; the last may be shorter. Yields nothing for an empty body. */
 export async function* inParts(
   chunks: AsyncGenerator<Uint8Array>,
   partSizeBytes: number,
@@ -19,14 +19,14 @@ export async function* inParts(
       gatheredBytes = 0;
     }
     if (rest.length === 0) continue;
-    // Copied: the source may use its buffer again.
+    // Copy, because the source may reuse its buffer.
     gathered.push(Uint8Array.from(rest));
     gatheredBytes += rest.length;
   }
   if (gatheredBytes > 0) yield Buffer.concat(gathered);
 }
 
-/** A small body whole, or all parts of a larger one. */
+/** Returns a body of at most one part as a whole, and a longer one as parts. */
 export async function smallOrParts(
   parts: AsyncGenerator<Uint8Array>,
 ): Promise<{ readonly whole: Uint8Array } | { readonly parts: AsyncGenerator<Uint8Array> }> {
@@ -37,8 +37,8 @@ export async function smallOrParts(
 }
 
 /**
- * Sends pieces, numbered from 1, `activeMax` at once. Resolves with what came of them, in their order. The first that fails ends it now, not after the body; nothing is
- * under way any more then.
+ * Sends pieces, numbered from 1, up to `activeMax` at a time, and returns their results in order. The first failure
+ * stops it without reading the rest of the body. No send is still running when it rejects.
  */
 export async function sendPieces<Piece, Sent>(
   pieces: AsyncIterable<Piece>,

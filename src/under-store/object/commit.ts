@@ -1,6 +1,7 @@
 /**
- * The request that makes an object appear. If its answer is lost, the object itself tells by the mark of its write whether this one took effect:
- * trying again is safe, and nobody is told that it lost against itself. ETags would not do: two writers may write the same bytes.
+ * Commits an object write. If the response is lost, a unique marker in the object's metadata shows whether this write
+ * took effect. So retries are safe, and an exclusive write never conflicts with its own earlier attempt. ETags cannot
+ * do this, because two writers may write the same bytes.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -12,22 +13,22 @@ export type ObjectCommit<T> = Pick<WriteOptions, "ifAbsent" | "signal"> & {
   readonly gate: RequestGate;
   readonly operation: string;
   readonly key: string;
-  /** Throws `already-exists` when the condition does not hold, whoever's object it is. */
-  readonly send: (attempts: Attempts, turn: number) => Promise<T>;
-  /** What is there now: `undefined` if it is absent or cannot be had. Called within the turn of `send`: must not wait for another. */
+  /** Throws `already-exists` if the precondition fails, whichever write created the object. */
+  readonly send: (attempts: Attempts, attemptNumber: number) => Promise<T>;
+  /** The current object; undefined if absent or unreadable. Runs in the gate slot of `send`: must not take another. */
   readonly find: () => Promise<{ readonly isOurs: boolean; readonly object: T } | undefined>;
 };
 
-/** Throws `already-exists`, and `unknown-outcome` when nobody can tell whether it happened. */
+/** Throws `already-exists`, or `unknown-outcome` if the write may or may not have taken effect. */
 export async function commitObject<T>(commit: ObjectCommit<T>): Promise<T> {
   const { gate, operation, key, ifAbsent = false, signal, send, find } = commit;
   const attempts: Attempts = { mayHaveHappened: false };
   let wasSent = false;
   try {
-    return await gate.run(operation, signal, async (turn) => {
+    return await gate.run(operation, signal, async (attemptNumber) => {
       try {
         wasSent = true;
-        return await send(attempts, turn);
+        return await send(attempts, attemptNumber);
       } catch (error) {
         if (!attempts.mayHaveHappened || signal?.aborted) throw error;
         const isUnclear = isHeadpondError(error, "already-exists", "not-found") || isTemporary(error);
@@ -35,14 +36,16 @@ export async function commitObject<T>(commit: ObjectCommit<T>): Promise<T> {
         if (found?.isOurs) return found.object;
         if (found !== undefined && ifAbsent) throw alreadyExists(key);
         if (isHeadpondError(error, "already-exists")) {
-          throw new HeadpondError("under-store", `${key} was there, and cannot be looked at`, { cause: error });
+          throw new HeadpondError("under-store", `${key} already exists, but its metadata could not be read`, {
+            cause: error,
+          });
         }
         throw error;
       }
     });
   } catch (error) {
     if (signal?.aborted && wasSent) {
-      throw new HeadpondError("cancelled", `writing ${key} was cancelled on its way`, {
+      throw new HeadpondError("cancelled", `writing ${key} was cancelled after the request was sent`, {
         cause: error,
         outcome: "unknown",
       });

@@ -1,6 +1,6 @@
 /**
- * Listings of stores that know only keys, as pages of one directory: what the namespace cannot express is left out and counted, and each name
- * is shown once. Where both `x` and `x/y` exist, the object `x` is seen, and what is below `x/` is not.
+ * Converts flat key listings into pages of one directory. Names that are invalid in the namespace are skipped and
+ * counted, and each name appears once. If both `x` and `x/y` exist, the object `x` hides everything below `x/`.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,22 +10,22 @@ import type { UnderStoreMetrics } from "../metrics.ts";
 import { compareEntries, isValidName, type ListEntry, type ListPage } from "../under-store.ts";
 
 export type ListedKey = {
-  /** The whole key, also what is outside of the mount. */
+  /** The full key, including the mount's prefix. */
   readonly objectKey: string;
   readonly sizeBytes: number;
-  /** Undefined: the store names none. */
+  /** Undefined if the store reports none. */
   readonly etag: string | undefined;
   readonly modifiedMs: number;
   readonly digest?: ContentDigest;
 };
 
 /**
- * Names of files seen, each the beginning of the next and of whatever follows: only they can turn up again as a
- * directory. At most as many as a name has bytes.
+ * File names already listed that can still recur as a directory. Each is a prefix of the next, so there are at most as
+ * many as a name has bytes.
  */
 type CoveredFiles = readonly string[];
 
-/** Where a listing goes on. `from`: in the store's own words, as JSON. */
+/** Position in a listing. `from` is the store's own continuation, and must be JSON-serializable. */
 export type KeyPosition<From> = { readonly from?: From; readonly coveredFiles: CoveredFiles };
 
 export class KeyListing<From> {
@@ -43,19 +43,19 @@ export class KeyListing<From> {
     this.#metrics = metrics;
   }
 
-  /** Takes a continuation apart. Throws `invalid` for one that is not ours. */
+  /** Parses a continuation. Throws `invalid` if `page` did not produce it. */
   resume(continuation: string | undefined): KeyPosition<From> {
     if (continuation === undefined) return { coveredFiles: [] };
     try {
       const [from, ...coveredFiles] = JSON.parse(continuation) as [From, ...string[]];
       if (from && coveredFiles.every((name) => typeof name === "string")) return { from, coveredFiles };
     } catch {
-      // Falls through to the refusal.
+      // Falls through to the error below.
     }
     throw new HeadpondError("invalid", `not a continuation of a listing of ${this.#uri}`);
   }
 
-  /** `prefix`: what all keys begin with; `directories`: whole keys, with a slash at the end; `next`: undefined on the last page. */
+  /** All keys start with `prefix`. `directories` are full keys with a trailing slash. The last page has no `next`. */
   page(
     { directoryKey, prefix }: { readonly directoryKey: string; readonly prefix: string },
     listed: {
@@ -74,21 +74,21 @@ export class KeyListing<From> {
     const childKey = (name: string): string => (directoryKey === "" ? name : `${directoryKey}/${name}`);
     for (const { objectKey, sizeBytes, etag, modifiedMs, digest } of listed.files) {
       const name = objectKey.slice(prefix.length);
-      // The object that stands for the directory itself.
+      // The marker object of the directory itself.
       if (name === "") continue;
       if (!isValidName(name)) {
-        skip(objectKey, "not a possible name");
+        skip(objectKey, "not a valid name");
         continue;
       }
       const key = childKey(name);
-      if (etag === undefined) skip(key, "the store gives neither ETag nor time: changes could not be seen");
+      if (etag === undefined) skip(key, "the store gives neither ETag nor time, so changes cannot be detected");
       else entries.push({ kind: "file", info: { key, sizeBytes, etag, modifiedMs, ...(digest && { digest }) } });
     }
     for (const directory of listed.directories) {
       if (directory === prefix) continue;
       const name = directory.slice(prefix.length, -1);
       if (isValidName(name)) entries.push({ kind: "directory", key: childKey(name) });
-      else skip(directory, "not a possible name");
+      else skip(directory, "not a valid name");
     }
     entries.sort(compareEntries);
     let coveredFiles = coveredBefore;

@@ -1,8 +1,9 @@
 /**
- * An under store over what stores of objects have in common: keys, conditions, copies. Directories are what keys have in common before a slash, or what a
- * marker keeps. What differs is an `ObjectProtocol`: `under-store/s3/s3.ts`, `under-store/google/objects.ts`, `under-store/azure/blobs.ts`.
+ * An under store built on the operations that object stores share: keys, preconditions and copies. A directory is a
+ * common key prefix or a marker object. Each provider implements `ObjectProtocol`: `under-store/s3/s3.ts`,
+ * `under-store/google/objects.ts`, `under-store/azure/blobs.ts`.
  *
- * A directory is renamed object by object: what a crash leaves behind is moved by the next try.
+ * A directory is renamed object by object; after a crash, the retry moves the remainder.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -30,24 +31,24 @@ import { KeyListing, type ListedKey } from "./key-listing.ts";
 
 export type StoredObject = ListedKey & { readonly etag: string };
 
-/** Keys that a directory has, or that lie anywhere below it. */
+/** One page of the keys in a directory, or in its whole subtree. */
 export type ObjectPage = {
   readonly files: readonly ListedKey[];
-  /** With a slash at the end; below a whole tree those that markers keep. The directory itself may be among them. */
+  /** With a trailing slash. In a deep listing, only those with markers. May include the directory itself. */
   readonly directories: readonly string[];
-  /** Where the listing goes on; undefined: this was the last page. */
+  /** The continuation; undefined on the last page. */
   readonly next: string | undefined;
 };
 
 export type ObjectListOptions = {
   readonly limit: number;
-  /** With all that lies deeper. */
+  /** List the whole subtree. */
   readonly isDeep: boolean;
   readonly from: string | undefined;
   readonly signal: AbortSignal | undefined;
 };
 
-export type RangeAnswer = {
+export type RangeResponse = {
   readonly response: HttpClientResponse;
   readonly refused: (answer: {
     readonly status: number;
@@ -56,33 +57,33 @@ export type RangeAnswer = {
   }) => HeadpondError;
 };
 
-/** How a store is asked. Keys are whole, those of directories end with a slash. */
+/** The provider-specific requests. Keys are full object keys; directory keys end with a slash. */
 export interface ObjectProtocol {
   readonly listPageMax: number;
   readonly digestsByHead: boolean;
-  /** In the order of keys. */
+  /** In key order. */
   list(prefix: string, options: ObjectListOptions): Promise<ObjectPage>;
   head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | "directory" | undefined>;
-  /** Whether a content of this store may be called so. */
+  /** Whether `etag` has the form that this store uses. */
   isEtag(etag: string): boolean;
-  /** Only of the content `etag`. `range`: a header's value. */
-  get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer>;
+  /** Conditional on `etag`. `range` is the value of the Range header. */
+  get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse>;
   etagOf(headers: HttpHeaders, totalBytes: number | undefined): string | undefined;
   isStoredSo(headers: HttpHeaders): boolean;
   write(objectKey: string, options: WriteOptions): Promise<StoredObject>;
-  /** Of exactly this content, replacing what is there. */
+  /** Copies exactly this version of the source, replacing the target. */
   copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void>;
-  /** Absent: no error. */
+  /** Succeeds if the object is absent. */
   remove(objectKey: string, signal: AbortSignal | undefined): Promise<void>;
   makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void>;
-  /** Its marker. Absent: no error. Returns false where something lies below it that the store must lose first. */
+  /** Removes the marker, if any. Returns false if the store refuses because the directory is not empty. */
   removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean>;
   close(): Promise<void>;
 }
 
 export type ObjectUnderStoreDependencies = {
   readonly uri: string;
-  /** Of the mount inside the bucket, without slashes around it; `""`: the whole bucket. */
+  /** The mount's key prefix without surrounding slashes; `""` for the whole bucket. */
   readonly prefix: string;
   readonly protocol: ObjectProtocol;
   /** Closed with the store. */
@@ -92,7 +93,7 @@ export type ObjectUnderStoreDependencies = {
   readonly metrics: UnderStoreMetrics;
 };
 
-/** Objects moved at once while a directory is renamed. */
+/** Concurrent object moves during a directory rename. */
 const movesActiveMax = 16;
 
 export class ObjectUnderStore implements UnderStore {
@@ -139,7 +140,7 @@ export class ObjectUnderStore implements UnderStore {
       if (found === "directory") return { kind: "directory", key };
       if (found !== undefined) return { kind: "file", info: infoOf(key, found) };
     }
-    // The mount itself is always there; that the bucket is has to be seen.
+    // The mount root always exists, but the listing verifies that the bucket does.
     const hasNames = await this.#hasNames(this.#directory(key), signal);
     return key === "" || hasNames ? { kind: "directory", key } : undefined;
   }
@@ -211,7 +212,7 @@ export class ObjectUnderStore implements UnderStore {
       if (position <= found.sizeBytes) return;
       throw new HeadpondError("invalid", `${name} has ${found.sizeBytes} bytes, not ${position}`);
     }
-    let answer: RangeAnswer | undefined;
+    let answer: RangeResponse | undefined;
     await readRange(options, {
       gate: this.#gate,
       name,
@@ -221,7 +222,7 @@ export class ObjectUnderStore implements UnderStore {
       },
       etagOf: (headers, totalBytes) => this.#protocol.etagOf(headers, totalBytes),
       isStoredSo: (headers) => this.#protocol.isStoredSo(headers),
-      error: (status, headers, body) => (answer as RangeAnswer).refused({ status, headers, body }),
+      error: (status, headers, body) => (answer as RangeResponse).refused({ status, headers, body }),
       count: (bytes) => this.#metrics.readBytes(bytes, { store: this.uri }),
     });
   }
@@ -256,13 +257,13 @@ export class ObjectUnderStore implements UnderStore {
         await Promise.all(batch.map((file) => this.#move(file, targetOf(file.objectKey), signal)));
       }
       let movedCount = files.length;
-      // From the deepest up: some stores keep a directory as long as there is something in it.
+      // Deepest first: some stores refuse to remove a directory that is not empty.
       for (const directory of directories.toReversed()) {
         await this.#protocol.makeDirectory(targetOf(directory), signal);
         if (await this.#protocol.removeDirectory(directory, signal)) movedCount++;
       }
       if (movedCount === 0 && next === undefined) break;
-      // What was moved is gone: the next listing begins at the beginning, unless this one found nothing to move.
+      // Moved keys are gone, so list from the start again, unless this page had nothing to move.
       at = movedCount === 0 ? next : undefined;
     }
     if (!wasThere) throw new HeadpondError("not-found", `${from} is not in ${this.uri}`);
@@ -278,7 +279,7 @@ export class ObjectUnderStore implements UnderStore {
     return this.#prefix === "" ? key : key === "" ? this.#prefix : `${this.#prefix}/${key}`;
   }
 
-  /** What the keys of a directory's children begin with. */
+  /** The key prefix of a directory's children. */
   #directory(key: string): string {
     const objectKey = this.#objectKey(key);
     return objectKey === "" ? "" : `${objectKey}/`;
@@ -286,7 +287,8 @@ export class ObjectUnderStore implements UnderStore {
 }
 
 /**
- * A page of what a store lists that knows only keys: an empty object whose key ends with a slash keeps a directory. `prefixes`: what deeper keys have in common.
+ * Builds a page from a flat listing. An empty object whose key ends with a slash is a directory marker. `prefixes` are
+ * the common prefixes of deeper keys.
  */
 export function pageOfKeys(
   keys: readonly ListedKey[],

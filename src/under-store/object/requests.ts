@@ -1,6 +1,7 @@
 /**
- * Requests to a store of objects by its own protocol, through our HTTP client: each is let in anew, watched by the gate of its place, and its refusal
- * becomes an error of ours. An answer that was lost says nothing: `Attempts` remember whether a change may have happened all the same.
+ * Sends object store requests through the HTTP client. Each attempt is authenticated separately and admitted by the
+ * store's `RequestGate`, and error responses become `HeadpondError`s. `Attempts` records whether a write whose response
+ * was lost may have taken effect.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -10,86 +11,86 @@ import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { requested } from "../requests/range-reader.ts";
 
-/** Several attempts at one change. */
+/** State shared by all attempts at one write. */
 export type Attempts = {
-  /** It may have taken effect, though no answer says so. */
+  /** An attempt may have taken effect although no response confirmed it. */
   mayHaveHappened: boolean;
 };
 
 export type ObjectRequest = Pick<HttpClientRequest, "method" | "url" | "headers" | "body">;
-export type ObjectAnswer = Pick<HttpClientResponse, "status" | "headers"> & { readonly body: string };
+export type ObjectResponse = Pick<HttpClientResponse, "status" | "headers"> & { readonly body: string };
 
 export type ObjectRequestsDependencies = {
   readonly gate: RequestGate;
   /** Closed with the store. */
   readonly http: HttpClient;
   readonly requestTimeoutMs: number;
-  /** Adds what lets the request in. */
-  readonly letIn: (request: ObjectRequest) => Promise<ObjectRequest>;
-  /** `sent`: as it was let in. */
-  readonly error: (answer: ObjectAnswer, key: string, sent: ObjectRequest) => HeadpondError;
+  /** Adds credentials or a signature. */
+  readonly authenticate: (request: ObjectRequest) => Promise<ObjectRequest>;
+  /** `sent` is the authenticated request. */
+  readonly error: (answer: ObjectResponse, key: string, sent: ObjectRequest) => HeadpondError;
 };
 
-/** Of a page of a listing. */
-const answerBytesMax = 32 * MiB;
+/** Large enough for a listing page. */
+const responseBytesMax = 32 * MiB;
 
 export class ObjectRequests {
   readonly gate: RequestGate;
   readonly #http: HttpClient;
   readonly #requestTimeoutMs: number;
-  readonly #letIn: ObjectRequestsDependencies["letIn"];
+  readonly #authenticate: ObjectRequestsDependencies["authenticate"];
   readonly #error: ObjectRequestsDependencies["error"];
 
-  constructor({ gate, http, requestTimeoutMs, letIn, error }: ObjectRequestsDependencies) {
+  constructor({ gate, http, requestTimeoutMs, authenticate, error }: ObjectRequestsDependencies) {
     this.gate = gate;
     this.#http = http;
     this.#requestTimeoutMs = requestTimeoutMs;
-    this.#letIn = letIn;
+    this.#authenticate = authenticate;
     this.#error = error;
   }
 
-  /** One request until it is answered with one of `statuses`. */
+  /** Sends a request, with retries, until the response has one of `statuses`. */
   call(
     operation: string,
     key: string,
     request: () => ObjectRequest,
     signal: AbortSignal | undefined,
     statuses: readonly number[] = [200],
-  ): Promise<ObjectAnswer> {
+  ): Promise<ObjectResponse> {
     return this.gate.run(operation, signal, () => this.once(key, request(), signal, statuses));
   }
 
-  /** One attempt, within a turn of the gate. */
+  /** One attempt. The caller holds a slot of the gate. */
   async once(
     key: string,
     request: ObjectRequest,
     signal: AbortSignal | undefined,
     statuses: readonly number[],
     attempts?: Attempts,
-  ): Promise<ObjectAnswer> {
-    const sent = await this.#letIn(request);
-    let answer: ObjectAnswer;
+  ): Promise<ObjectResponse> {
+    const sent = await this.#authenticate(request);
+    let answer: ObjectResponse;
     try {
       const response = await this.#send(sent, signal);
       const { status, headers } = response;
-      answer = { status, headers, body: await response.text(answerBytesMax) };
+      answer = { status, headers, body: await response.text(responseBytesMax) };
     } catch (error) {
       if (attempts !== undefined && !neverSent(error)) attempts.mayHaveHappened = true;
       return await requested(() => Promise.reject(error as Error));
     }
     if (statuses.includes(answer.status)) return answer;
-    // It may come from between us and the store, after that has done it.
+    // A proxy may return this status after the store has applied the write.
     if (attempts !== undefined && (answer.status >= 500 || answer.status === 408)) attempts.mayHaveHappened = true;
     throw this.#error(answer, key, sent);
   }
 
-  /** For bulk reads: the head of the answer, whatever its status. `refused` gives the error for it. */
+  /** For bulk reads: resolves once the headers arrive, with any status. `refused` converts an error response. */
   async get(
     key: string,
     request: ObjectRequest,
     signal: AbortSignal | undefined,
-  ): Promise<{ readonly response: HttpClientResponse; readonly refused: (answer: ObjectAnswer) => HeadpondError }> {
-    const sent = await this.#letIn(request);
+  ): Promise<{ readonly response: HttpClientResponse; readonly refused: (answer: ObjectResponse) => HeadpondError }> {
+    const sent = await this.#authenticate(request);
     return { response: await this.#send(sent, signal), refused: (answer) => this.#error(answer, key, sent) };
   }
 

@@ -1,8 +1,9 @@
 /**
- * The manners of a client towards one store: how many requests run at once, how it backs off, how often it tries again.
- * A store that throttles halves the number of requests (every success gives a little back) and pauses all of them
- * for as long as it asked; faults of the network are tried again after an exponential wait with full jitter. What is
- * left out: retries that span minutes, which belong to whoever called.
+ * Concurrency limit, backoff and retries for the requests to one store.
+ *
+ * A throttling response halves the allowed concurrency (each success restores a little) and pauses all requests for the
+ * time that the store asks. Network errors are retried with exponential backoff and full jitter. Retries over minutes
+ * are left to the caller.
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -11,10 +12,10 @@ import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import type { ReadBudget } from "../under-store.ts";
 import { OpenResponses } from "./open-responses.ts";
-import { RequestQueue, type TurnLimits } from "./queue.ts";
+import { type QueueLimits, RequestQueue } from "./queue.ts";
 
-export type RequestLimits = TurnLimits & {
-  /** Tries of one request, the first included. */
+export type RequestLimits = QueueLimits & {
+  /** Attempts per request, including the first. */
   readonly attemptsMax: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
@@ -33,62 +34,61 @@ export type RequestGateDependencies = {
   readonly clock: Clock;
   readonly random: Random;
   readonly metrics: UnderStoreMetrics;
-  /** Label of the metrics and name in messages: the URI of the store. */
+  /** The store's URI, for metric labels and messages. */
   readonly store: string;
   readonly limits?: Partial<RequestLimits>;
-  /** What throttles all who ask it together, e.g. a bucket: gates of one place and clock share their turns. Absent: nobody else asks. */
+  /** The scope of throttling, such as a bucket. Gates with the same scope and clock share one queue. */
   readonly place?: string;
 };
 
 export class RequestGate {
-  /** Answers of this store that have more than was asked for so far. */
-  readonly answers: OpenResponses;
+  /** Responses that are held open for the next sequential read. */
+  readonly openResponses: OpenResponses;
   readonly #random: Random;
   readonly #metrics: UnderStoreMetrics;
   readonly #store: string;
   readonly #limits: RequestLimits;
-  readonly #turns: RequestQueue;
+  readonly #queue: RequestQueue;
 
   constructor({ clock, random, metrics, store, limits, place }: RequestGateDependencies) {
     this.#random = random;
     this.#metrics = metrics;
     this.#store = store;
-    this.answers = new OpenResponses(clock);
+    this.openResponses = new OpenResponses(clock);
     this.#limits = { ...requestLimitsDefault, ...limits };
-    this.#turns = RequestQueue.of(clock, place);
-    this.#turns.join(this, this.#limits);
+    this.#queue = RequestQueue.of(clock, place);
+    this.#queue.join(this, this.#limits);
   }
 
-  /** For tests and for people: how many requests may run at once now. */
+  /** The current concurrency limit. */
   get allowance(): number {
-    return this.#turns.allowance;
+    return this.#queue.allowance;
   }
 
-  /** Its limits no longer hold for those who share its turns. */
+  /** Also removes this gate's limits from the shared queue. */
   close(): void {
-    this.answers.close();
-    this.#turns.part(this);
+    this.openResponses.close();
+    this.#queue.part(this);
   }
 
   /**
-   * Runs `attempt` until it succeeds, fails for good, or has been tried `attemptsMax` times. An attempt that may be tried
-   * again throws a retryable `under-store`, `timeout` or `overloaded` (with `details.retryAfterMs` when the store said how long), or a `denied`
-   * that it calls retryable.
-   * `budget`: is asked before each attempt, and told when the store throttles.
+   * Runs `attempt` until it succeeds, fails permanently or has run `attemptsMax` times. Retries `under-store`,
+   * `timeout`, `overloaded` and `denied` errors that are marked retryable, and honours `details.retryAfterMs`. `budget`
+   * is awaited before each attempt and notified of throttling.
    */
   async run<T>(
     operation: string,
     signal: AbortSignal | undefined,
-    attempt: (turn: number) => Promise<T>,
+    attempt: (attemptNumber: number) => Promise<T>,
     budget?: ReadBudget,
   ): Promise<T> {
-    for (let turn = 1; ; turn++) {
-      await this.#turns.enter(this.#store, signal);
+    for (let attemptNumber = 1; ; attemptNumber++) {
+      await this.#queue.enter(this.#store, signal);
       let failure: HeadpondError;
       try {
         await budget?.beforeRequest(signal);
-        const result = await attempt(turn);
-        this.#turns.succeeded();
+        const result = await attempt(attemptNumber);
+        this.#queue.succeeded();
         this.#metrics.request({ store: this.#store, operation, outcome: "ok" });
         return result;
       } catch (error) {
@@ -99,33 +99,33 @@ export class RequestGate {
         if (!isTemporary || error.outcome === "unknown") throw error;
         failure = error;
       } finally {
-        this.#turns.leave();
+        this.#queue.leave();
       }
-      await this.#backOff(failure, turn, signal, budget);
+      await this.#backOff(failure, attemptNumber, signal, budget);
     }
   }
 
   async #backOff(
     failure: HeadpondError,
-    turn: number,
+    attemptNumber: number,
     signal: AbortSignal | undefined,
     budget: ReadBudget | undefined,
   ): Promise<void> {
     const { attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs } = this.#limits;
-    const ceilingMs = Math.min(backoffMaxMs, backoffMinMs * 2 ** (turn - 1));
+    const ceilingMs = Math.min(backoffMaxMs, backoffMinMs * 2 ** (attemptNumber - 1));
     const asked = failure.details?.["retryAfterMs"];
     const isThrottled = failure.code === "overloaded";
     const waitMs = typeof asked === "number" ? asked : ceilingMs * (isThrottled ? 1 : this.#random.float());
     if (isThrottled) {
-      if (this.#turns.pause(waitMs)) this.#metrics.throttled({ store: this.#store });
+      if (this.#queue.pause(waitMs)) this.#metrics.throttled({ store: this.#store });
       budget?.throttled(waitMs);
     }
-    if (turn >= attemptsMax || waitMs > pauseMaxMs) {
-      const text = `${failure.message} (tried ${turn} times)`;
+    if (attemptNumber >= attemptsMax || waitMs > pauseMaxMs) {
+      const text = `${failure.message} (tried ${attemptNumber} times)`;
       const details = isThrottled ? { ...failure.details, retryAfterMs: Math.ceil(waitMs) } : failure.details;
       throw new HeadpondError(failure.code, text, { cause: failure, ...(details === undefined ? {} : { details }) });
     }
-    // Everybody waits for the pause; the jitter on top keeps them from coming back in one wave.
-    await this.#turns.sleep(isThrottled ? waitMs + this.#random.float() * ceilingMs : waitMs, signal);
+    // All requests wait out the pause; added jitter keeps them from resuming at the same instant.
+    await this.#queue.sleep(isThrottled ? waitMs + this.#random.float() * ceilingMs : waitMs, signal);
   }
 }

@@ -1,6 +1,6 @@
-/** Headers of HTTP that under stores need to understand. */
+/** Parses the HTTP headers that under stores depend on. */
 
-/** `Retry-After`, in seconds or as a date by the server's own clock. Undefined when absent or unreadable. */
+/** `Retry-After`, given in seconds or as a date on the server's clock. Undefined if absent or malformed. */
 export function retryAfterMs(
   headers: Readonly<Record<string, string | undefined>>,
   wallMs: number,
@@ -15,7 +15,7 @@ export function retryAfterMs(
 
 export type ContentRange = { readonly first: number; readonly last: number; readonly totalBytes: number | undefined };
 
-/** `bytes 0-9/100`, `bytes 0-9/*`. Undefined when it is not that. */
+/** Parses `bytes 0-9/100` or `bytes 0-9/*`. Undefined if malformed. */
 export function parseContentRange(value: string | undefined): ContentRange | undefined {
   const match = /^bytes\s+(\d{1,16})-(\d{1,16})\/(\d{1,16}|\*)$/i.exec(value?.trim() ?? "");
   if (match === null) return undefined;
@@ -25,19 +25,20 @@ export function parseContentRange(value: string | undefined): ContentRange | und
 }
 
 /**
- * `Accept-Encoding` to get objects as they are stored: whoever says nothing takes any encoding (RFC 9110, 12.5.3). Google unpacks what was stored as gzip,
- * and then ignores ranges, unless gzip is accepted ("Transcoding of gzip-compressed files" in the documentation of Cloud Storage).
+ * The `Accept-Encoding` that returns objects as stored. Omitting the header would accept any encoding (RFC 9110,
+ * 12.5.3). Unless gzip is accepted, Google decompresses gzip objects and ignores ranges ("Transcoding of
+ * gzip-compressed files" in the Cloud Storage documentation).
  */
 export function acceptedCoding(hostname: string): string {
   return hostname.endsWith("googleapis.com") ? "gzip" : "identity";
 }
 
-/** Names a content by its time and size, where a store gives nothing better. */
+/** A substitute etag from modification time and size, for stores that provide none. */
 export function timeEtag(modifiedMs: number, sizeBytes: number): string {
   return `time-${modifiedMs.toString(36)}-${sizeBytes.toString(36)}`;
 }
 
-/** How a content is encoded, in the order in which it was; `""`: not at all. */
+/** The content codings in the order applied; `""` if there are none. */
 export function contentCoding(headers: Readonly<Record<string, string | undefined>>): string {
   const codings = (headers["content-encoding"] ?? "").toLowerCase().split(",");
   return codings
@@ -46,7 +47,7 @@ export function contentCoding(headers: Readonly<Record<string, string | undefine
     .join(",");
 }
 
-/** A date of HTTP as ms since 1970; 0 when absent or unreadable. */
+/** An HTTP date as ms since 1970; 0 if absent or malformed. */
 export function httpDateMs(value: string | undefined): number {
   const parsed = Date.parse(value ?? "");
   return Number.isNaN(parsed) ? 0 : Math.max(0, parsed);

@@ -1,39 +1,39 @@
 /**
- * Answers to requests for more than one read asked for: a store takes its time before the first byte of each answer, and may want money for each request.
- * So whoever reads a content piece by piece says what he reads next, and finds it in the answer that he has begun. What nobody comes for is given up.
+ * Holds partly read responses open for the next sequential read. Each request costs time to first byte and often money,
+ * so a sequential reader requests a longer range and continues in the same response. Unclaimed responses time out.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 
-export type OpenAnswer = {
+export type OpenResponse = {
   readonly response: HttpClientResponse;
-  /** The last byte of the content that it has. */
+  /** Offset in the object of the response's last byte. */
   readonly last: number;
-  /** Ends it, also while nobody reads it. */
+  /** Aborts the response, also between reads. */
   readonly life: AbortController | undefined;
 };
 
-/** The next read begins as soon as the one before it has ended, unless there is no room for it: the store waits meanwhile. */
-const patienceMs = 5000;
+/** The next read normally starts at once, but may have to wait for a buffer or slot. */
+const idleTimeoutMs = 5000;
 
 export class OpenResponses {
   readonly #clock: Clock;
-  readonly #waiting = new Map<string, { readonly answer: OpenAnswer; readonly timer: Timer }>();
+  readonly #waiting = new Map<string, { readonly answer: OpenResponse; readonly timer: Timer }>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** The next byte of the answer is that at `position`. `name`: what is read, and which content of it. */
-  keep(name: string, position: number, answer: OpenAnswer): void {
+  /** `position` is the offset of the response's next byte. `name` identifies the object and its version. */
+  keep(name: string, position: number, answer: OpenResponse): void {
     const key = `${position} ${name}`;
-    this.#giveUp(key);
-    const timer = this.#clock.timer(patienceMs, () => this.#giveUp(key));
+    this.#discard(key);
+    const timer = this.#clock.timer(idleTimeoutMs, () => this.#discard(key));
     this.#waiting.set(key, { answer, timer });
   }
 
-  take(name: string, position: number): OpenAnswer | undefined {
+  take(name: string, position: number): OpenResponse | undefined {
     const key = `${position} ${name}`;
     const found = this.#waiting.get(key);
     if (found === undefined) return undefined;
@@ -43,10 +43,10 @@ export class OpenResponses {
   }
 
   close(): void {
-    for (const key of [...this.#waiting.keys()]) this.#giveUp(key);
+    for (const key of [...this.#waiting.keys()]) this.#discard(key);
   }
 
-  #giveUp(key: string): void {
+  #discard(key: string): void {
     const found = this.#waiting.get(key);
     this.#waiting.delete(key);
     found?.timer.clear();

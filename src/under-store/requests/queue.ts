@@ -1,36 +1,36 @@
 /**
- * When a request may go out to one place: how many may be under way, in which order the others wait, and until when nobody begins. What throttles is a
- * bucket, an account or a server, whoever asks it: so all stores of a process that ask one place take turns together.
+ * Admits requests to one throttling scope (a bucket, an account or a server): a concurrency limit, a FIFO queue and a
+ * shared pause. All stores of a process that use the same scope share one queue.
  */
 
 import { cancellation, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 
-export type TurnLimits = {
-  /** Requests under way at once, at most. Of several who ask one place, the lowest counts. */
+export type QueueLimits = {
+  /** Maximum concurrent requests. If several stores share the queue, the lowest limit applies. */
   readonly requestsMax: number;
-  /** Requests that wait for their turn, at most; more are refused with `overloaded`. */
+  /** Maximum queued requests; more are refused with `overloaded`. */
   readonly queueMax: number;
-  /** A place that asks for a longer pause than this is not waited for: the caller gets `overloaded` at once. */
+  /** If the store asks for a longer pause, the caller gets `overloaded` immediately. */
   readonly pauseMaxMs: number;
 };
 
 type Waiting = { readonly admit: () => void };
 
-/** A process has one clock; what tests simulate has others. */
+/** Keyed by clock, which separates the simulated processes of a test. */
 const known = new WeakMap<Clock, Map<string, RequestQueue>>();
 
 export class RequestQueue {
   readonly #clock: Clock;
   readonly #forget: () => void;
-  /** Who asks the place, with their limits; the turns end with the last of them. */
-  readonly #members = new Map<object, TurnLimits>();
-  #limits: TurnLimits = { requestsMax: 0, queueMax: 0, pauseMaxMs: 0 };
-  /** Requests allowed at once now; in [1, requestsMax], with fractions. */
+  /** The gates that share the queue, with their limits. The queue is dropped when the last one leaves. */
+  readonly #members = new Map<object, QueueLimits>();
+  #limits: QueueLimits = { requestsMax: 0, queueMax: 0, pauseMaxMs: 0 };
+  /** The current concurrency limit, in [1, requestsMax]; may be fractional. */
   #allowance = 0;
   #active = 0;
   readonly #queue: Waiting[] = [];
-  /** Monotonic; nobody starts before. */
+  /** Monotonic time before which no request starts. */
   #pausedUntilMs = 0;
 
   private constructor(clock: Clock, forget: () => void) {
@@ -38,17 +38,17 @@ export class RequestQueue {
     this.#forget = forget;
   }
 
-  /** Those of a place; without one, turns that nobody else takes. */
+  /** The shared queue of a scope, or a private queue if there is no scope. */
   static of(clock: Clock, place: string | undefined): RequestQueue {
     if (place === undefined) return new RequestQueue(clock, () => {});
     const places = known.get(clock) ?? new Map<string, RequestQueue>();
     known.set(clock, places);
-    const turns = places.get(place) ?? new RequestQueue(clock, () => void places.delete(place));
-    places.set(place, turns);
-    return turns;
+    const queue = places.get(place) ?? new RequestQueue(clock, () => void places.delete(place));
+    places.set(place, queue);
+    return queue;
   }
 
-  join(member: object, limits: TurnLimits): void {
+  join(member: object, limits: QueueLimits): void {
     this.#members.set(member, limits);
     this.#limit();
   }
@@ -63,10 +63,10 @@ export class RequestQueue {
     return Math.floor(this.#allowance);
   }
 
-  /** Resolves when it is the caller's turn, who calls `leave` afterwards. */
+  /** Waits for a slot. The caller must release it with `leave`. */
   async enter(store: string, signal: AbortSignal | undefined): Promise<void> {
     throwIfCancelled(signal);
-    if (this.#active >= this.allowance || this.#queue.length > 0) await this.#waitForTurn(store, signal);
+    if (this.#active >= this.allowance || this.#queue.length > 0) await this.#waitForSlot(store, signal);
     else this.#active++;
     try {
       for (;;) {
@@ -89,13 +89,13 @@ export class RequestQueue {
     this.#allowance = Math.min(this.#limits.requestsMax, this.#allowance + 1 / this.#allowance);
   }
 
-  /** The place has asked for less. Returns whether that was news: one answer of a burst speaks for all that were under way with it. */
+  /** Records a throttling response. Returns whether it starts a new pause: a burst halves the limit only once. */
   pause(pauseMs: number): boolean {
     const nowMs = this.#clock.monotonicMs();
-    const isNews = nowMs >= this.#pausedUntilMs;
-    if (isNews) this.#allowance = Math.max(1, this.#allowance / 2);
+    const isNewPause = nowMs >= this.#pausedUntilMs;
+    if (isNewPause) this.#allowance = Math.max(1, this.#allowance / 2);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, nowMs + Math.min(pauseMs, this.#limits.pauseMaxMs));
-    return isNews;
+    return isNewPause;
   }
 
   async sleep(durationMs: number, signal: AbortSignal | undefined): Promise<void> {
@@ -109,7 +109,7 @@ export class RequestQueue {
 
   #limit(): void {
     const all = [...this.#members.values()];
-    const lowest = (name: keyof TurnLimits): number => Math.min(...all.map((limits) => limits[name]));
+    const lowest = (name: keyof QueueLimits): number => Math.min(...all.map((limits) => limits[name]));
     const before = this.#limits.requestsMax;
     this.#limits = {
       requestsMax: lowest("requestsMax"),
@@ -117,7 +117,7 @@ export class RequestQueue {
       pauseMaxMs: lowest("pauseMaxMs"),
     };
     const { requestsMax } = this.#limits;
-    // Who was not throttled may use at once what there is more.
+    // An unthrottled queue may use a raised limit immediately.
     this.#allowance = this.#allowance === before ? requestsMax : Math.min(this.#allowance, requestsMax);
     this.#admit();
   }
@@ -131,7 +131,7 @@ export class RequestQueue {
     }
   }
 
-  #waitForTurn(store: string, signal: AbortSignal | undefined): Promise<void> {
+  #waitForSlot(store: string, signal: AbortSignal | undefined): Promise<void> {
     if (this.#queue.length >= this.#limits.queueMax) {
       throw new HeadpondError("overloaded", `${this.#queue.length} requests already wait for ${store}`, {
         details: { retryAfterMs: 1000 },

@@ -1,7 +1,7 @@
 /**
- * Ranges of one content over HTTP, for S3 and web servers alike. An answer is believed only if it says that it is the
- * range that was asked for, of the content that was asked for; a body that breaks off is taken up from where it broke;
- * the reader never gets a byte twice, nor one more than it asked for. Where it says that it goes on behind its range, one request is for both.
+ * Range reads of one object version over HTTP, for object stores and web servers. A response is accepted only if its
+ * headers match the requested range and etag. A broken body resumes where it stopped. The reader gets each requested
+ * byte exactly once. With `aheadBytes`, one request also serves the following read.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -10,7 +10,7 @@ import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
 import type { RequestGate } from "./gate.ts";
 import { type ContentRange, parseContentRange } from "./http-headers.ts";
-import type { OpenAnswer } from "./open-responses.ts";
+import type { OpenResponse } from "./open-responses.ts";
 
 export type HttpHeaders = Readonly<Record<string, string>>;
 
@@ -18,19 +18,19 @@ export type RangeSource = {
   readonly gate: RequestGate;
   /** For messages. */
   readonly name: string;
-  /** Sends a conditional GET with this `Range`; resolves with the head of the answer. */
+  /** Sends a conditional GET with this `Range`; resolves once the headers arrive. */
   readonly get: (range: string, signal: AbortSignal | undefined) => Promise<HttpClientResponse>;
-  /** The identity of the content that an answer carries; undefined if it does not tell. */
+  /** The etag of the object in a response; undefined if the headers do not identify it. */
   readonly etagOf: (headers: HttpHeaders, totalBytes: number | undefined) => string | undefined;
-  /** Whether the content is stored as the answer encodes it. A server that encodes on its own account sends other bytes than were asked for. */
+  /** Whether the response has the stored encoding. On-the-fly compression would change the bytes. */
   readonly isStoredSo: (headers: HttpHeaders) => boolean;
-  /** An answer other than 200 and 206. */
+  /** Converts a response other than 200 or 206 to an error. */
   readonly error: (status: number, headers: HttpHeaders, body: string) => HeadpondError;
-  /** Told of all bytes that came, wanted or not. */
+  /** Counts all received bytes, including discarded ones. */
   readonly count: (bytes: number) => void;
 };
 
-/** An answer that ignores the range is used if no more than this must be thrown away before it and the object is no longer. */
+/** Largest object for which a response that ignores the range is accepted. */
 const wholeBodyBytesMax = 16 * MiB;
 const errorBodyBytesMax = 16 * 1024;
 
@@ -40,28 +40,28 @@ export async function readRange(options: ReadOptions, source: RangeSource): Prom
     throw new HeadpondError("invalid", `${source.name}: not a range: ${position} + ${length}`);
   }
   const progress = { doneBytes: 0 };
-  const open = source.gate.answers.take(contentOf(options, source), position);
-  if (open !== undefined) await goOnWith(open, options, source, progress);
+  const open = source.gate.openResponses.take(contentOf(options, source), position);
+  if (open !== undefined) await continueResponse(open, options, source, progress);
   while (progress.doneBytes < length) {
     const beforeBytes = progress.doneBytes;
     await source.gate.run(
       "read",
       signal,
       async () => {
-        // What was handed over by an attempt that broke stays handed over.
+        // Bytes that a failed attempt delivered are not requested again.
         if (progress.doneBytes < length) await readOnce(options, source, progress);
       },
       options.budget,
     );
     if (progress.doneBytes === beforeBytes) {
-      throw new HeadpondError("under-store", `${source.name}: the store sends nothing of the range`);
+      throw new HeadpondError("under-store", `${source.name}: the store sent no bytes of the range`);
     }
   }
 }
 
-/** With the answer that the read before this one has begun. What it does not give is asked for. */
-async function goOnWith(
-  answer: OpenAnswer,
+/** Continues the response that the previous read left open. The caller requests whatever is still missing. */
+async function continueResponse(
+  answer: OpenResponse,
   options: ReadOptions,
   source: RangeSource,
   progress: { doneBytes: number },
@@ -78,7 +78,7 @@ async function readOnce(options: ReadOptions, source: RangeSource, progress: { d
   const { position, length, etag, signal, aheadBytes = 0 } = options;
   const first = position + progress.doneBytes;
   const last = position + length - 1;
-  // An answer that goes on outlives this read.
+  // A response with read-ahead outlives this read and its signal.
   const life = aheadBytes > 0 ? new AbortController() : undefined;
   const range = `bytes=${first}-${last + aheadBytes}`;
   const response = await whileFollowed(signal, life, () => requested(() => source.get(range, life?.signal ?? signal)));
@@ -116,9 +116,9 @@ async function readOnce(options: ReadOptions, source: RangeSource, progress: { d
   await whileFollowed(signal, life, () => takeFrom(answer, options, source, progress, first - covered.first));
 }
 
-/** What the reader wants of an answer. `skipBytes`: that come before it. The rest stays for the next read, if there is to be one. */
+/** Delivers the requested bytes after skipping `skipBytes`. With read-ahead, leaves the rest for the next read. */
 async function takeFrom(
-  answer: OpenAnswer,
+  answer: OpenResponse,
   options: ReadOptions,
   source: RangeSource,
   progress: { doneBytes: number },
@@ -160,7 +160,7 @@ async function takeFrom(
       );
     }
     if (!goesOn || signal?.aborted === true) return;
-    source.gate.answers.keep(contentOf(options, source), last + 1, answer);
+    source.gate.openResponses.keep(contentOf(options, source), last + 1, answer);
     isKept = true;
   } catch (error) {
     if (error !== enough) throw error;
@@ -170,7 +170,7 @@ async function takeFrom(
   }
 }
 
-/** Bytes that come and are given to nobody: of the read that has the answer now, or had it last. */
+/** Attributes received but undelivered bytes to the read that last used the response. */
 function noteLost(response: HttpClientResponse, { onUnused }: ReadOptions, source: RangeSource): void {
   response.onLost = (bytes) => {
     source.count(bytes);
@@ -182,7 +182,7 @@ function contentOf({ etag }: ReadOptions, { name }: RangeSource): string {
   return `${etag} ${name}`;
 }
 
-/** `life` ends with `signal` as long as the step runs, and not afterwards. */
+/** Forwards an abort of `signal` to `life`, but only while `step` runs. */
 async function whileFollowed<T>(
   signal: AbortSignal | undefined,
   life: AbortController | undefined,
@@ -199,10 +199,10 @@ async function whileFollowed<T>(
   }
 }
 
-/** Ends a body of which the rest is not wanted. */
+/** Thrown to stop consuming a body whose remainder is not needed. */
 const enough = new Error("the rest of the body is not wanted");
 
-/** Which bytes of the object an answer holds. */
+/** The byte range of the object that a response contains. */
 function coveredRange(response: HttpClientResponse, name: string, first: number): ContentRange {
   const { status, headers, lengthBytes } = response;
   if (status === 206) {
@@ -210,25 +210,25 @@ function coveredRange(response: HttpClientResponse, name: string, first: number)
     const isConsistent =
       range !== undefined && (lengthBytes === undefined || lengthBytes === range.last - range.first + 1);
     if (range !== undefined && isConsistent) return range;
-    // Some servers have nothing to say of a range behind the end, and say so with 206.
+    // Some servers answer a range past the end with an empty 206.
     const totalBytes = Number(/\/(\d{1,16})$/.exec(headers["content-range"] ?? "")?.[1]);
     if (lengthBytes === 0 && first >= totalBytes) {
       throw new HeadpondError("invalid", `${name} has ${totalBytes} bytes, none from ${first} on`);
     }
     const said = `content-range ${headers["content-range"]}, content-length ${lengthBytes}`;
-    throw new HeadpondError("under-store", `${name}: the answer to a range does not say which: ${said}`);
+    throw new HeadpondError("under-store", `${name}: the response has an invalid range: ${said}`);
   }
   if (lengthBytes === undefined || lengthBytes > wholeBodyBytesMax) {
     const size = lengthBytes === undefined ? "an unknown number of" : lengthBytes;
     throw new HeadpondError(
       "unsupported",
-      `${name}: the server ignores ranges, and ${size} bytes are too many to read for each: use one that knows ranges`,
+      `${name}: the server ignores ranges, and ${size} bytes are too many to download for each read: use a server that supports range requests`,
     );
   }
   return { first: 0, last: lengthBytes - 1, totalBytes: lengthBytes };
 }
 
-/** Runs a step of a request; what breaks on the way is a fault of the store that may be tried again. */
+/** Runs one step of a request and converts transport errors into retryable `under-store` errors. */
 export async function requested<T>(step: () => Promise<T>): Promise<T> {
   try {
     return await step();

@@ -1,9 +1,8 @@
 /**
- * One bucket as seen by the AWS SDK, and signatures for what does not go through it. The SDK signs, encodes and parses;
- * it never tries again by itself, so that there is one place that backs off (`under-store/requests/gate.ts`).
- *
- * What goes past the SDK goes to the very place that the SDK resolves, by option, environment, profile and partition of AWS. What an answer
- * tells of the bucket's region and of the time is learned, and the request may be made again.
+ * The AWS SDK client for one bucket, and signing for requests that bypass it. SDK retries are off, so that only
+ * `under-store/requests/gate.ts` backs off. Bypassing requests use the endpoint that the SDK resolves from options,
+ * environment, profile and AWS partition. Error responses can correct the region and the clock offset; the request is
+ * then retryable.
  */
 
 import { HeadObjectCommand, S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
@@ -15,51 +14,51 @@ import { acceptedCoding, httpDateMs } from "../requests/http-headers.ts";
 import { failureOfSdk, type S3Failure, type S3Place, s3Error } from "./errors.ts";
 import type { S3Settings } from "./settings.ts";
 
-/** `target` goes out as it was signed: a URL object might write it another way. */
+/** Send `target` exactly as signed; a URL object might normalize it. */
 export type SignedRequest = {
   readonly url: string;
   readonly target: string;
   readonly headers: Readonly<Record<string, string>>;
 };
 
-/** Where the SDK finds the bucket. */
+/** The bucket's endpoint as resolved by the SDK. */
 type BucketEndpoint = {
-  /** Without a slash at its end. */
+  /** Without a trailing slash. */
   readonly url: URL;
   readonly path: string;
-  /** Absent: nothing is signed. */
+  /** Absent for anonymous access. */
   readonly signer?: SignatureV4;
 };
 
 const connectTimeoutMs = 5000;
 const regionDefault = "us-east-1";
-/** S3 takes signatures that are up to 15 minutes off. */
+/** S3 tolerates 15 minutes of clock skew. */
 const clockErrorMsMax = 60_000;
-/** So long after the clock was corrected, refusals may be of requests that were signed before. */
-const clockNewsMs = 10_000;
-/** Credentials that the store calls expired are looked up again, not more often than this; so long after that, a request may be made again. */
+/** For this long after a clock correction, rejections may concern requests that were signed earlier. */
+const clockRetryWindowMs = 10_000;
+/** Minimum time between reloads of expired credentials, and the time after a reload in which requests are retried. */
 const credentialsGapMs = 60_000;
-const credentialsNewsMs = 3000;
+const credentialsRetryWindowMs = 3000;
 
 export class S3Connection {
   readonly client: S3Client;
   readonly #settings: S3Settings;
   readonly #clock: Clock;
-  /** Of the bucket, as it was said or has been learned; else what the SDK finds. */
+  /** The bucket's region: configured, learned from a response, or else the SDK's default. */
   #region: string | undefined;
   #endpoint: Promise<BucketEndpoint> | undefined;
   #clockOffsetMs = 0;
   #clockSetMs = Number.NEGATIVE_INFINITY;
   #credentialsSetMs = Number.NEGATIVE_INFINITY;
 
-  /** `guard`: where it must not go. */
+  /** `guard` restricts the addresses that the SDK may connect to. */
   constructor(settings: S3Settings, clock: Clock, guard?: AddressGuard) {
     this.#settings = settings;
     this.#clock = clock;
     this.#region = settings.region;
     const { endpoint, pathStyle, credentials, anonymous, checksums } = settings;
-    // The SDK asks this before each request, when it knows the endpoint; its types know only the boolean. A named endpoint gets the bucket in the path,
-    // as from the AWS CLI (botocore, `_compute_endpoint_resolver_builtin_defaults`).
+    // The SDK calls this before each request, although its types allow only a boolean. A custom endpoint defaults to
+    // path style, as in the AWS CLI (botocore, `_compute_endpoint_resolver_builtin_defaults`).
     const isPathStyle = async (): Promise<boolean> => {
       if (pathStyle !== undefined || endpoint !== undefined) return pathStyle ?? true;
       const { serviceConfiguredEndpoint } = this.client.config as ConfigOfSdk;
@@ -71,7 +70,7 @@ export class S3Connection {
       ...(guard === undefined ? {} : { lookup: guard.lookup }),
     };
     const config: S3ClientConfig & ConfigOfCredentials = {
-      // Files of credentials are read again when the store calls those known expired.
+      // Reread credential files when the store reports expired credentials.
       ignoreCache: true,
       region: async () => {
         this.#region ??= await regionOfSdk();
@@ -123,13 +122,13 @@ export class S3Connection {
     return { bucket, endpoint, region: this.#region ?? regionDefault };
   }
 
-  /** Of a key relative to the mount. */
+  /** The object key for a key relative to the mount. */
   objectKey(key: string): string {
     const { prefix } = this.#settings;
     return prefix === "" ? key : key === "" ? prefix : `${prefix}/${key}`;
   }
 
-  /** What the keys of a directory's children begin with. */
+  /** The key prefix of a directory's children. */
   childPrefix(directoryKey: string): string {
     const key = this.objectKey(directoryKey);
     return key === "" ? "" : `${key}/`;
@@ -140,7 +139,7 @@ export class S3Connection {
     return this.signed("GET", key, headers);
   }
 
-  /** A signed request for the object. `bodySha256`: of the body that goes with it, hexadecimal; absent: the body is not signed. */
+  /** Signs a request for the object. `bodySha256` is the hex digest of the body; by default the body is unsigned. */
   async signed(
     method: "GET" | "HEAD" | "PUT" | "DELETE",
     key: string,
@@ -151,7 +150,7 @@ export class S3Connection {
     const { protocol, hostname, host, port, origin } = endpoint.url;
     const path = `${endpoint.path}/${encodeKey(this.objectKey(key))}`;
     const url = `${origin}${path}`;
-    // Google's front end changes this header: it must not be signed.
+    // Google's front end rewrites this header, so it must not be signed.
     const unsigned = { "accept-encoding": acceptedCoding(hostname) };
     if (endpoint.signer === undefined) {
       return { url, target: path, headers: { ...headers, ...unsigned } };
@@ -166,18 +165,18 @@ export class S3Connection {
         query: {},
         headers: { ...headers, host, "x-amz-content-sha256": bodySha256 },
       },
-      // The SDK learns how far this machine's clock is off; signatures of ours follow it.
+      // Use the clock offset that the SDK has learned.
       { signingDate: new Date(this.#clock.wallMs() + this.client.config.systemClockOffset) },
     );
     return { url, target: path, headers: { ...signed.headers, ...unsigned } };
   }
 
-  /** A failed call of the SDK in our words. */
+  /** Translates an SDK error. */
   error(error: unknown, key: string): HeadpondError {
     return this.failure(failureOfSdk(error), key, error);
   }
 
-  /** A failed request in our words; may be tried again if the answer has taught how to make it better. */
+  /** Translates a failure. It is retryable if the response corrected the region, the clock or the credentials. */
   failure(failure: S3Failure, key: string, cause?: unknown): HeadpondError {
     const ours = s3Error(failure, this.place, key, this.#clock, cause);
     const hasLearned = this.#learnRegion(failure) || this.#learnClock(failure) || this.#learnCredentials(failure);
@@ -200,7 +199,7 @@ export class S3Connection {
     return this.#endpoint;
   }
 
-  /** Has the SDK prepare a request for an object, and sends nothing. */
+  /** Has the SDK build a request for an object, without sending it. */
   async #resolve(): Promise<BucketEndpoint> {
     const command = new HeadObjectCommand({ Bucket: this.#settings.bucket, Key: "k" });
     const found = Promise.withResolvers<BucketEndpoint>();
@@ -226,8 +225,8 @@ export class S3Connection {
   }
 
   /**
-   * The region that the store names when it was asked in another one: Amazon in the header `x-amz-bucket-region`, also of answers without a
-   * body, other servers in the body. ("Redirection", "Error responses" in the Amazon S3 documentation.)
+   * Adopts the region named in a wrong-region error. Amazon sends `x-amz-bucket-region`, even without a body; other
+   * servers name it in the body ("Redirection" and "Error responses" in the Amazon S3 documentation).
    */
   #learnRegion({ status, code, headers, region }: S3Failure): boolean {
     const isOfRegion = [301, 307, 400, 403].includes(status) && code !== "AccessDenied";
@@ -238,9 +237,9 @@ export class S3Connection {
     return true;
   }
 
-  /** The time that the store names when it takes ours for wrong. The SDK has learned it already if the request was its own. */
+  /** Adopts the store's time after a clock skew error. For its own requests the SDK has already done so. */
   #learnClock({ status, code, headers }: S3Failure): boolean {
-    // A HEAD has no body that could name the code.
+    // A HEAD response has no body, and so no error code.
     if (status !== 403 || (code !== "RequestTimeTooSkewed" && code !== "")) return false;
     const { config } = this.client;
     const storeMs = headers["age"] === undefined ? Date.parse(headers["date"] ?? "") : Number.NaN;
@@ -250,24 +249,24 @@ export class S3Connection {
       this.#clockOffsetMs = config.systemClockOffset;
       this.#clockSetMs = nowMs;
     }
-    return nowMs - this.#clockSetMs < clockNewsMs;
+    return nowMs - this.#clockSetMs < clockRetryWindowMs;
   }
 
-  /** Those that the SDK finds may have been renewed where it found them: a file, the machine's role. */
+  /** Reloads expired credentials from the SDK's chain, where a file or the machine's role may have newer ones. */
   #learnCredentials({ code }: S3Failure): boolean {
     const { credentials, anonymous } = this.#settings;
     if (!/^(ExpiredToken|TokenRefreshRequired)/.test(code) || credentials !== undefined || anonymous) return false;
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#credentialsSetMs > credentialsGapMs) {
       this.#credentialsSetMs = nowMs;
-      // Whoever finds none says so at the next request.
+      // A failure here surfaces on the next request.
       this.client.config.credentials({ forceRefresh: true }).catch(() => {});
     }
-    return nowMs - this.#credentialsSetMs < credentialsNewsMs;
+    return nowMs - this.#credentialsSetMs < credentialsRetryWindowMs;
   }
 }
 
-/** The SDK refuses an object whose `Last-Modified` is not written as HTTP wants it: other servers write it in other ways. */
+/** Normalizes `Last-Modified`: the SDK rejects the non-standard formats that some servers send. */
 function makeDateReadable(headers: Record<string, string>): void {
   const modified = headers["last-modified"];
   if (modified === undefined) return;
@@ -276,20 +275,20 @@ function makeDateReadable(headers: Record<string, string>): void {
   else headers["last-modified"] = new Date(modifiedMs).toUTCString();
 }
 
-/** An option of the SDK's chain of credentials, which gets what the client gets. */
+/** An option of the SDK's credential chain, which receives the client's configuration. */
 type ConfigOfCredentials = { readonly ignoreCache: boolean };
-/** What a profile or the environment names; absent from the SDK's types. */
+/** The endpoint from a profile or the environment; missing from the SDK's types. */
 type ConfigOfSdk = { readonly serviceConfiguredEndpoint?: () => Promise<string | undefined> };
 type Prepared = { readonly protocol: string; readonly hostname: string; readonly port?: number; readonly path: string };
 type SigningScheme = { readonly name: string; readonly signingRegion?: string };
 
-/** As the environment and the profile have it. */
+/** The region from the environment or the profile. */
 function regionOfSdk(): Promise<string> {
-  // It fails where there is none.
+  // Rejects if none is configured.
   return new S3Client().config.region().catch(() => regionDefault);
 }
 
-/** As S3 wants keys in paths: everything but unreserved characters and slashes encoded. */
+/** Percent-encodes everything but unreserved characters and slashes, as S3 requires in paths. */
 export function encodeKey(key: string): string {
   return encodeURIComponent(key)
     .replaceAll("%2F", "/")

@@ -1,19 +1,19 @@
-/** The answers of S3 in our words. The SDK's errors and the bodies that our own client reads are translated alike. */
+/** Translates S3 errors, whether the SDK threw them or the HTTP client read them from a response body. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import { isOfOneName, oneNameError } from "../google/limit.ts";
+import { isObjectRateLimit, objectRateLimitError } from "../google/limit.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
 
-/** What is known of a failed request, whoever made it. */
+/** A failed request of either client. */
 export type S3Failure = {
-  /** E.g. `SlowDown`; `""` when there was no answer, or none that named a code. */
+  /** For example `SlowDown`; `""` if there was no response or no code. */
   readonly code: string;
-  /** 0: no answer. */
+  /** 0 if there was no response. */
   readonly status: number;
   readonly message: string;
   readonly headers: Readonly<Record<string, string | undefined>>;
-  /** That the answer names in its body. */
+  /** The region named in the response body. */
   readonly region?: string | undefined;
 };
 
@@ -28,7 +28,7 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
   };
   // The request was never sent (io/address-guard.ts).
   if (isHeadpondError(cause, "denied")) return make("denied", cause.message);
-  if (isOfOneName(message)) return oneNameError(`${what}: ${said}`, cause);
+  if (isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${said}`, cause);
   switch (code) {
     case "SlowDown":
     case "SlowDownRead":
@@ -63,21 +63,21 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
     case "ObjectParentIsFile":
       return make("not-a-directory", "a part of the key is an object, which this store does not allow");
     case "InvalidRange":
-      return make("invalid", "the range lies behind the end of the object");
+      return make("invalid", "the range is past the end of the object");
     case "InvalidObjectState":
       return make("denied", "the object is archived: restore it in the store first");
     case "KeyTooLongError":
       return make("invalid", "the key is too long for the store");
     case "QuotaExceeded":
     case "EntityTooLarge":
-      return make("no-space", `the store takes no more (${said})`);
+      return make("no-space", `a quota or size limit of the store is exceeded (${said})`);
     case "ConditionalRequestConflict":
     case "OperationAborted":
     case "RequestTimeout":
     case "InternalError":
       return make("under-store", said);
     case "NotImplemented":
-      return make("unsupported", `the store does not know this (${said})${checksumsHint(message)}`);
+      return make("unsupported", `the store does not implement this request (${said})${checksumsHint(message)}`);
     default:
       return errorOfStatus(failure, what, said, clock, cause);
   }
@@ -91,17 +91,18 @@ function errorOfStatus(failure: S3Failure, what: string, said: string, clock: Cl
   if (status === 0 || status === 500 || status === 502 || status === 504 || status === 408)
     return make("under-store", said);
   if (status === 503 || status === 429) return overloaded(what, said, headers, clock, cause);
-  if (status === 501) return make("unsupported", `the store does not know this (${said})${checksumsHint(message)}`);
+  if (status === 501)
+    return make("unsupported", `the store does not implement this request (${said})${checksumsHint(message)}`);
   if (status === 404) return make("not-found", "does not exist");
-  if (status === 412) return make("version-mismatch", "the content is another one by now");
-  if (status === 416) return make("invalid", "the range lies behind the end of the object");
+  if (status === 412) return make("version-mismatch", "the content has changed");
+  if (status === 416) return make("invalid", "the range is past the end of the object");
   if (status === 401 || status === 403) {
     return make(
       "denied",
       `access denied (${said}): check that the key may list, read and, unless mounted read-only, write`,
     );
   }
-  // A conflict is with another write of the same key, which ends.
+  // A 409 is a conflict with a concurrent write of the key, so a retry can succeed.
   const isTemporary = status >= 500 || status === 409;
   return new HeadpondError("under-store", `${what}: ${said}${checksumsHint(message)}`, {
     cause,
@@ -110,9 +111,9 @@ function errorOfStatus(failure: S3Failure, what: string, said: string, clock: Cl
 }
 
 /**
- * A write's error, which may be tried again where the store only seems to refuse it. MinIO answers `AccessDenied` also when the directory that the
- * key lies in is removed at that moment, with its last object (`renameAll` in its cmd/os-reliable.go); it has written nothing then.
- * No answer tells the two apart, so whoever has no rights hears so after a few tries.
+ * Makes `AccessDenied` on a write retryable. MinIO also returns it, without writing anything, when the key's directory
+ * is concurrently removed with its last object (`renameAll` in its cmd/os-reliable.go). The two cases look the same, so
+ * a real permission error is reported only after the retries.
  */
 export function errorOfWrite(error: HeadpondError, { code }: Pick<S3Failure, "code">): HeadpondError {
   return code === "AccessDenied"
@@ -120,7 +121,7 @@ export function errorOfWrite(error: HeadpondError, { code }: Pick<S3Failure, "co
     : error;
 }
 
-/** Servers that do not know the checksums of 2024's SDKs complain of their headers. */
+/** Servers that predate the checksums of the 2024 SDKs reject their headers. */
 function checksumsHint(message: string): string {
   return /x-amz-(checksum|sdk-checksum|content-sha256|trailer)/i.test(message) ? ": try option checksums=false" : "";
 }
@@ -144,7 +145,6 @@ function otherRegion(headers: S3Failure["headers"]): string {
   return region === undefined ? "" : ` but in ${region}`;
 }
 
-/** Of an error that the SDK threw. */
 export function failureOfSdk(error: unknown): S3Failure {
   const { name, message, code, Region, $metadata, $response } = error as {
     readonly name?: string;
@@ -155,7 +155,7 @@ export function failureOfSdk(error: unknown): S3Failure {
     readonly $response?: { readonly statusCode?: number; readonly headers?: Record<string, string> };
   };
   const status = $metadata?.httpStatusCode ?? $response?.statusCode ?? 0;
-  // A HEAD has no body: the SDK then makes up names of the status.
+  // A HEAD response has no body, so the SDK derives a name from the status.
   const isNamed = name !== undefined && name !== "Error" && name !== "UnknownError" && !/^\d+$/.test(name);
   return {
     code: status === 0 && code !== undefined ? code : isNamed ? name : "",
@@ -166,7 +166,7 @@ export function failureOfSdk(error: unknown): S3Failure {
   };
 }
 
-/** Of an answer that our own client got. */
+/** For a response received by the HTTP client. */
 export function failureOfBody(status: number, headers: S3Failure["headers"], body: string): S3Failure {
   return {
     code: /<Code>([A-Za-z0-9.]{1,100})<\/Code>/.exec(body)?.[1] ?? "",

@@ -264,7 +264,7 @@ claim("a server that knows only the first version of listings is listed to its e
   assert.deepEqual([keys, second.next], [["a+b", "c"], undefined]);
   assert.match(server.requests[1]?.query ?? "", /marker=a%2Bb%2F/);
   answer(listing("", more("")));
-  assert.match((await rejectsWith("under-store", store.list(""))).message, /cuts a listing off/);
+  assert.match((await rejectsWith("under-store", store.list(""))).message, /truncated a listing/);
 });
 
 claim("the region that the store names is the one that is asked from then on", async ({ server, store }) => {

@@ -1,6 +1,4 @@
-/**
- * S3 and what speaks its protocol, as an `ObjectUnderStore`. Bulk bytes come through our own HTTP client, everything else through the SDK.
- */
+/** The under store for S3 and compatible stores. Object reads use Headpond's HTTP client; the rest uses the SDK. */
 
 import {
   DeleteObjectCommand,
@@ -23,7 +21,7 @@ import {
   type ObjectPage,
   type ObjectProtocol,
   ObjectUnderStore,
-  type RangeAnswer,
+  type RangeResponse,
   type StoredObject,
 } from "../object/object-store.ts";
 import type { RequestGate } from "../requests/gate.ts";
@@ -44,7 +42,7 @@ export type S3UnderStoreDependencies = {
   readonly gate: RequestGate;
   /** Closed with the store. */
   readonly http: HttpClient;
-  /** Where requests of the SDK must not go; `http` has its own. */
+  /** Restricts the SDK's connections; `http` has its own guard. */
   readonly guard?: AddressGuard | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -82,7 +80,7 @@ class S3Objects implements ObjectProtocol {
     clock,
     logger,
   }: S3UnderStoreDependencies) {
-    // Keys are whole here.
+    // `ObjectUnderStore` passes full object keys.
     const connection = new S3Connection({ ...settings, prefix: "" }, clock, guard);
     this.#connection = connection;
     this.#gate = gate;
@@ -125,7 +123,7 @@ class S3Objects implements ObjectProtocol {
     try {
       output = await this.#call("head", objectKey, signal, (sending) => this.#connection.client.send(command, sending));
     } catch (error) {
-      // A HEAD cannot say whether key or bucket is missing; the listing that follows can.
+      // HEAD cannot distinguish a missing key from a missing bucket; the listing that follows can.
       if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
       throw error;
     }
@@ -141,7 +139,7 @@ class S3Objects implements ObjectProtocol {
     return true;
   }
 
-  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeAnswer> {
+  async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse> {
     const request = await this.#connection.signedGet(objectKey, {
       range,
       ...(isOfS3(etag) ? { "if-match": etag } : {}),
@@ -157,7 +155,7 @@ class S3Objects implements ObjectProtocol {
     return contentIdentity(headers["etag"], httpDateMs(headers["last-modified"]), totalBytes ?? 0);
   }
 
-  /** S3 keeps the header as a note of the writer's, and never encodes. A proxy that does marks the ETag as weak. */
+  /** S3 only echoes the uploader's header and never compresses. A proxy that compresses marks the ETag as weak. */
   isStoredSo(headers: HttpHeaders): boolean {
     return contentCoding(headers) === "" || !headers["etag"]?.startsWith("W/");
   }
@@ -169,7 +167,7 @@ class S3Objects implements ObjectProtocol {
     const etag = written.etag ?? found?.etag;
     if (found !== undefined && found.etag === etag) return found;
     if (etag === undefined) throw noIdentity(objectKey);
-    // Somebody has replaced it since. Ours did exist: what is told is what was written.
+    // Another writer has already replaced the object. Report the version that this call wrote.
     return { objectKey, etag, sizeBytes: written.sizeBytes, modifiedMs: Math.floor(this.#clock.wallMs()) };
   }
 
@@ -208,14 +206,14 @@ class S3Objects implements ObjectProtocol {
     await this.#http.close();
   }
 
-  /** Of an object of which the store leaves out the size when it is asked for it alone: proxies do. */
+  /** Gets the size from a listing, for proxies that omit it from HEAD responses. */
   async #listedSize(objectKey: string, signal: AbortSignal | undefined): Promise<number> {
     const { files } = await this.list(objectKey, { limit: 1, isDeep: false, from: undefined, signal });
     const found = files.find((each) => each.objectKey === objectKey);
     if (found !== undefined) return found.sizeBytes;
     throw new HeadpondError(
       "under-store",
-      `s3 bucket ${this.#bucket}: the store does not tell the size of ${objectKey}`,
+      `s3 bucket ${this.#bucket}: the store does not report the size of ${objectKey}`,
     );
   }
 
@@ -235,17 +233,17 @@ class S3Objects implements ObjectProtocol {
   }
 }
 
-/** Not made up by us, of a time and a size. */
+/** False for a substitute etag made from time and size. */
 function isOfS3(etag: string): boolean {
   return etag.startsWith('"');
 }
 
 function noIdentity(key: string): HeadpondError {
-  const message = `the store gives neither ETag nor time of ${key}: it cannot tell contents apart`;
+  const message = `the store gives neither ETag nor time of ${key}, so changes cannot be detected`;
   return new HeadpondError("under-store", message, { retryable: false });
 }
 
-/** A checksum of the whole content. Those of a multipart upload may be checksums of checksums: they say nothing here. */
+/** The full-object checksum, if any. Composite checksums of multipart uploads are not content digests. */
 function digestOf(output: HeadObjectCommandOutput): ContentDigest | undefined {
   const isOfParts =
     output.ChecksumType === "COMPOSITE" ||

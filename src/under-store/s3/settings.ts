@@ -1,4 +1,4 @@
-/** What is said of a bucket before anything is asked of it. Apart from its store, so that a mount's URI and options are read without loading the SDK. */
+/** S3 bucket settings, separate from the store so that a mount's URI and options can be read without the SDK. */
 
 import { MiB } from "../../base/units.ts";
 
@@ -10,19 +10,19 @@ export type S3Credentials = {
 
 export type S3Settings = {
   readonly bucket: string;
-  /** Of the mount inside the bucket, without slashes around it; `""`: the whole bucket. */
+  /** The mount's key prefix without surrounding slashes; `""` for the whole bucket. */
   readonly prefix: string;
-  /** Absent: as the AWS SDK finds it (environment, profile), else us-east-1. */
+  /** Default: from the AWS environment or profile, else us-east-1. */
   readonly region?: string;
-  /** `https://host[:port]`; absent: as the AWS SDK finds it (environment, profile), else AWS. */
+  /** `https://host[:port]`. Default: from the AWS environment or profile, else AWS itself. */
   readonly endpoint?: string;
-  /** The bucket as the first part of the path, instead of as part of the host's name. Absent: where the endpoint was named, and where AWS demands it. */
+  /** Put the bucket in the path instead of the host name. Default: for custom endpoints, and where AWS requires it. */
   readonly pathStyle?: boolean;
-  /** Absent: as the AWS SDK finds them (environment, profile, machine). */
+  /** Default: the SDK's credential chain (environment, profile, machine). */
   readonly credentials?: S3Credentials;
-  /** Requests carry no signature: public buckets. */
+  /** Send unsigned requests, for public buckets. */
   readonly anonymous: boolean;
-  /** Bodies carry checksums that the store checks; some stores that resemble S3 do not know them. */
+  /** Send body checksums, which some S3-compatible stores do not support. */
   readonly checksums: boolean;
   readonly requestTimeoutMs: number;
   readonly requestsMax: number;

@@ -1,6 +1,6 @@
 /**
- * Writing to S3: a small body in one request, a larger one in parts, a few at once. Either way the object appears whole or
- * not at all; the parts of an upload that fails are deleted. Memory: `partsActiveMax + 1` parts.
+ * Uploads to S3: a small body in one request, a large one as a multipart upload with a few concurrent parts. The object
+ * appears atomically, and the parts of a failed upload are deleted. Memory: `partsActiveMax + 1` parts.
  */
 
 import {
@@ -35,9 +35,9 @@ export type S3UploadDependencies = {
   readonly copySizeBytesMax?: number;
 };
 
-/** Names one write for ever, in the metadata of what it made. */
+/** Unique id of a write, stored in the object's metadata. */
 type WriteMark = string;
-/** Name of the metadata; the store puts `x-amz-meta-` before it. */
+/** Metadata key; sent with the prefix `x-amz-meta-`. */
 const markName = "headpond-write";
 
 export type Written = { readonly etag: string | undefined; readonly sizeBytes: number };
@@ -66,7 +66,7 @@ export class S3Upload {
     this.#copySizeBytesMax = copySizeBytesMax ?? copySizeBytesMaxDefault;
   }
 
-  /** What was written: its size, and its etag if the store told. */
+  /** Returns the object's size, and its etag if the store reported one. */
   async write(key: string, options: WriteOptions): Promise<Written> {
     let sizeBytes = 0;
     const count = (bytes: number): void => {
@@ -109,7 +109,7 @@ export class S3Upload {
     return this.#commit(key, mark, ifAbsent, { operation: "put", signal, send });
   }
 
-  /** Within the bucket, by the store itself; `source.etag` is what must be copied. */
+  /** Server-side copy within the bucket, conditional on `source.etag`. */
   async copy(
     key: string,
     source: { readonly objectKey: string; readonly sizeBytes: number; readonly etag: string | undefined },
@@ -138,7 +138,7 @@ export class S3Upload {
     });
   }
 
-  /** An upload of which `send` puts the pieces, a few at once. Returns the etag of the whole. */
+  /** A multipart upload whose parts `send` uploads concurrently. Returns the object's etag. */
   async #multipart<Piece>(
     key: string,
     target: ObjectTarget,
@@ -171,7 +171,7 @@ export class S3Upload {
       const complete = (): Promise<Committed> => client.send(command, sending(signal));
       return await this.#commit(key, mark, ifAbsent, { operation: "complete-upload", signal, send: complete });
     } catch (error) {
-      // After an unknown outcome this either cleans up or finds the upload completed; it cannot harm the object.
+      // Safe after an unknown outcome: aborting a completed upload does not affect the object.
       await this.#abort(key, target, UploadId);
       throw error;
     }
@@ -192,8 +192,8 @@ export class S3Upload {
   }
 
   /**
-   * The request that makes the object appear; returns its etag. If its answer is lost, the object itself tells by the mark
-   * of its write whether this one took effect: trying again is safe, and nobody is told that it lost against itself.
+   * Sends the request that creates the object, and returns its etag. If the response is lost, the write marker shows
+   * whether it took effect. So retries are safe, and an exclusive write never conflicts with its own earlier attempt.
    */
   async #commit(key: string, mark: WriteMark, ifAbsent: boolean, options: Commit): Promise<string | undefined> {
     const { operation, signal, send } = options;
@@ -223,14 +223,14 @@ export class S3Upload {
       });
     } catch (error) {
       if (signal?.aborted && wasSent) {
-        throw new HeadpondError("cancelled", `writing ${key} was cancelled on its way`, {
+        throw new HeadpondError("cancelled", `writing ${key} was cancelled after the request was sent`, {
           cause: error,
           outcome: "unknown",
         });
       }
       if (!isHeadpondError(error) || error.code === "already-exists") throw error;
       if (mayHaveHappened) throw unknownOutcome(key, error);
-      // The store has thrown the parts away: "re-initiate the upload" is the advice for this conflict (CompleteMultipartUpload).
+      // The store has discarded the parts. The CompleteMultipartUpload reference says to start the upload again.
       if (wasConflict && error.code === "not-found") {
         const message = `another write of ${key} was under way, and won or was removed: write it again`;
         throw new HeadpondError("under-store", message, { cause: error });
@@ -239,7 +239,7 @@ export class S3Upload {
     }
   }
 
-  /** Whether the object is what the write with this mark made. */
+  /** Checks whether the write with this marker created the current object. */
   async #findWrite(
     key: string,
     mark: WriteMark,
@@ -252,7 +252,7 @@ export class S3Upload {
       );
       return Metadata?.[markName] === mark ? { etag: s3Etag(ETag) } : "of another";
     } catch {
-      // Absent, or not to be had: the write is tried again, or its outcome stays unknown.
+      // Absent or unreadable: the write is retried, or its outcome remains unknown.
       return undefined;
     }
   }
@@ -276,16 +276,16 @@ export class S3Upload {
   }
 }
 
-/** Whether a failed request may have taken effect all the same. A conflict with another and a refused connection did not. */
+/** Whether a failed request may still have taken effect. Not so after a conflict or a refused connection. */
 function isAmbiguous(ours: HeadpondError, sdkError: unknown): boolean {
   if (ours.code !== "under-store" || !ours.retryable || isConflict(sdkError)) return false;
   const { code, $metadata } = sdkError as SdkError;
   const status = $metadata?.httpStatusCode ?? 0;
-  // What the store refuses, it did not do.
+  // A request that the store rejected had no effect.
   return (status === 0 || status >= 500 || status === 408) && code !== "ECONNREFUSED" && code !== "ENOTFOUND";
 }
 
-/** Another write of the same key was under way (409): "ConditionalRequestConflict", "OperationAborted". */
+/** A concurrent write of the same key (409): "ConditionalRequestConflict" or "OperationAborted". */
 function isConflict(sdkError: unknown): boolean {
   return (sdkError as SdkError).$metadata?.httpStatusCode === 409;
 }
@@ -306,9 +306,7 @@ function sending(signal: AbortSignal | undefined): { readonly abortSignal?: Abor
   return signal === undefined ? {} : { abortSignal: signal };
 }
 
-/**
- * An ETag as S3 writes it. Others leave out the quotes, in listings or everywhere, and proxies mark as weak what they pass on. Undefined: there is none.
- */
+/** Normalizes an ETag to S3's quoted form. Some stores omit the quotes, and proxies may mark it as weak. */
 export function s3Etag(etag: string | undefined): string | undefined {
   const plain = etag?.replace(/^W\//, "").replaceAll('"', "");
   return plain ? `"${plain}"` : undefined;

@@ -1,17 +1,17 @@
 /**
- * What web servers show of a directory: the JSON of nginx (`autoindex_format json`), and the HTML of nginx, Apache,
- * Caddy, Python's http.server and their like. Only names are taken from it: sizes and identities are asked for file by
- * file, because pages round them, and links are believed only when they lead to direct children of the directory.
+ * Parses directory indexes of web servers: nginx's JSON (`autoindex_format json`) and the HTML of nginx, Apache, Caddy,
+ * Python's http.server and others. Only links to direct children count. Sizes and etags are requested per file, because
+ * index pages round them.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 
 export type IndexEntry = { readonly kind: "file" | "directory"; readonly name: string };
 
-/** Names in one page of a web server; more are refused. */
+/** Larger indexes are refused. */
 const entriesMax = 100_000;
 
-/** Throws `unsupported` when the page is not a listing. `url` is that of the directory, with a slash at the end. */
+/** Throws `unsupported` if the page is not an index. `url` is the directory's, with a trailing slash. */
 export function parseIndex(url: string, contentType: string, body: string): readonly IndexEntry[] {
   const type = contentType.toLowerCase();
   if (type.includes("json")) return parseJson(url, body);
@@ -50,7 +50,7 @@ function parseHtml(url: string, body: string): readonly IndexEntry[] {
   return [...entries.values()];
 }
 
-/** A link to a direct child. Links that sort, lead up or away, or jump within the page are not entries. */
+/** Accepts only links to direct children: not sort, parent, external or fragment links. */
 function childOf(base: URL, href: string): IndexEntry | undefined {
   if (href === "" || href.startsWith("?") || href.startsWith("#")) return undefined;
   let target: URL;
@@ -67,7 +67,7 @@ function childOf(base: URL, href: string): IndexEntry | undefined {
   try {
     return { kind: isDirectory ? "directory" : "file", name: decodeURIComponent(encoded) };
   } catch {
-    // Bytes that are not UTF-8: the caller skips and counts what cannot be a name.
+    // Not UTF-8: return an invalid name, which the caller skips and counts.
     return { kind: isDirectory ? "directory" : "file", name: `\0${encoded}` };
   }
 }

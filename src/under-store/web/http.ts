@@ -1,7 +1,7 @@
 /**
- * A web server as an under store, read-only. Directories are URLs that end with a slash, and can be listed where the
- * server shows listings. A content is known by its strong ETag; where there is none, by Last-Modified (of one second's
- * accuracy) and size. Redirects are followed a few steps, and credentials never go to another origin.
+ * A web server as a read-only under store. Directories are URLs with a trailing slash, and can be listed if the server
+ * generates indexes. The etag is the strong ETag, or else Last-Modified (one-second resolution) and size. A few
+ * redirects are followed; credentials are never sent to another origin.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -41,7 +41,7 @@ import { advice, type IndexEntry, parseIndex } from "./http-index.ts";
 export type HttpUnderStoreDependencies = {
   /** Without query, fragment and credentials; ends with a slash. */
   readonly base: URL;
-  /** Value of the header of that name. */
+  /** Value of the Authorization header. */
   readonly authorization?: string;
   readonly gate: RequestGate;
   /** Closed with the store. */
@@ -57,7 +57,7 @@ type Answer = { readonly response: HttpClientResponse; readonly url: URL };
 const redirectsMax = 5;
 const indexBytesMax = 32 * MiB;
 const listPageMax = 1000;
-/** Files asked about at once while a page is made. */
+/** Concurrent HEAD requests per listing page. */
 const headsActiveMax = 16;
 
 export class HttpUnderStore implements UnderStore {
@@ -96,14 +96,16 @@ export class HttpUnderStore implements UnderStore {
   async list(directoryKey: string, { continuation, limit = listPageMax, signal }: ListOptions = {}): Promise<ListPage> {
     checkKey(directoryKey);
     const { entries, impossible } = await this.#index(directoryKey, signal);
-    // Servers have no pages: the whole is asked for each time, and the page cut from it.
+    // Indexes are not paginated, so each page is cut from a fresh copy of the whole index.
     const start = continuation === undefined ? 0 : entries.findIndex((entry) => isBehind(entry, continuation));
     const rest = start === -1 ? [] : entries.slice(start);
     const page = rest.slice(0, Math.max(1, Math.min(limit, listPageMax)));
     const found: ListEntry[] = [];
     let skipped = continuation === undefined ? impossible : 0;
     for (let at = 0; at < page.length; at += headsActiveMax) {
-      const batch = page.slice(at, at + headsActiveMax).map((entry) => this.#look(directoryKey, entry, signal));
+      const batch = page
+        .slice(at, at + headsActiveMax)
+        .map((entry) => this.#describeEntry(directoryKey, entry, signal));
       for (const entry of await Promise.all(batch)) {
         if (entry === "skipped") skipped++;
         else if (entry !== undefined) found.push(entry);
@@ -121,14 +123,14 @@ export class HttpUnderStore implements UnderStore {
   async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {
     checkKey(key);
     if (key === "") {
-      // Whether it can be listed or not, the root is there if its server is.
+      // The root exists if the server responds, even if it cannot be listed.
       await this.#request("HEAD", this.#urlOf("", true), {}, signal).then(({ response }) => response.destroy());
       return { kind: "directory", key };
     }
     const facts = await this.#facts(key, signal);
     if (facts === "directory") return { kind: "directory", key };
     if (facts !== undefined) return { kind: "file", info: facts };
-    // A server that does not send us to the slash may still have something there.
+    // Some servers have an index at `key/` without redirecting to it.
     const url = this.#urlOf(key, true);
     let { response } = await this.#request("HEAD", url, {}, signal);
     response.destroy();
@@ -220,7 +222,7 @@ export class HttpUnderStore implements UnderStore {
     });
   }
 
-  async #look(
+  async #describeEntry(
     directoryKey: string,
     { kind, name }: IndexEntry,
     signal: AbortSignal | undefined,
@@ -238,7 +240,7 @@ export class HttpUnderStore implements UnderStore {
     }
   }
 
-  /** Size and identity of a file; a server that knows no HEAD is asked for the first byte. */
+  /** Gets a file's size and etag. Requests the first byte if the server does not support HEAD. */
   async #facts(key: string, signal: AbortSignal | undefined): Promise<ObjectInfo | "directory" | undefined> {
     const url = this.#urlOf(key);
     let { response, url: answered } = await this.#request("HEAD", url, {}, signal);
@@ -251,7 +253,7 @@ export class HttpUnderStore implements UnderStore {
       if (answered.pathname === `${url.pathname}/`) return "directory";
       sizeBytes = parseContentRange(response.headers["content-range"])?.totalBytes;
       if (response.status === 200) sizeBytes = response.lengthBytes;
-      // An empty file has no first byte: 416 then tells the size.
+      // An empty file has no first byte; the 416 response gives the size.
       if (response.status === 416)
         sizeBytes = Number(/^bytes \*\/(\d+)$/.exec(response.headers["content-range"] ?? "")?.[1]);
     }
@@ -259,13 +261,13 @@ export class HttpUnderStore implements UnderStore {
     if (status === 404 || status === 410) return undefined;
     if (status !== 200 && status !== 206 && status !== 416) throw this.#error(key, status, headers);
     if (sizeBytes === undefined || Number.isNaN(sizeBytes)) {
-      throw new HeadpondError("unsupported", `${url.href}: the server does not tell its size`);
+      throw new HeadpondError("unsupported", `${url.href}: the server does not report its size`);
     }
     const etag = contentEtag(headers, sizeBytes);
     if (etag === undefined) {
       throw new HeadpondError(
         "unsupported",
-        `${url.href} has neither ETag nor Last-Modified: changes could not be seen`,
+        `${url.href} has neither ETag nor Last-Modified, so changes cannot be detected`,
       );
     }
     return { key, sizeBytes, etag, modifiedMs: httpDateMs(headers["last-modified"]) };
@@ -278,7 +280,7 @@ export class HttpUnderStore implements UnderStore {
     if (facts.etag !== etag) throw new HeadpondError("version-mismatch", `${key} is ${facts.etag}, not ${etag}`);
   }
 
-  /** A request that is tried again while the server is busy or broken. */
+  /** Sends a request, with retries after throttling and server errors. */
   async #request(method: string, url: URL, headers: HttpHeaders, signal: AbortSignal | undefined): Promise<Answer> {
     return this.#gate.run(method === "HEAD" ? "head" : "read", signal, async () => {
       const answer = await this.#send(method, url, headers, signal);
@@ -315,7 +317,7 @@ export class HttpUnderStore implements UnderStore {
         return { response, url: target };
       response.destroy();
       const next = new URL(location, target);
-      // The question whether a name is a directory is answered by where the server sends us.
+      // A redirect to the same path with a slash identifies a directory.
       if (next.pathname === `${url.pathname}/`) return { response, url: next };
       if (redirects === redirectsMax)
         throw new HeadpondError("under-store", `${url.href}: too many redirects`, { retryable: false });
@@ -331,8 +333,8 @@ export class HttpUnderStore implements UnderStore {
   #error(key: string, status: number, headers: HttpHeaders): HeadpondError {
     const what = `${key || "/"} at ${this.uri}`;
     if (status === 404 || status === 410) return new HeadpondError("not-found", `${what} does not exist`);
-    if (status === 412) return new HeadpondError("version-mismatch", `${what}: the content is another one by now`);
-    if (status === 416) return new HeadpondError("invalid", `${what}: the range lies behind the end`);
+    if (status === 412) return new HeadpondError("version-mismatch", `${what}: the content has changed`);
+    if (status === 416) return new HeadpondError("invalid", `${what}: the range is past the end`);
     if (status === 401 || status === 403 || status === 407) {
       return new HeadpondError("denied", `${what}: access denied (${status}): check option authorization`);
     }
@@ -353,12 +355,12 @@ export class HttpUnderStore implements UnderStore {
   }
 }
 
-/** Whether a server may have meant the method, not the file. */
+/** Whether the status may reject the HEAD method rather than the file. */
 function isHeadRefused(status: number): boolean {
   return status === 400 || status === 403 || status === 405 || status === 501;
 }
 
-/** A weak ETag may stand for several contents, so time and size say more. */
+/** A weak ETag may cover several contents, so time and size are used instead. */
 function contentEtag(headers: HttpHeaders, totalBytes: number | undefined): string | undefined {
   const etag = headers["etag"];
   if (etag?.startsWith('"')) return etag + codingSuffix(headers);
@@ -368,8 +370,9 @@ function contentEtag(headers: HttpHeaders, totalBytes: number | undefined): stri
 }
 
 /**
- * A file that is stored encoded (`model.tar.gz` on Apache) is shown so though no encoding is accepted, and is wanted as it is stored. Its encoding is part
- * of its identity: whoever answers `HEAD` with the plain file and `GET` with an encoded one would give bytes of another size under one ETag.
+ * A file that is stored encoded (`model.tar.gz` on Apache) is served that way regardless of `Accept-Encoding`. The
+ * encoding is part of the etag: a server that answers HEAD for the plain file and GET with an encoded one would
+ * otherwise return a different size under the same ETag.
  */
 function codingSuffix(headers: HttpHeaders): string {
   const coding = contentCoding(headers);
