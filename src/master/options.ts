@@ -45,51 +45,50 @@ export type MasterOptions = {
   readonly metrics: Metrics;
   readonly rpcAddress: Address;
   readonly httpAddress: Address;
-  /** In place of the HTTP server: simulations have none. */
+  /** Replaces the HTTP server, for simulations. */
   readonly http?: Pick<HttpServer, "listen" | "close">;
-  /** By which others reach this machine; the host that is listened on, if absent. */
+  /** The host by which other nodes reach this machine. Default: the listen host. */
   readonly advertisedHost?: string;
-  /** Not started yet, over `namespace`. Whoever made them closes both, after the master. */
+  /** Applies to `namespace` and is not started yet. The caller closes both after the master. */
   readonly journal: Journal<CommandResult>;
   readonly namespace: Namespace;
   readonly verifyJournal: VerifyJournal;
-  /** Why the journal or the state must not be relied on, e.g. because it differs from the other masters'; undefined: it can. */
+  /** The reason, if any, why the journal or state cannot be trusted, e.g. divergence from the other masters. */
   readonly alarm?: () => string | undefined;
-  /** Who shows it is a part of this cluster: those who know it are in the same process. */
+  /** Token that authenticates nodes running in the same process. */
   readonly partToken?: string | undefined;
-  /** Of who has lost every other way in, and can write into the master's directory. */
+  /** Recovery token of a locked-out operator who can write to the master's directory. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
-  /** Of tokens that others have made. Whoever made it closes its client. */
+  /** External token issuers. The caller closes their client. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   readonly openUnderStore: OpenUnderStore;
-  /** How webhooks reach others; absent: they reach nobody. */
+  /** HTTP client for outgoing webhooks. Without it none are delivered. */
   readonly outside?: Outside;
-  /** The keys of the cluster's secrets, the same on all masters; absent: none, as with an empty one. */
+  /** The keys that encrypt secrets, identical on all masters. Default: no keys. */
   readonly secrets?: SecretKeys;
   readonly audit?: AuditLog;
-  /** How often each caller may ask; absent: as often as he likes. */
+  /** Request rate limits per caller. Default: unlimited. */
   readonly callerRates?: CallerRates;
-  /** How URIs are written and which options are secret; that of `under-store/open.ts` if absent. */
+  /** Default: the functions of `under-store/open.ts`. */
   readonly storeNames?: StoreNames;
-  /** A worker whose stream has broken is lost after this. */
+  /** A worker counts as lost this long after its stream breaks. */
   readonly workerTimeoutMs?: number;
   readonly rates?: LoadRates;
-  /** Where the repositories of the Hub are; the usual place, if absent. */
+  /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path;
   readonly limits?: Partial<MasterLimits>;
 };
 
-/** What parts ask about the life of the master that they belong to. */
+/** The master's lifecycle state, for its components. */
 export type MasterLife = {
-  /** It leads, and has caught up with what was acknowledged before. */
+  /** True while it leads and has caught up with all acknowledged changes. */
   readonly isLeading: () => boolean;
-  /** Why it cannot serve; undefined: it can. */
+  /** The reason why it cannot serve, if any. */
   readonly notReady: () => string | undefined;
-  /** The same, but for what passes or concerns the whole cluster: a start, an election. */
+  /** Like `notReady`, without transient or cluster-wide reasons such as startup or an election. */
   readonly trouble: () => string | undefined;
-  /** `host:port` of both ports, as others should use them; known once it listens. */
+  /** The advertised `host:port` of both ports, known once it listens. */
   readonly addresses: () => { readonly rpc: string; readonly http: string };
-  /** Fires when it closes. */
   readonly closing: AbortSignal;
 };
 

@@ -209,7 +209,7 @@ test("a stale read that no leader can make newer says how old it would be, and h
   standby.journal.onBarrier = () => Promise.reject(new HeadpondError("not-leader", "there is no leader"));
   const { stat } = standby.master.handlers;
   const ask = async (): Promise<unknown> => stat({ path: "/a", consistency: "stale", maxStaleMs: 10 }, standby.context);
-  await assert.rejects(ask, /there is no leader; how old its state is it cannot tell .*`local`/);
+  await assert.rejects(ask, /there is no leader; the age of its state is unknown .*`local`/);
   standby.journal.freshnessMs = 7000;
   await assert.rejects(ask, /may be 7000 ms old, and 10 are allowed: raise maxStaleMs, .*`local`/);
 });

@@ -1,6 +1,7 @@
 /**
- * What each method of a master takes, while access is limited: which right, on which path, and what of the answer a caller gets to see who may see only a part.
- * A method without a rule does not compile. `guarded` puts the rules before the handlers (master/auth/auth-middleware.ts).
+ * Authorization rules for each RPC method of the master: the required permission and path, and how the reply is
+ * filtered for a caller with partial access. A method without a rule does not compile. auth-middleware.ts applies the
+ * rules.
  */
 
 import type { Right } from "../../base/auth/access.ts";
@@ -15,31 +16,31 @@ import type { TicketSubject } from "../../rpc/tickets.ts";
 import type { Requester } from "./access.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
-/** Where things are that requests name by a number. */
+/** Resolves the ids in requests to paths and owners. */
 export type Whereabouts = {
-  /** Undefined: it is nowhere any more. */
+  /** Undefined if the inode was removed. */
   readonly inode: (id: InodeId) => Path | undefined;
   /** Throws `not-leader`, `not-found`. */
   readonly job: (id: JobId) => Path;
   readonly owners: Pick<WorkerOwners, "owns">;
 };
 
-/** What one caller gets to see of one answer, or of one stream item by item. */
+/** Filters one reply, or the items of one stream, for one caller. */
 export type View<Answer> = {
-  /** Undefined: nothing of it. */
+  /** Undefined hides the whole item. */
   readonly show: (answer: Answer) => Answer | undefined;
-  /** He has all that he has asked for. */
+  /** True once the caller's limit is reached. */
   readonly isFull?: () => boolean;
 };
 
 export type Rule<Request, Answer> = {
-  /** Throws `invalid` for a path that is none. */
+  /** Throws `invalid` for a malformed path. */
   readonly allows: (requester: Requester, request: Request, where: Whereabouts) => boolean;
-  /** For the refusal: "write /a/b". */
+  /** Describes the action for a refusal, e.g. "write /a/b". */
   readonly names: (request: Request) => string;
-  /** Of who sees a part only: more is asked for, so that enough is left. */
+  /** Widens the request of a caller with partial access, so that enough remains after filtering. */
   readonly asks?: (request: Request) => Request;
-  /** What he needs of workers to have the bytes that are spoken of. */
+  /** Adds the ticket that workers require for the data in the reply. */
   readonly ticketed?: (answer: Answer, ticket: (subject: TicketSubject) => string) => Answer;
   readonly view?: (requester: Requester, request: Request) => View<Answer>;
 };
@@ -52,14 +53,14 @@ export type Rules = {
 type OnPath = { readonly path: string };
 type Check<Request> = Pick<Rule<Request, unknown>, "allows" | "names">;
 
-/** Of answers, before what the caller may not see is taken out. */
+/** Maximum entries before filtering. */
 const listedMax = 10_000;
-/** So many changes that a watcher may not see are passed over before he is told how far the log is. */
+/** After this many hidden changes, a watcher is sent the current log index. */
 const silentChangesMax = 1000;
 
-/** Also who says nothing about himself: to find the masters, and to learn who he is to them. */
+/** Includes anonymous callers, which need to find the masters and learn their own identity. */
 const anyone: Check<unknown> = { allows: () => true, names: () => "" };
-/** Whoever has been given something. What he gets to know is the same for all. */
+/** Any caller with at least one grant. All get the same reply. */
 const member: Check<unknown> = {
   allows: ({ caller, grants }) => caller.isPart || grants.length > 0,
   names: () => "ask anything of this cluster",
@@ -74,7 +75,7 @@ function to(right: Right): Check<OnPath> {
   return { allows: (requester, { path }) => requester.may(right, path), names: ({ path }) => `${right} ${path}` };
 }
 
-/** The content that a writer has begun: on the path where it is. What is nowhere any more cannot be changed by its number. */
+/** A write in progress, checked at the file's current path. A removed file needs `write` on the root. */
 const writtenContent: Check<{ readonly inodeId: InodeId }> = {
   allows: (requester, { inodeId }, { inode }) => requester.may("write", inode(inodeId) ?? rootPath),
   names: ({ inodeId }) => `write file ${inodeId}`,
@@ -84,10 +85,10 @@ const seen: Check<OnPath> = {
   names: ({ path }) => `read ${path}`,
 };
 
-const newcomer = speaksFor<RequestOf<MasterMethods["attachWorker"]>>(({ address }) => address.id);
+const attachingWorker = speaksFor<RequestOf<MasterMethods["attachWorker"]>>(({ address }) => address.id);
 
-/** Workers have known callers, and asked for tickets, since the release in which they took changes of the list of workers. */
-function knowsCallers({ takesChanges }: RequestOf<MasterMethods["attachWorker"]>): boolean {
+/** Workers enforce access control since the release that added `takesChanges`. */
+function enforcesAccess({ takesChanges }: RequestOf<MasterMethods["attachWorker"]>): boolean {
   return takesChanges === true;
 }
 
@@ -117,7 +118,7 @@ export const rules: Rules = {
   pin: to("load"),
   ttl: to("write"),
   replicas: to("load"),
-  // An under store is read with the cluster's own secrets and as its own user, so whoever mounts could read what he may not.
+  // Under stores are read with the cluster's own credentials, so a mount could bypass the caller's permissions.
   mount: administrator,
   unmount: administrator,
   checkChain: seen,
@@ -230,7 +231,7 @@ export const rules: Rules = {
     }),
   },
   setPolicy: { allows: administersAll, names: ({ match }) => `admin ${match.join(", ")}` },
-  // What the policy was about is looked at in policies/policy-service.ts.
+  // policies/policy-service.ts checks the paths of the policy.
   removePolicy: member,
   planPolicies: {
     allows: (requester, { policy }) =>
@@ -257,7 +258,7 @@ export const rules: Rules = {
   clusterStatus: member,
   journalStatus: member,
   journalCheckpoint: administrator,
-  // All of the state, and what is sealed in it.
+  // Exposes the whole state, including encrypted secrets.
   journalBackup: administrator,
   journalMove: administrator,
   journalVerify: administrator,
@@ -266,14 +267,14 @@ export const rules: Rules = {
   serverInfo: member,
 
   hooks: administrator,
-  // Notices name what their receiver may have no right to see.
+  // Notices name paths that their receiver may not be allowed to see.
   setHook: administrator,
   testHook: administrator,
   lookAtStores: part,
 
   identify: anyone,
   access: member,
-  // Looked at part by part: access-service.ts.
+  // access-service.ts checks each part of the change.
   changeAccess: member,
 
   prices: member,
@@ -292,11 +293,10 @@ export const rules: Rules = {
   },
 
   attachWorker: {
-    allows: (requester, request, whereabouts) =>
-      knowsCallers(request) && newcomer.allows(requester, request, whereabouts),
+    allows: (requester, request, where) => enforcesAccess(request) && attachingWorker.allows(requester, request, where),
     names: (request) =>
-      knowsCallers(request)
-        ? newcomer.names(request)
+      enforcesAccess(request)
+        ? attachingWorker.names(request)
         : `attach worker ${request.address.id}: its release would give files to everybody, update it`,
   },
   reportHoldings: speaksFor(({ workerId }) => workerId),
@@ -309,17 +309,17 @@ export const rules: Rules = {
   workerChanges: part,
 };
 
-/** Of an alias: the model that it is of. */
+/** Requires `admin` on the alias's model. */
 function administers(requester: Requester, alias: string): boolean {
   return requester.may("admin", splitAlias(parsePath(alias)).series);
 }
 
-/** All places where a policy could match something. */
+/** Requires `admin` on every path that the policy could match. */
 function administersAll(requester: Requester, { match }: { readonly match: readonly string[] }): boolean {
   return match.every((text) => requester.may("admin", PathPattern.parse(text, rootPath).base));
 }
 
-/** A part of the cluster, for the worker that is its own. */
+/** Requires the cluster node that owns the worker. */
 function speaksFor<Request>(workerOf: (request: Request) => WorkerId): Check<Request> {
   return {
     allows: ({ caller }, request, { owners }) => caller.isPart && owners.owns(caller.name, workerOf(request)),
@@ -334,7 +334,7 @@ function onJob(right: Right): Check<{ readonly id: JobId }> {
   };
 }
 
-/** Of a move between what he may see and what he may not, he sees that something came or went. */
+/** A rename between a visible and a hidden path appears as a creation or a removal. */
 function seenChange(event: ChangeEvent, requester: Requester): ChangeEvent[] {
   const { to: target, ...rest } = event;
   const seesFrom = requester.sees(event.path);

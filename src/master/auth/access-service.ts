@@ -1,6 +1,6 @@
 /**
- * Who may do what, over RPC: to look it up, and to change it. An administrator may everything; who is one below a path gives and takes rights there; anybody makes and
- * takes back tokens of his own, which are never good for more than the one that he shows.
+ * Access control RPCs. An administrator may do everything, and the administrator of a path grants and revokes
+ * permissions there. Any caller may create and revoke its own tokens, which never exceed the token that it presents.
  */
 
 import { anonymousCaller, type Caller, contains, type Limit } from "../../base/auth/access.ts";
@@ -21,7 +21,7 @@ import type { WorkerOwners } from "./worker-owners.ts";
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-/** In one message. */
+/** Maximum workers named in one error. */
 const workersNamedMax = 5;
 
 export type AccessServiceDependencies = {
@@ -52,7 +52,7 @@ export class AccessService {
     const { isOn, version, grants, credentials } = access.policy;
     const requester = isOn ? access.requesterOf(context) : undefined;
     const shown = [...credentials.values()].filter(
-      (credential) => requester === undefined || isFrom(requester, credential),
+      (credential) => requester === undefined || mayManage(requester, credential),
     );
     return {
       isOn,
@@ -99,7 +99,7 @@ export class AccessService {
     };
   }
 
-  /** Whoever cannot show that he is a part would be shut out with his bytes; whoever knows no callers would give them to everybody. */
+  /** Refuses to turn access control on if it would lock out a worker, or if a worker is too old to enforce it. */
   #checkWorkers(): void {
     const { owners } = this.#deps;
     const strangers = owners.strangers();
@@ -135,18 +135,18 @@ export class AccessService {
     const { credentials } = this.#deps.access.policy;
     for (const id of request.removeCredentials ?? []) {
       const credential = credentials.get(id);
-      if (credential === undefined || !isFrom(requester, credential)) refuse(`take back token ${id}`);
+      if (credential === undefined || !mayManage(requester, credential)) refuse(`take back token ${id}`);
     }
   }
 }
 
-/** Whether a token is one of the caller's own. One that is good for less than he may does not reach the others. */
-function isFrom(requester: Requester, { name, isPart }: StoredCredential): boolean {
+/** Whether the caller may manage a token. A restricted token cannot manage its owner's other tokens. */
+function mayManage(requester: Requester, { name, isPart }: StoredCredential): boolean {
   if (requester.may("admin", rootPath)) return true;
   return name === requester.caller.name && requester.caller.within === undefined && isPart !== true;
 }
 
-/** Whether a new token is for the caller himself, and for no more and no longer than what he shows. */
+/** Whether a new token is for the caller, with no wider scope and no later expiry than the presented one. */
 function isOwn(
   { name, groups = [], within, expiresMs, isPart }: NewCredential,
   { caller, ...shown }: Requester,
@@ -158,11 +158,11 @@ function isOwn(
     caller !== anonymousCaller &&
     groups.every((group) => caller.groups.includes(group)) &&
     (expiresMs ?? Number.POSITIVE_INFINITY) <= shown.expiresMs &&
-    isNoMore(limits, caller)
+    isWithinScope(limits, caller)
   );
 }
 
-function isNoMore(limits: readonly Limit[] | undefined, { within }: Caller): boolean {
+function isWithinScope(limits: readonly Limit[] | undefined, { within }: Caller): boolean {
   if (within === undefined) return true;
   const isCovered = (limit: Limit): boolean =>
     within.some(({ right, path }) => contains(right, limit.right) && isWithin(limit.path, path));

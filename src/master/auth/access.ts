@@ -1,6 +1,6 @@
 /**
- * Who asks this master for something, and what he may: by the token of his connection, else by its certificate. Who he is, is found out once, and again when the
- * policy has changed or his token has expired. Any master can tell: each has the policy in its state.
+ * Authenticates callers by their connection's token, or else its certificate, and finds their grants. The result is
+ * cached until the policy changes or the token expires. Any master can do this, because the policy is replicated.
  */
 
 import {
@@ -27,18 +27,16 @@ import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { newTicketKey, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
 
-/** A caller as long as nothing changes, with the grants that are for him. */
+/** A caller and its grants under one version of the policy. */
 export class Requester {
   readonly caller: Caller;
   readonly grants: readonly Grant[];
-  /** By which he was known. */
+  /** The policy that authenticated the caller. */
   readonly policy: Policy;
   readonly expiresMs: number;
-  /**
-   * For each right, how paths begin on which he has it: `/a/` for all below `/a`. So most paths need not be parsed to be judged.
-   */
-  readonly #beginnings: { readonly [R in Right]: readonly string[] };
-  /** He may read everything. */
+  /** Permitted path prefixes per right (`/a/` for all below `/a`), so that most paths need no parsing. */
+  readonly #prefixes: { readonly [R in Right]: readonly string[] };
+  /** The caller may read everything. */
   readonly seesAll: boolean;
 
   constructor(caller: Caller, policy: Policy, expiresMs = Number.POSITIVE_INFINITY) {
@@ -46,42 +44,42 @@ export class Requester {
     this.policy = policy;
     this.expiresMs = expiresMs;
     this.grants = policy.grants.filter((grant) => isFor(grant, caller));
-    const beginnings = (right: Right): string[] =>
+    const prefixes = (right: Right): string[] =>
       reachOf(caller, right, this.grants).map((path) => (path === rootPath ? "/" : `${path}/`));
-    this.#beginnings = {
-      read: beginnings("read"),
-      load: beginnings("load"),
-      write: beginnings("write"),
-      admin: beginnings("admin"),
+    this.#prefixes = {
+      read: prefixes("read"),
+      load: prefixes("load"),
+      write: prefixes("write"),
+      admin: prefixes("admin"),
     };
     this.seesAll = mayDo(caller, "read", rootPath, this.grants);
   }
 
-  /** `path`: as it came in. Throws `invalid` if it is none. */
+  /** `path` is unparsed. Throws `invalid` if it is malformed. */
   may(right: Right, path: string): boolean {
     return this.#isBelow(right, path) || mayDo(this.caller, right, parsePath(path), this.grants);
   }
 
-  /** Whether a listing names the path to him. */
+  /** Whether listings show the path to the caller. */
   sees(path: string): boolean {
     return this.#isBelow("read", path) || maySee(this.caller, parsePath(path), this.grants);
   }
 
   #isBelow(right: Right, path: string): boolean {
-    const beginnings = this.#beginnings[right];
-    for (let i = 0; i < beginnings.length; i++) if (isPlainlyBelow(path, beginnings[i] as string)) return true;
+    const prefixes = this.#prefixes[right];
+    for (let i = 0; i < prefixes.length; i++) if (isPlainlyBelow(path, prefixes[i] as string)) return true;
     return false;
   }
 }
 
 /**
- * Whether a path that came in lies below a directory (`/a/`) as far as its letters tell: one with a name that begins with a dot, which could be `..`, has to be parsed. Loops,
- * because paths are short, and `startsWith` and `includes` are calls into the engine: with them a `stat` took a tenth longer.
+ * Whether an unparsed path is textually below a directory (`/a/`). False if a name begins with a dot, because it could
+ * be `..`. Uses loops: with `startsWith` and `includes`, which call into the engine, `stat` took 10 % longer.
  */
-function isPlainlyBelow(path: string, beginning: string): boolean {
-  const first = beginning.length;
+function isPlainlyBelow(path: string, prefix: string): boolean {
+  const first = prefix.length;
   if (path.length <= first) return false;
-  for (let i = 0; i < first; i++) if (path.charCodeAt(i) !== beginning.charCodeAt(i)) return false;
+  for (let i = 0; i < first; i++) if (path.charCodeAt(i) !== prefix.charCodeAt(i)) return false;
   for (let i = first; i < path.length; i++) {
     if (path.charCodeAt(i) === dotCode && path.charCodeAt(i - 1) === slashCode) return false;
   }
@@ -91,30 +89,30 @@ function isPlainlyBelow(path: string, beginning: string): boolean {
 const slashCode = 0x2f;
 const dotCode = 0x2e;
 
-/** By its hash (SHA-256, hexadecimal): a token that was put into this master's own directory. */
+/** A token placed in this master's directory, identified by its hexadecimal SHA-256. */
 export type RecoveryToken = { readonly hash: string; readonly untilMs: number };
 
 export type AccessDependencies = {
   readonly namespace: { readonly policy: Policy };
-  /** Open the secrets of access keys. */
+  /** Decrypts the secrets of access keys. */
   readonly secrets: Pick<SecretKeys, "open">;
-  /** Who shows it is a part of this cluster, whatever the policy says. */
+  /** Authenticates a cluster node regardless of the policy. */
   readonly partToken?: string | undefined;
-  /** Of tokens that others have made; absent: there are none. */
+  /** External token issuers, if any. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
-  /** What lies in this master's directory; absent: nothing ever does. */
+  /** Returns the recovery token in this master's directory, if any. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
   readonly clock: Clock;
 };
 
 export class Access {
   readonly #deps: AccessDependencies;
-  /** By what a connection has said about itself, which is one object for all of its requests. */
+  /** Keyed by a connection's peer info, which is the same object for all its requests. */
   readonly #requesters = new WeakMap<object, Requester>();
   #lastPeer: object | undefined;
   #lastRequester: Requester | undefined;
   readonly #ticketKey = newTicketKey();
-  /** When each token or key was used last, as far as this process saw it. */
+  /** Last use of each token or key in this process. */
   readonly #usedMs = new Map<string, number>();
 
   constructor(dependencies: AccessDependencies) {
@@ -125,12 +123,12 @@ export class Access {
     return this.#deps.namespace.policy;
   }
 
-  /** Throws `unauthenticated`: the token is nobody's, has expired or was taken back. */
+  /** Throws `unauthenticated` if the token is unknown, expired or revoked. */
   requesterOf(context: RequestContext): Requester {
     const { peer } = context;
-    // Requests of one connection come in rows.
+    // Requests of one connection arrive in runs.
     const known = peer === this.#lastPeer ? this.#lastRequester : this.#requesters.get(peer);
-    if (known?.policy === this.policy && !this.#isOver(known.expiresMs)) {
+    if (known?.policy === this.policy && !this.#isExpired(known.expiresMs)) {
       this.#lastPeer = peer;
       this.#lastRequester = known;
       return known;
@@ -142,7 +140,7 @@ export class Access {
     return requester;
   }
 
-  /** Of a token that somebody else has made, which takes a moment to check: undefined: there is nothing to wait for. Rejects with `unauthenticated`. */
+  /** Verifies an external issuer's token. Undefined if there is nothing to wait for. Rejects with `unauthenticated`. */
   learn(token: string | undefined): Promise<unknown> | undefined {
     const { issuers } = this.#deps;
     if (issuers === undefined || token?.startsWith("eyJ") !== true || issuers.known(token) !== undefined)
@@ -150,7 +148,7 @@ export class Access {
     return issuers.check(token);
   }
 
-  /** Only parts of the cluster may ask for others; but whoever has a token may know what it is good for. */
+  /** Only cluster nodes may look up access keys. Any holder of a token may look that token up. */
   identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
     if (!this.policy.isOn || isNobody === true)
       return this.#identification(new Requester(anonymousCaller, this.policy));
@@ -163,7 +161,7 @@ export class Access {
     return this.#byAccessKey(accessKeyId);
   }
 
-  /** Whether whoever asks has shown that he is a master or worker of this cluster. */
+  /** Whether the caller has authenticated as a master or worker of this cluster. */
   isPart(context: RequestContext): boolean {
     try {
       return this.requesterOf(context).caller.isPart;
@@ -172,13 +170,13 @@ export class Access {
     }
   }
 
-  /** For workers, with each of their heartbeats. */
+  /** Sent to workers with each heartbeat reply. */
   news(): AccessUpdates {
     const { isOn, version } = this.policy;
     return { isOn, version, key: this.#ticketKey };
   }
 
-  /** What `asker` shows workers for these bytes. */
+  /** The ticket that the caller presents to workers for these bytes. */
   ticket({ caller }: Requester, subject: TicketSubject): string {
     return signTicket(this.#ticketKey, subject, caller.name, this.#deps.clock.wallMs() + ticketMs);
   }
@@ -212,7 +210,7 @@ export class Access {
     }
     const [, id = "", secret = ""] = /^hp_([A-Za-z0-9-]+)_([A-Za-z0-9_-]+)$/.exec(token) ?? [];
     const credential = this.policy.credentials.get(id);
-    // The secret is random and long, so one round of a hash keeps it.
+    // The secret is long and random, so one round of hashing protects it.
     if (credential?.hash === undefined || !equalSecrets(digestHex("sha256", secret), credential.hash)) {
       const which = id === "" ? "this is no token of a Headpond cluster" : `token ${id} is not known`;
       throw new HeadpondError("unauthenticated", `${which}: it is another cluster's, mistyped, or was taken back`);
@@ -222,7 +220,9 @@ export class Access {
 
   #isRecovery(token: string): boolean {
     const known = this.#deps.recovery?.();
-    return known !== undefined && !this.#isOver(known.untilMs) && equalSecrets(digestHex("sha256", token), known.hash);
+    return (
+      known !== undefined && !this.#isExpired(known.untilMs) && equalSecrets(digestHex("sha256", token), known.hash)
+    );
   }
 
   #byAccessKey(id: string): Identification {
@@ -236,24 +236,24 @@ export class Access {
 
   #used(credential: StoredCredential): Requester {
     const { id, name, expiresMs = Number.POSITIVE_INFINITY } = credential;
-    if (this.#isOver(expiresMs)) {
+    if (this.#isExpired(expiresMs)) {
       throw new HeadpondError("unauthenticated", `${id} of ${name} expired at ${new Date(expiresMs).toISOString()}`);
     }
     this.#usedMs.set(id, this.#deps.clock.wallMs());
     return new Requester(callerOf(credential), this.policy, expiresMs);
   }
 
-  /** What he has shown is good no more. */
+  /** Whether the caller's credential has expired. */
   isOver({ expiresMs }: Pick<Requester, "expiresMs">): boolean {
-    return this.#isOver(expiresMs);
+    return this.#isExpired(expiresMs);
   }
 
-  #isOver(expiresMs: number): boolean {
+  #isExpired(expiresMs: number): boolean {
     return expiresMs !== Number.POSITIVE_INFINITY && expiresMs <= this.#deps.clock.wallMs();
   }
 }
 
-/** What the secret of an access key is sealed as: in the place of another key's it opens nothing. */
+/** Encryption context of an access key's secret, so that the ciphertext cannot be reused for another key. */
 export function accessKeyContext(id: string): string {
   return `access key ${id}`;
 }

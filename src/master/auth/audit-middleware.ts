@@ -1,6 +1,7 @@
 /**
- * Counts and records what callers ask of a master, while access is on: changes and refusals each time, files that are opened once in a while. It stands before everything else that
- * answers a request, so it hears of every outcome. Parts of the cluster are not counted, and what they read is recorded by the gateway that read for somebody.
+ * Rate-limits and audits requests while access control is on. Every change and refusal is recorded; reads are sampled.
+ * It is the outermost middleware, so it sees every outcome. Cluster nodes are not rate-limited, and their reads are
+ * audited by the gateway that serves the end user.
  */
 
 import { anonymousCaller, type Caller } from "../../base/auth/access.ts";
@@ -27,7 +28,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   keepSession: "quiet",
   closeSession: "quiet",
   create: "change",
-  // Of a file whose creation was recorded.
+  // The `create` was already recorded.
   complete: "quiet",
   abandon: "quiet",
   mkdir: "change",
@@ -129,7 +130,7 @@ export function recorded(
   return Object.fromEntries(entries) as Handlers<MasterMethods>;
 }
 
-/** Without a promise where the handler has none: `stat` is asked very often. */
+/** Stays synchronous if the handler is, because `stat` is a hot path. */
 function recordUnary(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
   const { access, rates } = deps;
   return (request, context) => {
@@ -158,7 +159,7 @@ function recordUnary(key: string, kind: Kind, handler: Handler, deps: AuditMiddl
   };
 }
 
-/** Recorded when it ends, or fails. */
+/** Records a stream when it ends or fails. */
 function recordStream(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
   return async function* (request, context) {
     const { access, rates } = deps;
@@ -185,7 +186,7 @@ function record(
   outcome: AuditEntry["outcome"],
   { access, audit }: AuditMiddlewareDependencies,
 ): void {
-  // Who asks a master that does not lead asks the leader next.
+  // After `not-leader` the client retries at the leader, which records the request.
   if ((kind === "quiet" && !isRefusal(outcome)) || outcome === "not-leader") return;
   const caller = callerOf(access, context);
   const isRead = kind === "read" && !isRefusal(outcome);
@@ -205,14 +206,14 @@ function callerOf(access: Access, context: RequestContext): Caller {
   try {
     return access.requesterOf(context).caller;
   } catch {
-    // What he showed is worth nothing.
+    // The credential is invalid.
     return anonymousCaller;
   }
 }
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** What the request is about: no secret that may be among its fields. */
+/** The target of a request. Never includes secret fields. */
 function targetOf({ path, from, to, target, id, worker, step, name, match, ...fields }: Fields): string {
   if (from !== undefined) return `${String(from)} -> ${String(to)}`;
   if (target !== undefined) return `${String(path)} -> ${String(target)}`;

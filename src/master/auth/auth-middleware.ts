@@ -1,6 +1,6 @@
 /**
- * Puts the rules of access-rules.ts before the handlers of a master. While access is off, requests go through as they are. A refusal says the same whether or not there is
- * something at the path.
+ * Applies access-rules.ts to the master's handlers. With access control off, requests pass unchanged. A refusal does
+ * not reveal whether the path exists.
  */
 
 import { anonymousCaller } from "../../base/auth/access.ts";
@@ -13,7 +13,7 @@ import type { Access, Requester } from "./access.ts";
 import { type Rule, rules, type View, type Whereabouts } from "./access-rules.ts";
 
 type AnyRule = Rule<unknown, unknown>;
-/** Whom a stream serves, as long as the policy is the same and what he has shown is good. */
+/** A stream's authorization, valid until the policy changes or the credential expires. */
 type Pass = {
   readonly policy: Policy;
   readonly requester: Requester | undefined;
@@ -24,7 +24,7 @@ type Handler = (request: unknown, context: RequestContext) => unknown;
 export type GuardDependencies = {
   readonly access: Access;
   readonly where: Whereabouts;
-  /** Resolves when the state has all that was acknowledged before; undefined: it has. */
+  /** Resolves when the state includes all acknowledged changes. Undefined if it already does. */
   readonly catchUp: () => Promise<void> | undefined;
 };
 
@@ -45,19 +45,19 @@ class Guard {
     this.#deps = dependencies;
   }
 
-  /** Without a promise where the handler has none: `stat` is asked very often. */
+  /** Stays synchronous if the handler is, because `stat` is a hot path. */
   unary(rule: AnyRule, handler: Handler): Handler {
     const { access } = this.#deps;
     const answer = (request: unknown, context: RequestContext, requester: Requester): unknown => {
       const { asks, ticketed } = rule;
       const view = requester.seesAll ? undefined : rule.view?.(requester, request);
       if (view === undefined && ticketed === undefined) return handler(request, context);
-      const told = (reply: unknown): unknown => {
+      const finish = (reply: unknown): unknown => {
         const shown = view === undefined ? reply : view.show(reply);
         return ticketed === undefined ? shown : ticketed(shown, (subject) => access.ticket(requester, subject));
       };
       const reply = handler(view === undefined ? request : (asks?.(request) ?? request), context);
-      return reply instanceof Promise ? reply.then(told) : told(reply);
+      return reply instanceof Promise ? reply.then(finish) : finish(reply);
     };
     return (request, context) => {
       if (!access.policy.isOn) return handler(request, context);
@@ -68,7 +68,7 @@ class Guard {
     };
   }
 
-  /** A stream can be open for long: who has lost his right meanwhile gets nothing more. */
+  /** Streams are long-lived, so they are authorized again when the policy changes or the credential expires. */
   stream(rule: AnyRule, handler: Handler): Handler {
     const { access } = this.#deps;
     const admit = async (request: unknown, context: RequestContext): Promise<Pass> => {
@@ -101,7 +101,10 @@ class Guard {
     };
   }
 
-  /** Throws, or rejects with, `denied` or `unauthenticated`. Who is refused is refused by the newest policy: he may just have been given what he asks for. */
+  /**
+   * Throws or rejects with `denied` or `unauthenticated`. Catches up with the newest policy before it refuses, because
+   * the permission may just have been granted.
+   */
   #admit(rule: AnyRule, request: unknown, context: RequestContext, hasLearnt = false): Requester | Promise<Requester> {
     try {
       return this.#admitNow(rule, request, context);
@@ -128,7 +131,10 @@ class Guard {
 
 function refusal({ caller }: Requester, what: string): HeadpondError {
   if (caller.name === anonymousCaller.name) {
-    return new HeadpondError("unauthenticated", `who shows no token may not ${what}: log in, or set HEADPOND_TOKEN`);
+    return new HeadpondError(
+      "unauthenticated",
+      `a caller without a token may not ${what}: log in, or set HEADPOND_TOKEN`,
+    );
   }
   return new HeadpondError(
     "denied",

@@ -1,9 +1,10 @@
 /**
- * Which part of the cluster each worker belongs to: the first that speaks for it, until it is lost. So a machine whose certificate has a name of its own speaks for its own worker
- * only. Parts that show the same name, as pods with one certificate do, are told apart by nothing but the secret incarnation of each worker.
+ * Binds each worker to the first cluster node that acts for it, until the worker is lost. A machine with its own
+ * certificate name can therefore act only for its own worker. Nodes that share a name, such as pods with one
+ * certificate, are distinguished only by each worker's secret incarnation.
  *
- * While access is off it notes which workers could not show that they are parts: they would be shut out. And which are of a release that knows no callers: they, and the gateways beside
- * them, would go on to give everybody everything.
+ * While access control is off, it also tracks the workers that prevent turning it on: those that cannot authenticate as
+ * nodes and would be locked out, and those too old to enforce it, which would continue to serve all files.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -26,7 +27,7 @@ export class WorkerOwners {
     this.#access = parts.access;
   }
 
-  /** Whether the part called `name` may speak for a worker. */
+  /** Whether the node `name` may act for a worker. */
   owns(name: string, id: WorkerId): boolean {
     const worker = this.#registry.get(id);
     if (worker === undefined) return true;
@@ -35,23 +36,23 @@ export class WorkerOwners {
     return owner === undefined || owner === name;
   }
 
-  /** With each heartbeat while access is off. */
+  /** Called for each heartbeat while access control is off. */
   heard(id: WorkerId, context: RequestContext): void {
     const worker = this.#registry.get(id);
     if (worker === undefined) return;
     if (this.#access.isPart(context)) this.#strangers.delete(worker);
     else this.#strangers.add(worker);
-    // Came with the same release as tickets.
+    // `takesChanges` came in the same release as tickets.
     if (worker.takesChanges) this.#older.delete(worker);
     else this.#older.add(worker);
   }
 
-  /** Live workers that could not show that they are parts of the cluster. */
+  /** Live workers that have not authenticated as cluster nodes. */
   strangers(): WorkerId[] {
     return this.#live(this.#strangers);
   }
 
-  /** Live workers of a release that knows no callers. */
+  /** Live workers whose release does not enforce access control. */
   older(): WorkerId[] {
     return this.#live(this.#older);
   }

@@ -1,13 +1,13 @@
 /**
- * The master over HTTP: health, metrics, a status page, and a JSON API that answers everything the RPC service does (its
- * handlers are called, so there is one behaviour). Streams come as one JSON document a line; `/api/v1/events` as
- * server-sent events. All answers are bounded by limits of the handlers or by those below.
+ * HTTP interface of the master: health, metrics, the status page, and a JSON API that calls the RPC handlers. Streams
+ * are newline-delimited JSON, except `/api/v1/events` (server-sent events). The handlers' limits or those below bound
+ * every response.
  *
- * Where access is on, callers say who they are by a token, or by a certificate; a browser signs in with a token, and then may read. The rules for each method are before the
- * handlers, as for RPC.
+ * With access control on, callers authenticate by token or certificate, and the RPC rules apply. A browser signs in
+ * with a token and gets a read-only session.
  *
- * A page of another site in the operator's browser must not be able to change anything: changes need the content type
- * of JSON, and an `Origin`, if there is one, must be this server's. No cookie is good for a change.
+ * CSRF protection: changes need the JSON content type, any `Origin` must be this server's, and cookies never authorize
+ * a change.
  */
 
 import { Compile } from "typebox/schema";
@@ -32,19 +32,19 @@ const requestBytesMax = 4 * 1024 * 1024;
 const listLimitMax = 10_000;
 const jobsShownMax = 50;
 const modelsShownMax = 100;
-/** A stream with nothing to say sends a comment, so that proxies keep it. */
+/** An idle stream sends a comment this often, so that proxies keep it open. */
 const eventsIdleMs = 15_000;
 
 export type AdminDependencies = {
   readonly handlers: Handlers<MasterMethods>;
-  /** What stores tell, who prove by themselves who they are. */
+  /** Incoming webhooks, which do their own authentication. */
   readonly hooks: Pick<IncomingHooks, "serve">;
   readonly metrics: Metrics;
   readonly clock: Clock;
   readonly version: string;
   /** Id of this master. */
   readonly id: string;
-  /** Why this master cannot serve; undefined: it can. */
+  /** The reason why this master cannot serve, if any. */
   readonly notReady: () => string | undefined;
 };
 
@@ -132,7 +132,7 @@ export class Admin {
         response.json(200, await handlers.jobs(optional({ limit: limitOf(request) }), context));
         return;
       case "/api/v1/egress":
-        response.json(200, await handlers.egress(egressQuestion(request, this.#deps.clock.wallMs()), context));
+        response.json(200, await handlers.egress(egressRequest(request, this.#deps.clock.wallMs()), context));
         return;
       case "/api/v1/journal":
         response.json(200, await handlers.journalStatus({}, context));
@@ -169,7 +169,7 @@ export class Admin {
     const isSignedIn = this.#sessions.tokenOf(request.headers["cookie"]) !== undefined;
     const user = isSignedIn ? (await handlers.identify({}, context)).caller.name : undefined;
     const cluster = await handlers.clusterStatus({}, context);
-    // A standby has no jobs to show; a page with less is better than none.
+    // A standby has no jobs to show; render the rest of the page anyway.
     const none = { jobs: [], models: [], mounts: [] };
     const [{ jobs }, { models }, { mounts }, egress, { budgets }] = await Promise.all([
       reason === undefined ? Promise.resolve(handlers.jobs({ limit: jobsShownMax }, context)).catch(() => none) : none,
@@ -248,7 +248,7 @@ export class Admin {
       return;
     }
     const items = (handler(message, context) as AsyncIterable<unknown>)[Symbol.asyncIterator]();
-    // The status waits for the first item: what fails at once fails as an error, not as a broken stream.
+    // Send the status only after the first item, so that an early failure is an HTTP error and not a broken stream.
     let next = await items.next();
     response.head(200, { "content-type": "application/x-ndjson", "cache-control": "no-store" });
     for (; next.done !== true; next = await items.next()) {
@@ -269,14 +269,18 @@ export class Admin {
 
 const getRoutes: readonly GetRoute[] = [
   { path: "/api/v1/cluster", summary: "Masters and workers." },
-  { path: "/api/v1/members", summary: "The masters: who votes and leads, how far each is." },
+  { path: "/api/v1/members", summary: "The masters, with their roles and progress." },
   { path: "/api/v1/workers", summary: "Workers." },
   { path: "/api/v1/mounts", summary: "The mount table, without secrets." },
-  { path: "/api/v1/models", summary: "Which model is where.", query: { path: "below", limit: "at most so many" } },
-  { path: "/api/v1/jobs", summary: "Load jobs, the newest first.", query: { limit: "at most so many" } },
+  {
+    path: "/api/v1/models",
+    summary: "Models and their state on each worker.",
+    query: { path: "below", limit: "maximum number of results" },
+  },
+  { path: "/api/v1/jobs", summary: "Load jobs, the newest first.", query: { limit: "maximum number of results" } },
   {
     path: "/api/v1/egress",
-    summary: "What moved between places, and what it cost: this month by model, if nothing else is asked for.",
+    summary: "Traffic between locations and its cost. Default: the current month, grouped by model.",
     query: {
       by: `${egressGroupings.join(", ")}; several with commas`,
       since: "7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z, in UTC",
@@ -291,7 +295,7 @@ const getRoutes: readonly GetRoute[] = [
     summary: "Children of a directory.",
     query: {
       path: "required: its path",
-      limit: `at most so many, 1000 if absent, ${listLimitMax} at most`,
+      limit: `maximum number of entries (default 1000, at most ${listLimitMax})`,
       after: "name",
     },
   },
@@ -302,7 +306,7 @@ const getRoutes: readonly GetRoute[] = [
   },
 ];
 
-function egressQuestion(request: HttpRequest, nowMs: number): RequestOf<MasterMethods["egress"]> {
+function egressRequest(request: HttpRequest, nowMs: number): RequestOf<MasterMethods["egress"]> {
   const words = query(request, "by")?.split(",") ?? [];
   const by = words.map((word) => {
     const group = egressGroupings.find((each) => each === word.trim());
@@ -318,7 +322,7 @@ function egressQuestion(request: HttpRequest, nowMs: number): RequestOf<MasterMe
   });
 }
 
-/** A page with less is better than none. */
+/** Falls back to `other`, so that one failed section does not fail the page. */
 async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promise<T | Other> {
   try {
     return await ask();
@@ -327,7 +331,7 @@ async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promis
   }
 }
 
-/** `signedIn`: the token of who reads by a browser; what the request itself shows comes before it. */
+/** `signedIn` is the token of a browser session. A token in the request takes precedence. */
 function contextOf(request: HttpRequest, signedIn?: string): RequestContext {
   const token = shownTokens(request.headers).own ?? signedIn;
   return {
@@ -383,7 +387,7 @@ function wholeNumber(name: string, value: string): number {
   return Number(value);
 }
 
-/** Fields that are undefined are left out. */
+/** Drops undefined fields. */
 function optional<T extends object>(fields: T): { [K in keyof T]: Exclude<T[K], undefined> } {
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as {
     [K in keyof T]: Exclude<T[K], undefined>;
@@ -393,7 +397,7 @@ function optional<T extends object>(fields: T): { [K in keyof T]: Exclude<T[K], 
 function setIdle(clock: Clock, speak: () => Promise<void>): { reset(): void; clear(): void } {
   let timer = clock.timer(eventsIdleMs, beat);
   function beat(): void {
-    // A client that has left is noticed by the stream itself.
+    // The stream itself detects a disconnected client.
     speak().catch(() => {});
     timer = clock.timer(eventsIdleMs, beat);
   }

@@ -1,10 +1,10 @@
-/** The OpenAPI document of the master's HTTP API, made from the schemas of the RPC service: neither can drift from the other. */
+/** OpenAPI document of the master's HTTP API, generated from the RPC schemas so that the two cannot diverge. */
 
 import { errorTable } from "../../base/errors.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
 
-/** Methods that are spoken by parts of the cluster only, over their own connections. */
+/** Methods that only cluster nodes call, over RPC. */
 const workerMethods: ReadonlySet<string> = new Set([
   "attachWorker",
   "reportHoldings",
@@ -19,10 +19,10 @@ const workerMethods: ReadonlySet<string> = new Set([
   "lookAtStores",
 ]);
 
-/** What is for the command line only: keys of secrets pass by there. */
+/** Methods for the CLI only, because they carry secret keys. */
 const closedMethods: ReadonlySet<string> = new Set(["secretKeys"]);
 
-/** The methods that `POST /api/v1/rpc/<method>` answers. */
+/** The methods served at `POST /api/v1/rpc/<method>`. */
 export const httpMethods: ReadonlyMap<string, AnyMethod> = new Map(
   Object.values(masterService.methods as Readonly<Record<string, AnyMethod>>)
     .filter(({ name }) => !workerMethods.has(name) && !closedMethods.has(name))
@@ -58,7 +58,7 @@ export function openApiDocument(version: string, getRoutes: readonly GetRoute[])
         requestBody: { required: true, content: { "application/json": { schema: method.request } } },
         responses: {
           "200": {
-            description: isStream ? "One JSON document a line, as they come." : "The reply.",
+            description: isStream ? "A stream of JSON documents, one per line." : "The reply.",
             content: { [isStream ? "application/x-ndjson" : "application/json"]: { schema } },
           },
           default: errorResponse,
@@ -69,7 +69,7 @@ export function openApiDocument(version: string, getRoutes: readonly GetRoute[])
   return {
     openapi: "3.1.0",
     info: { title: "Headpond master", version, license: { name: "Apache-2.0", identifier: "Apache-2.0" } },
-    // Relative to this document, at /api/v1/openapi.json: a proxy may have put something before the path.
+    // Relative to /api/v1/openapi.json, because a proxy may add a path prefix.
     servers: [{ url: "../.." }],
     paths,
     components: { schemas: { Error: errorSchema } },

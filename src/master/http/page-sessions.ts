@@ -1,8 +1,9 @@
 /**
- * Who has signed in at the status page. The browser gets a random name for it, not the token: other programs on the same machine are sent its cookies, too. Sessions are
- * good for reading only, and for this master until it is started again.
+ * Sign-in sessions of the status page. The cookie holds a random id instead of the token, because browsers also send it
+ * to other servers on the same host. Sessions are read-only and last at most until this master restarts.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Clock } from "../../io/clock.ts";
 
 const lifeMs = 12 * 3600_000;
@@ -12,28 +13,23 @@ type Session = { readonly token: string; readonly untilMs: number };
 
 export class PageSessions {
   readonly #clock: Clock;
-  /** Masters on one machine do not take each other's. */
+  /** Includes the master's id, so that masters on one host use separate cookies. */
   readonly #cookie: string;
-  /** Oldest first. */
-  readonly #sessions = new Map<string, Session>();
+  readonly #sessions = new BoundedMap<string, Session>({ entriesMax: sessionsMax });
 
   constructor(parts: { readonly clock: Clock; readonly master: string }) {
     this.#clock = parts.clock;
     this.#cookie = `headpond-${Buffer.from(parts.master).toString("base64url")}`;
   }
 
-  /** `Set-Cookie` for who has shown a token that is somebody's. `isEncrypted`: it may travel so only. */
+  /** Returns the `Set-Cookie` value for a valid token. `isEncrypted` restricts the cookie to HTTPS. */
   begin(token: string, isEncrypted: boolean): string {
     const id = Buffer.from(crypto.getRandomValues(new Uint8Array(24))).toString("base64url");
     this.#sessions.set(id, { token, untilMs: this.#clock.monotonicMs() + lifeMs });
-    for (const oldest of this.#sessions.keys()) {
-      if (this.#sessions.size <= sessionsMax) break;
-      this.#sessions.delete(oldest);
-    }
     return `${this.#cookie}=${id}; HttpOnly; SameSite=Strict; Max-Age=${lifeMs / 1000}${isEncrypted ? "; Secure" : ""}`;
   }
 
-  /** `Set-Cookie` that takes it out of the browser. */
+  /** Returns the `Set-Cookie` value that deletes the cookie. */
   end(cookies: string | undefined): string {
     this.#sessions.delete(this.#idIn(cookies));
     return `${this.#cookie}=; HttpOnly; SameSite=Strict; Max-Age=0`;

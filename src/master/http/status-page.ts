@@ -1,4 +1,4 @@
-/** The master's page for people with a browser: one HTML document, no script, nothing from elsewhere, refreshed by itself. */
+/** The master's status page: one self-refreshing HTML document without scripts or external resources. */
 
 import type { ClusterStatus, JobStatus, MasterStatus, ModelStatus } from "../../base/cluster.ts";
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
@@ -12,12 +12,12 @@ export type StatusPageData = {
   readonly mounts: readonly MountInfo[];
   readonly jobs: readonly JobStatus[];
   readonly models: readonly ModelStatus[];
-  /** Of this month, by model; undefined: this master does not know. */
+  /** The current month by model. Undefined if this master cannot provide it. */
   readonly egress?: EgressStatement | undefined;
   readonly budgets?: readonly BudgetStatus[];
-  /** Why this master cannot serve, if it cannot. */
+  /** The reason why this master cannot serve, if any. */
   readonly notReady: string | undefined;
-  /** Who has signed in; undefined: everybody may see this page. */
+  /** The signed-in user, if any. */
   readonly user?: string | undefined;
   readonly nowMs: number;
 };
@@ -25,7 +25,7 @@ export type StatusPageData = {
 const refreshSeconds = 2;
 const costliestShown = 5;
 
-/** Every colour of the page, for light and for dark rooms. */
+/** All colours of the page, for the light and dark schemes. */
 const palettes = `:root{color-scheme:light dark;--page:#ffffff;--line:#d7dee5;--text:#1b2733;--quiet:#5a6b7b;--link:#0b57a4;--good:#12733a;--bad:#b3261e;--some:#8a5a00}
 @media(prefers-color-scheme:dark){:root{--page:#12181e;--line:#2b3742;--text:#dde6ee;--quiet:#9aacbd;--link:#8ab8ff;--good:#6fd08c;--bad:#ff8a80;--some:#f0c060}}`;
 
@@ -36,7 +36,7 @@ th{font-weight:600}th,p{color:var(--quiet)}.n{text-align:right;font-variant-nume
 a{color:var(--link)}.good{color:var(--good)}.bad{color:var(--bad)}.some{color:var(--some)}
 h1{margin-bottom:0}h2{margin:0;font-size:1.1rem}p{margin-top:.2rem}form{float:right}`;
 
-/** For who has not said who he is. `problem`: why what he said is not taken. */
+/** The page for anonymous callers. `problem` explains a rejected token. */
 export function signInPage(problem: string | undefined): string {
   return `<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1"><title>Headpond</title>
@@ -44,7 +44,7 @@ export function signInPage(problem: string | undefined): string {
 ${style}
 </style></head><body>
 <h1>Headpond</h1>
-<p>This cluster shows itself to those it knows.</p>
+<p>Sign in to see this cluster.</p>
 ${problem === undefined ? "" : `<p class="bad">${text(problem)}</p>`}
 <form style="float:none" method="post" action="sign-in"><label>Token <input type="password" name="token" autocomplete="current-password" required autofocus></label> <button>Sign in</button></form>
 </body></html>
@@ -151,7 +151,7 @@ function table(title: string, columns: readonly string[], rows: readonly (readon
 ${body === "" ? nothing : body}</table>`;
 }
 
-/** Nothing where nothing has moved between places and no budget is set. */
+/** Empty if there was no traffic between locations and no budget is set. */
 function egressPanel({ egress, budgets = [] }: StatusPageData): string {
   const shown = egress === undefined || egress.total.bytes === 0 ? undefined : egress;
   const models =
@@ -159,7 +159,7 @@ function egressPanel({ egress, budgets = [] }: StatusPageData): string {
       ? ""
       : table(
           `Moved between places this month: ${formatBytes(shown.total.bytes)}, ${formatDollars(shown.total.dollars)}`,
-          ["dearest models", "version", "moved", "cost", "saved"],
+          ["most expensive models", "version", "moved", "cost", "saved"],
           shown.rows
             .slice(0, costliestShown)
             .map(({ model = "", version = "", bytes: moved, dollars, savedDollars }) => [
@@ -185,7 +185,7 @@ function masterRole({ role, voter, reachable, notReady }: MasterStatus): string 
   return text(voter ? "standby" : "learner");
 }
 
-/** To the page of another master, which speaks plain HTTP, also when a proxy shows this one by HTTPS. */
+/** Links to another master's page over plain HTTP, even if a proxy serves this one over HTTPS. */
 function link(http: string, shown: string): string {
   return `<a href="http://${text(http)}/">${text(shown)}</a>`;
 }
@@ -202,7 +202,7 @@ function bytes(value: number): string {
   return `<td class="n" title="${value} bytes">${text(formatBytes(value))}</td>`;
 }
 
-/** Names come from anywhere: nothing of them may become markup. */
+/** Escapes HTML. Names are untrusted. */
 function text(value: string): string {
   return value.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;").replaceAll('"', "&quot;");
 }

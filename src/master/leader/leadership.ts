@@ -1,6 +1,6 @@
 /**
- * What all handlers of the master share: who may be answered (only a leader changes anything or reads linearizably), how a
- * command is proposed, which mount holds a path, and what must be known of an under store before a path is answered.
+ * Checks shared by all handlers: whether this master may serve a request (only the leader accepts changes), read
+ * barriers, mount lookup, and the under store metadata that must be fresh before a path is served.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -25,19 +25,19 @@ export type LeadershipDependencies = {
   readonly sync: MetadataSync;
   readonly intents: Intents;
   readonly clock: Clock;
-  /** Of a leader: whether it is not yet level with what was acknowledged before it, or its parts are not started. */
+  /** True while an elected leader is still catching up or starting its components. */
   readonly takesOver: () => boolean;
-  /** Why nothing may be answered from this master's state; undefined: it may. */
+  /** The reason, if any, why this master's state must not be served. */
   readonly alarm: () => string | undefined;
 };
 
-/** How old the state may be that answers a `stale` read which names no bound. */
+/** Default maximum age of the state for a `stale` read. */
 export const maxStaleMsDefault = 1000;
 
-/** Roots of a mount that may pass by while something is taken of its tree. */
+/** Maximum root switches of a mount during one read of its tree. */
 const movesMax = 10;
 
-/** What clients wait until they ask a leader again that takes over: a round trip between masters, about. */
+/** Retry delay for clients while a new leader takes over: about one round trip between masters. */
 const takeOverRetryMs = 5;
 
 export class Leadership {
@@ -51,7 +51,7 @@ export class Leadership {
   readonly #takesOver: () => boolean;
   readonly #alarm: () => string | undefined;
   readonly #mounts = new Map<Path, MountRow>();
-  /** Shared by all that ask for it before it begins. */
+  /** Shared by all reads that request it before it starts. */
   #nextBarrier: Promise<void> | undefined;
 
   constructor(dependencies: LeadershipDependencies) {
@@ -70,17 +70,17 @@ export class Leadership {
     return this.namespace.mountCount;
   }
 
-  /** Whether it leads, and has taken over: what it orders counts. */
+  /** Whether this master leads and has finished taking over. */
   get leads(): boolean {
     return this.journal.role === "leader" && !this.#takesOver();
   }
 
-  /** The others take it for the leader, and its state does not hold yet what was committed before. */
+  /** Elected, but its state may still lack entries committed in earlier terms. */
   #isElected(): boolean {
     return this.journal.cluster?.members().find(({ leader }) => leader)?.id === this.#id;
   }
 
-  /** Throws `not-leader` with `details.leader`, when one is known; `overloaded` for the moment in which a new leader takes over. */
+  /** Throws `not-leader` (with `details.leader` if known), or `overloaded` while this master takes over. */
   requireLeader(): void {
     if (this.leads) return;
     if (this.journal.role === "leader" || this.#isElected()) {
@@ -99,24 +99,24 @@ export class Leadership {
   }
 
   /**
-   * Undefined: the state may be read at once as `read` asks for. Else it may when this resolves; any master can then answer. Rejects
-   * when it cannot be known in time that the state is new enough. Throws `unavailable` when this master's state is not to be trusted.
+   * Resolves when the state is fresh enough for the read, on any master; undefined if it already is. Rejects if
+   * freshness cannot be established in time. Throws `unavailable` if this master's state cannot be trusted.
    */
   barrier({ consistency, maxStaleMs }: ReadOptions): Promise<void> | undefined {
     const alarm = this.#alarm();
     if (alarm !== undefined) throw new HeadpondError("unavailable", alarm);
     if (consistency === "local") return undefined;
     if (this.journal.mayRead) return undefined;
-    if (consistency !== "stale") return this.#barrierOfTurn();
+    if (consistency !== "stale") return this.#sharedBarrier();
     const boundMs = maxStaleMs ?? maxStaleMsDefault;
     const staleMs = this.#staleMs();
     if (staleMs !== undefined && staleMs <= boundMs) return undefined;
-    return this.#barrierOfTurn().catch((error: unknown) => {
+    return this.#sharedBarrier().catch((error: unknown) => {
       throw isHeadpondError(error, "not-leader") ? tooOld(error, staleMs, boundMs) : error;
     });
   }
 
-  /** What a read of relaxed consistency was worth; nothing to say of a linearizable one. */
+  /** Freshness of a relaxed read; undefined for a linearizable one. */
   readInfo({ consistency }: ReadOptions): { readonly appliedIndex: number; readonly staleMs?: number } | undefined {
     if (consistency === undefined || consistency === "linearizable") return undefined;
     const staleMs = this.#staleMs();
@@ -124,7 +124,7 @@ export class Leadership {
     return staleMs === undefined ? { appliedIndex } : { appliedIndex, staleMs };
   }
 
-  /** Since when the state is known to hold all that was acknowledged; undefined: it never was. */
+  /** Time since the state was last known to include all acknowledged changes. Undefined if it never was. */
   #staleMs(): number | undefined {
     const { cluster, mayRead } = this.journal;
     if (cluster === undefined || mayRead) return 0;
@@ -133,10 +133,10 @@ export class Leadership {
   }
 
   /**
-   * One barrier for all reads that came in one turn. It begins at the end of the turn, so it is asked for after each of them: what was
-   * acknowledged to anybody before one of these reads was sent, it sees.
+   * One barrier for all reads of an event-loop tick. It starts at the end of the tick, after each of them arrived, so
+   * it covers every change that was acknowledged before any of them was sent.
    */
-  #barrierOfTurn(): Promise<void> {
+  #sharedBarrier(): Promise<void> {
     this.#nextBarrier ??= this.clock.nextTurn().then(() => {
       this.#nextBarrier = undefined;
       return this.journal.readBarrier();
@@ -144,18 +144,18 @@ export class Leadership {
     return this.#nextBarrier;
   }
 
-  /** The mount of a status, with its options; the same object as long as the mount is the same. */
+  /** The mount of a status, with its options. Returns the same object until the mount changes. */
   mountOfStatus(status: FileStatus): MountRow | undefined {
     return status.mount === undefined ? undefined : this.#mountAt(status.mount);
   }
 
-  /** The innermost mount that holds `path`, whether or not the path exists. */
+  /** The innermost mount that contains `path`, whether or not the path exists. */
   mountOf(path: Path): MountRow | undefined {
     const found = this.namespace.mountOf(path);
     return found === undefined ? undefined : this.#mountAt(found.path);
   }
 
-  /** Whose stores know the tree at `path`: the mount that holds it comes first, then those inside, each from its own path on. */
+  /** The mounts that back the tree at `path`: the enclosing mount first, then nested ones, each with its own path. */
   mountsWithin(path: Path): readonly { readonly path: Path; readonly mount: MountRow }[] {
     const mount = this.mountOf(path);
     const inside = this.mounts()
@@ -164,7 +164,7 @@ export class Leadership {
     return mount === undefined ? inside : [{ path, mount }, ...inside];
   }
 
-  /** Takes something of the trees at `path`; again when the root of a mount there has moved meanwhile. */
+  /** Runs a read of the tree at `path`, and repeats it if a mount there switched its root meanwhile. */
   async steadily<T>(path: Path, take: () => Promise<T>): Promise<T> {
     for (let moves = 0; moves < movesMax; moves++) {
       const roots = this.rootsWithin(path);
@@ -175,10 +175,10 @@ export class Leadership {
         if (this.rootsWithin(path) === roots) throw error;
       }
     }
-    throw new HeadpondError("unavailable", `${path}: its under store shows one root after the other`);
+    throw new HeadpondError("unavailable", `${path}: its under store keeps switching its root`);
   }
 
-  /** Another text whenever the root of a mount in the tree at `path` has moved. */
+  /** A string that changes whenever a mount in the tree at `path` switches its root. */
   rootsWithin(path: Path): string {
     let roots = "";
     for (const { mount } of this.mountsWithin(path))
@@ -198,29 +198,29 @@ export class Leadership {
   }
 
   /**
-   * Before a read of a path under a mount, whose status is `status`. Undefined: what is known may be served. Only a leader looks at
-   * stores; a standby throws `not-leader` when what it knows is not new enough by the mount's own rule.
+   * Refreshes a path under a mount before a read; undefined if its metadata is fresh. Only the leader contacts under
+   * stores, so a standby throws `not-leader` if its metadata is too old for the mount's sync policy.
    */
   beforeRead(path: Path, mount: MountRow, status: FileStatus | undefined): Promise<void> | undefined {
-    if (this.#looksAtStores(() => this.sync.isFresh(path, mount, status))) {
+    if (this.#mayContactStores(() => this.sync.isFresh(path, mount, status))) {
       return this.sync.beforeRead(path, mount, status);
     }
     return undefined;
   }
 
-  /** As `beforeRead`, of a directory that is listed. */
+  /** Like `beforeRead`, for a directory listing. */
   async beforeList(path: Path, mount: MountRow, signal: AbortSignal): Promise<void> {
-    if (this.#looksAtStores(() => this.sync.isListingFresh(path, mount)))
+    if (this.#mayContactStores(() => this.sync.isListingFresh(path, mount)))
       await this.sync.beforeList(path, mount, signal);
   }
 
-  #looksAtStores(isFresh: () => boolean): boolean {
+  #mayContactStores(isFresh: () => boolean): boolean {
     if (this.leads) return true;
     if (!isFresh()) this.requireLeader();
     return false;
   }
 
-  /** Before a change of `path`: what the under store has there is known. Undefined: at once. */
+  /** Refreshes `path` from its under store before a change. Undefined if there is nothing to wait for. */
   beforeChange(path: Path): Promise<void> | undefined {
     const status = this.namespace.find(path);
     if (status !== undefined && status.mount === undefined) return undefined;
@@ -228,12 +228,12 @@ export class Leadership {
     return mount === undefined ? undefined : this.sync.beforeRead(path, mount, status);
   }
 
-  /** While the state is far ahead of its store, new commands wait for it. Undefined: go on. */
+  /** Delays new commands while too many rows are unflushed. Undefined if there is nothing to wait for. */
   backPressure(): Promise<void> | undefined {
     return this.namespace.pressure >= 1 ? this.namespace.drained() : undefined;
   }
 
-  /** The status of a path, after what its under store has to say of it. Throws `not-found` and the like. */
+  /** The status of a path after any required refresh. Throws `not-found` and similar errors. */
   async statFresh(path: Path): Promise<FileStatus> {
     const status = this.namespace.find(path);
     const mount = status === undefined ? this.mountOf(path) : this.mountOfStatus(status);
@@ -242,7 +242,7 @@ export class Leadership {
     return this.statBelow(path, mount);
   }
 
-  /** After `beforeRead`. A mount that shows another root since then is asked again: there the path may be unknown yet. */
+  /** Follows `beforeRead`. Refreshes again if the mount has switched its root, where the path may not be known yet. */
   statBelow(path: Path, { id, root }: MountRow): FileStatus | Promise<FileStatus> {
     const status = this.namespace.find(path);
     const isMoved = status === undefined && root !== undefined && this.mountById(id)?.root !== root;
@@ -260,7 +260,7 @@ export class Leadership {
   }
 }
 
-/** A stale read that could not be made newer: what would be answered. */
+/** Adds advice to the error of a stale read whose state is too old. */
 function tooOld(
   { code, message, details }: HeadpondError,
   staleMs: number | undefined,
@@ -268,12 +268,12 @@ function tooOld(
 ): HeadpondError {
   const advice =
     staleMs === undefined
-      ? "how old its state is it cannot tell before it has heard a leader: read it with consistency `local`"
+      ? "the age of its state is unknown until it has contacted a leader: read it with consistency `local`"
       : `its state may be ${staleMs} ms old, and ${boundMs} are allowed: raise maxStaleMs, or read it with consistency \`local\``;
   return new HeadpondError(code, `${message}; ${advice}`, details === undefined ? {} : { details });
 }
 
-/** Mutations' common fields, as a command carries them. */
+/** The common fields of a mutation's command. */
 export function stampOf(request: { readonly origin?: Origin; readonly requestId?: string }, timeMs: number): Stamp {
   if (request.origin === undefined && request.requestId === undefined) return { timeMs };
   return {

@@ -1,12 +1,12 @@
 /**
- * What a leader does about the time in which the whole cluster stood still. Its wall clock says that hours have passed since the last command:
- * that was a pause, or the clock is wrong, and nothing irreversible may follow from the difference alone. So the time in which nobody led
- * does not count: every TTL is put off by it and every session is renewed, and only then the cluster's time steps forwards. Stamps
- * are right again at once, and a clock that was wrong has deleted nothing.
+ * Handles downtime of the whole cluster. If the wall clock is hours past the last command, either the cluster was down
+ * or the clock is wrong, so the gap alone must not cause anything irreversible. The leader therefore extends every TTL
+ * by the gap and renews every session, and only then steps cluster time forward. Timestamps are correct immediately,
+ * and a wrong clock deletes nothing.
  *
- * Request ids cannot be put off: while any is kept, the time goes on without the step, and leans towards the wall clock as always.
+ * Request ids cannot be extended. While any is retained there is no step, and the time slews towards the wall clock.
  *
- * A leader that knows how time ran, because it has followed or led, steps only when most machines agree that the state's time is behind.
+ * A leader that has tracked cluster time as a standby or leader steps only if most machines agree that it is behind.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -21,7 +21,7 @@ import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 
-/** Commands proposed at a time, and sessions in one of them. */
+/** Commands proposed concurrently, and sessions per command. */
 const commandsAtOnce = 1000;
 const sessionsPerCommand = 10_000;
 
@@ -32,11 +32,11 @@ export type PausesDependencies = {
   readonly proposer: Pick<Proposer, "alone">;
   readonly leaderClock: LeaderClock;
   readonly clocks: Pick<MachineClocks, "look">;
-  /** Their clocks may contradict this machine's: they are waited for. */
+  /** The leader waits for the workers, whose clocks may contradict its own. */
   readonly workers: Pick<KnownWorkers, "load" | "missing">;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** So long at most. */
+  /** Maximum wait for the workers. */
   readonly workersWaitMs: number;
 };
 
@@ -48,14 +48,14 @@ export class Pauses {
     this.#deps = dependencies;
   }
 
-  /** This master begins to lead, and answers nobody yet. Rejects as the journal. */
+  /** Called when this master is elected, before it serves. Rejects with the journal's errors. */
   async begin(): Promise<void> {
     this.#beganMs = this.#deps.clock.monotonicMs();
     this.#deps.workers.load();
     await this.look();
   }
 
-  /** To be called about once a second while this master leads. Rejects as the journal. */
+  /** Call about once a second while leading. Rejects with the journal's errors. */
   async look(): Promise<void> {
     const { leaderClock, clocks, namespace, logger } = this.#deps;
     const verdict = clocks.look();
@@ -69,13 +69,13 @@ export class Pauses {
     const isBelieved = verdict.kind === "own" && !leaderClock.isWatched && !this.#isWaiting();
     if ((!isConfirmed && !isBelieved) || namespace.counters.requestIds > 0) return;
     await this.#deps.proposer.alone(async (propose) => {
-      const putOff = await this.#putOffTtls(propose, pauseMs);
+      const extended = await this.#extendTtls(propose, pauseMs);
       const timeMs = beforeMs + pauseMs;
       leaderClock.step(timeMs);
       await this.#renewSessions(propose, timeMs);
       logger.warn("the cluster's time steps over a pause: TTLs and sessions go on from here", {
         pause: formatDuration(pauseMs),
-        ttls: putOff,
+        ttls: extended,
       });
     });
   }
@@ -85,8 +85,8 @@ export class Pauses {
     return workers.missing().length > 0 && clock.monotonicMs() - this.#beganMs < workersWaitMs;
   }
 
-  /** What is over by the old time already stays so. */
-  async #putOffTtls(propose: Propose, byMs: number): Promise<number> {
+  /** TTLs that had already expired before the gap are not extended. */
+  async #extendTtls(propose: Propose, byMs: number): Promise<number> {
     const { namespace } = this.#deps;
     const timeMs = namespace.nowMs;
     const waiting = namespace.ttls().filter(({ expiresMs }) => expiresMs > timeMs);
@@ -112,7 +112,7 @@ export class Pauses {
   }
 }
 
-/** A TTL that may not be set any more, e.g. above a mount that was made since, deletes nothing either when it is over. */
+/** A TTL that can no longer be set, e.g. above a newer mount, would not delete anything on expiry either. */
 function ignoreRefused(error: unknown): undefined {
   if (!isHeadpondError(error, "invalid", "read-only", "not-found")) throw error as Error;
 }

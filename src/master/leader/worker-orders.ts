@@ -1,7 +1,7 @@
 /**
- * What a master tells the workers, each down a stream that the worker holds open: whether it leads, who the masters are, and as leader the
- * mounts, the other workers, what to free and what to pin. Workers attach to every master, leader or not: that is why a new leader
- * knows at once who holds what.
+ * Sends orders to workers over the streams that they keep open. Every master sends its role and the master list. The
+ * leader also sends mounts, the worker list, and versions to free or pin. Workers attach to all masters, so a new
+ * leader already knows their caches.
  */
 
 import type { WorkerOrder } from "../../base/cluster.ts";
@@ -24,19 +24,19 @@ import { PublishedWorkers } from "../workers/worker-list.ts";
 import type { Welcome, WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Leadership } from "./leadership.ts";
 
-/** Orders that a worker may be behind; beyond, its stream ends, and it attaches anew. */
+/** If a worker falls further behind, its stream ends and it reattaches. */
 const ordersQueuedMax = 10_000;
 const versionsPerOrder = 1000;
-/** Workers that one line of the log names. */
+/** Maximum workers named in one log line. */
 const missingNamedMax = 100;
-/** While workers that are waited for come back, one after the other, they are waited for longer: until none has come for so long, ... */
-const comingMs = 3000;
-/** ... and so long at most. */
-const comingMaxMs = 50_000;
-/** How often is looked whether all workers are here, and later who is to be remembered. */
-const settleLookMs = 50;
+/** While expected workers keep arriving, the wait is extended until none has arrived for this long. */
+const arrivalGapMs = 3000;
+/** Maximum extension of that wait. */
+const arrivalMaxMs = 50_000;
+/** Intervals for checking whether all workers have arrived, and later for updating the known workers. */
+const settlePollMs = 50;
 const rememberMs = 1000;
-/** So long for each worker no other list is sent after one, unless a load waits for it: to tell all of them takes the leader a twentieth of this. */
+/** Minimum gap between worker lists, per worker, unless a load is waiting. A broadcast takes about 5 % of it. */
 const listRestMsPerWorker = 1;
 
 export type WorkerOrdersDependencies = {
@@ -45,85 +45,84 @@ export type WorkerOrdersDependencies = {
   readonly blockMap: Pick<BlockMap, "isPinned">;
   readonly clusterId: ClusterId;
   readonly lists: MasterLists;
-  /** Those that the cluster had before this master led. */
+  /** The workers that the cluster had before this master was elected. */
   readonly known: KnownWorkers;
   readonly secrets: Pick<MountSecrets, "open">;
-  /** Of what may move between places. */
   readonly egress: Pick<EgressBudgets, "all">;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Changes of the list of workers are sent together, this long after the first. */
+  /** Worker list changes are batched for this long. */
   readonly listDelayMs: number;
 };
 
 export class WorkerOrders {
   readonly #deps: WorkerOrdersDependencies;
-  #lookTimer: Timer | undefined;
-  readonly #told = new PublishedWorkers();
-  #toldMs = Number.NEGATIVE_INFINITY;
+  #pollTimer: Timer | undefined;
+  readonly #published = new PublishedWorkers();
+  #publishedMs = Number.NEGATIVE_INFINITY;
   #isSettled = false;
   #settling = Promise.resolve();
   #endSettling: () => void = () => {};
-  /** Of those that are waited for, how many had not come back when it was looked last, and when one of them came last. */
+  /** Number of expected workers missing at the last check, and the time of the latest arrival. */
   #missingCount = 0;
-  #cameMs = Number.NEGATIVE_INFINITY;
+  #arrivedMs = Number.NEGATIVE_INFINITY;
   #listTimer: Timer | undefined;
   #closed = false;
 
   constructor(dependencies: WorkerOrdersDependencies) {
     this.#deps = dependencies;
-    // Also a standby tells them who the masters are.
+    // Standbys send the master list too.
     dependencies.lists.onChange((list) => this.#pushAll({ kind: "masters", list }));
   }
 
   /**
-   * A new leader sends no list before the workers had time to register with it: a short list would make wrong owners. It waits for
-   * `waitMs`, and for those that it knows of from before for `waitMaxMs`, or as long as they come in.
+   * Delays a new leader's first worker list, because an incomplete list would assign wrong owners. Waits `waitMs` in
+   * any case, and for previously known workers up to `waitMaxMs`, or longer while they keep arriving.
    */
   settleIn(waitMs: number, waitMaxMs: number): void {
     this.unsettle();
-    this.#told.forget();
+    this.#published.forget();
     this.#deps.known.load();
     this.#missingCount = this.#deps.known.missing().length;
     const nowMs = this.#deps.clock.monotonicMs();
     const settled = Promise.withResolvers<void>();
     this.#settling = settled.promise;
     this.#endSettling = settled.resolve;
-    this.#look(nowMs + waitMs, nowMs + waitMaxMs);
+    this.#poll(nowMs + waitMs, nowMs + waitMaxMs);
   }
 
-  /** Of the list that workers were told last; 0: of none in this term. */
+  /** Version of the last published worker list; 0 if none was published in this term. */
   get toldVersion(): number {
-    return this.#deps.leadership.leads ? (this.#told.list?.version ?? 0) : 0;
+    return this.#deps.leadership.leads ? (this.#published.list?.version ?? 0) : 0;
   }
 
-  /** Of lists of workers, since the start. */
+  /** Worker list counters since startup. */
   get listCounts(): PublishedWorkers["counts"] {
-    return this.#told.counts;
+    return this.#published.counts;
   }
 
-  /** Resolves when the workers had time to register with this leader, or when it leads no more. */
+  /** Resolves when the workers have had time to register with this leader, or when leadership ends. */
   get settled(): Promise<void> {
     return this.#settling;
   }
 
   unsettle(): void {
     this.#isSettled = false;
-    this.#lookTimer?.clear();
+    this.#pollTimer?.clear();
     this.#endSettling();
     this.#endSettling = () => {};
   }
 
-  /** While it leads: first whether everybody is here, then who is to be remembered. */
-  #look(earliestMs: number, latestMs: number): void {
+  /** Runs periodically while leading: first waits for the workers, then keeps the known workers up to date. */
+  #poll(earliestMs: number, latestMs: number): void {
     const { clock, known, logger } = this.#deps;
     const nowMs = clock.monotonicMs();
     if (!this.#isSettled && nowMs >= earliestMs) {
       const missing = known.missing();
-      if (missing.length < this.#missingCount) this.#cameMs = nowMs;
+      if (missing.length < this.#missingCount) this.#arrivedMs = nowMs;
       this.#missingCount = missing.length;
-      const isComing = nowMs - this.#cameMs < comingMs && nowMs < latestMs + comingMaxMs;
-      if (missing.length === 0 || (nowMs >= latestMs && !isComing)) {
+      const isArriving = nowMs - this.#arrivedMs < arrivalGapMs && nowMs < latestMs + arrivalMaxMs;
+      if (missing.length === 0 || (nowMs >= latestMs && !isArriving)) {
         if (missing.length > 0) this.#nameMissing(missing);
         this.#isSettled = true;
         this.pushWorkerList();
@@ -131,10 +130,10 @@ export class WorkerOrders {
       }
     }
     if (this.#isSettled) {
-      known.refresh().catch((error: unknown) => logger.error("the list of workers", { error }));
+      known.refresh().catch((error: unknown) => logger.error("failed to update the known workers", { error }));
     }
-    const lookMs = this.#isSettled ? rememberMs : Math.max(1, Math.min(settleLookMs, earliestMs - nowMs));
-    this.#lookTimer = clock.timer(lookMs, () => this.#look(earliestMs, latestMs));
+    const pollMs = this.#isSettled ? rememberMs : Math.max(1, Math.min(settlePollMs, earliestMs - nowMs));
+    this.#pollTimer = clock.timer(pollMs, () => this.#poll(earliestMs, latestMs));
   }
 
   #nameMissing(missing: readonly WorkerId[]): void {
@@ -144,7 +143,7 @@ export class WorkerOrders {
     });
   }
 
-  /** The stream of one worker. */
+  /** The order stream of one worker. */
   async *attach(
     request: RequestOf<MasterMethods["attachWorker"]>,
     context: RequestContext,
@@ -167,9 +166,9 @@ export class WorkerOrders {
       orders.push({ kind: "masters", list: lists.current });
       if (isLeader) {
         orders.push(this.#mountsOrder());
-        const { list } = this.#told;
+        const { list } = this.#published;
         if (list !== undefined) {
-          orders.push(request.takesChanges === true ? this.#told.greeting() : { kind: "workers", list });
+          orders.push(request.takesChanges === true ? this.#published.greeting() : { kind: "workers", list });
         }
       }
       yield* orders;
@@ -179,33 +178,33 @@ export class WorkerOrders {
     }
   }
 
-  /** Sends the list a little later: a thousand workers that register at once make a few lists. The more workers there are, the fewer. */
+  /** Batches list changes, so that a thousand registrations cause only a few lists. The delay grows with the fleet. */
   pushListSoon(): void {
     if (this.#closed) return;
     const { clock, listDelayMs, registry } = this.#deps;
-    const earliestMs = this.#toldMs + registry.size * listRestMsPerWorker;
+    const earliestMs = this.#publishedMs + registry.size * listRestMsPerWorker;
     this.#listTimer ??= clock.timer(Math.max(listDelayMs, earliestMs - clock.monotonicMs()), () => {
       this.#listTimer = undefined;
       this.pushWorkerList();
     });
   }
 
-  /** Sends the list to all workers, if it has changed since it was sent last. */
+  /** Broadcasts the worker list if it has changed. */
   pushWorkerList(): void {
     const { leadership, registry, clock } = this.#deps;
-    if (!this.#isSettled || !leadership.leads || registry.listVersion === this.#told.list?.version) return;
+    if (!this.#isSettled || !leadership.leads || registry.listVersion === this.#published.list?.version) return;
     const { list } = registry;
-    const news = this.#told.tell(list);
-    this.#toldMs = clock.monotonicMs();
-    for (const { sink, takesChanges } of registry.all()) sink?.push(takesChanges ? news : { kind: "workers", list });
+    const update = this.#published.publish(list);
+    this.#publishedMs = clock.monotonicMs();
+    for (const { sink, takesChanges } of registry.all()) sink?.push(takesChanges ? update : { kind: "workers", list });
   }
 
-  /** What a worker lacks of the list that it was told of. */
+  /** The part of the published list that a worker lacks. */
   workerChanges(request: RequestOf<MasterMethods["workerChanges"]>): ReplyOf<MasterMethods["workerChanges"]> {
-    if (this.#told.list === undefined) {
-      throw new HeadpondError("unavailable", "this master has just begun to lead, and has told no list of workers yet");
+    if (this.#published.list === undefined) {
+      throw new HeadpondError("unavailable", "this master was just elected and has not published a worker list yet");
     }
-    return this.#told.lacking(request);
+    return this.#published.lacking(request);
   }
 
   pushMounts(): void {
@@ -221,21 +220,24 @@ export class WorkerOrders {
     this.#pushVersions(byWorker, (versions) => ({ kind: "free", versions }));
   }
 
-  /** Whoever takes a pin away means that of people and policies: a copy of a file that is nowhere else stays pinned until `letGo`. */
+  /** Unpinning removes only user and policy pins. Replicas of `workers://` files stay pinned until `letGo`. */
   pin(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>, pinned: boolean): void {
     const { leadership, blockMap } = this.#deps;
     if (pinned || !leadership.mounts().some(isWorkerStorage)) return this.#pushPins(byWorker, pinned);
-    const isKept = (worker: WorkerId, id: FileVersionId): boolean => {
+    const isStoredReplica = (worker: WorkerId, id: FileVersionId): boolean => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
       if (!blockMap.isPinned(worker, inodeId, contentVersion)) return false;
       const file = leadership.namespace.current(id);
       return file !== undefined && isWorkerStorage(leadership.mountById(file.mountId));
     };
-    const free = Array.from(byWorker, ([worker, ids]) => [worker, ids.filter((id) => !isKept(worker, id))] as const);
+    const free = Array.from(
+      byWorker,
+      ([worker, ids]) => [worker, ids.filter((id) => !isStoredReplica(worker, id))] as const,
+    );
     this.#pushPins(new Map(free), pinned);
   }
 
-  /** Others have enough copies of these files, which are nowhere else. */
+  /** Unpins replicas of `workers://` files that have enough replicas elsewhere. */
   letGo(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>): void {
     this.#pushPins(byWorker, false);
   }
@@ -278,8 +280,8 @@ export class WorkerOrders {
       try {
         options = secrets.open(mount);
       } catch (error) {
-        // The worker refuses the sealed text, and says why.
-        logger.error("workers cannot be told the secrets of a mount", { path, error });
+        // The worker rejects the encrypted value and reports why.
+        logger.error("cannot decrypt the secrets of a mount for the workers", { path, error });
       }
       const budgeted = Object.keys(originBudget(options)).length > 0;
       return {

@@ -1,6 +1,6 @@
 /**
- * Contents that policies and aliases hold on to: they count as pinned on the workers that have them. As of the last look of the leader; before its
- * first one nobody knows what is held, and nothing may be said to be free.
+ * The contents that policies and aliases retain, which count as pinned on workers. Reflects the leader's last
+ * reconciliation. Before the first one the set is unknown, and no content may be treated as unretained.
  */
 
 import type { FileVersionId } from "../../base/ids.ts";
@@ -26,7 +26,7 @@ export class CachedContents {
     this.#isKnown = true;
   }
 
-  /** Another leader may have changed it meanwhile. */
+  /** Resets the set to unknown, because another leader may have changed it. */
   forget(): void {
     this.#ids = new Set();
     this.#isKnown = false;

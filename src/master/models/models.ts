@@ -1,7 +1,7 @@
 /**
- * Models (base/models/model-roots.ts), and on which worker each of them is READY. READY means
- * that the worker holds every file of the model whole, as the block map shows at the moment of the answer. Which
- * directories are models is remembered while the namespace does not change, and for a moment while it does.
+ * Lists models (base/models/model-roots.ts) and their state on each worker. READY means that the block map currently
+ * shows every file of the model as complete on that worker. The set of models is cached until the namespace changes,
+ * and briefly beyond that.
  */
 
 import type { ModelStatus } from "../../base/cluster.ts";
@@ -17,14 +17,14 @@ import { commitOf } from "./revisions.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 export type ModelLimits = {
-  /** Inodes that one look at the namespace visits; models behind are not seen, and that is logged as a metric. */
+  /** Maximum inodes per scan. Models beyond it are not listed. */
   readonly visitedMax: number;
   readonly modelsMax: number;
   readonly rememberedMs: number;
 };
 
-/** What cost a millisecond to find may be ten milliseconds old: small trees are always looked at anew. */
-const rememberedPerCost = 10;
+/** A scan is cached for this many times its duration, so small trees are always current. */
+const cacheTimeFactor = 10;
 
 export const modelLimits: ModelLimits = { visitedMax: 500_000, modelsMax: 10_000, rememberedMs: 1000 };
 
@@ -39,7 +39,7 @@ type Found = {
   readonly path: Path;
   readonly version: number;
   readonly atMs: number;
-  /** How long it took to find. */
+  /** Duration of the scan. */
   readonly costMs: number;
   readonly models: readonly Model[];
   readonly byPath: ReadonlyMap<Path, Model>;
@@ -66,7 +66,7 @@ export class Models {
     readonly blockMap: BlockMap;
     readonly registry: WorkerRegistry;
     readonly clock: Clock;
-    /** Where the repositories of the Hub are; the usual place, if absent. */
+    /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
     readonly hubRoot?: Path | undefined;
     readonly limits?: Partial<ModelLimits>;
   }) {
@@ -79,7 +79,7 @@ export class Models {
     this.#hubRoot = dependencies.hubRoot;
   }
 
-  /** Models at or below `path`, in the order of their paths; `readyOn`: those that are READY on a worker, with that place only. */
+  /** Models at or below `path`, sorted by path. With `readyOn`, only those READY on that worker, and only its entry. */
   async list(path: Path, limit: number, readyOn?: WorkerId): Promise<ModelStatus[]> {
     const { models } = await this.#all();
     const within = models.filter((model) => isWithin(model.path, path));
@@ -92,7 +92,7 @@ export class Models {
       .map((model) => statusAt(model, [placeOf(model, worker, { bytes: model.bytes, complete: model.files.length })]));
   }
 
-  /** The model that the files of a directory belong to; undefined: none, as far as is known. */
+  /** The known model that contains a directory, if any. */
   async holding(directory: Path): Promise<{ readonly path: Path; readonly commit: string } | undefined> {
     const { byPath } = await this.#all();
     for (let path = directory; path.length > 1; path = path.slice(0, Math.max(1, path.lastIndexOf("/"))) as Path) {
@@ -102,7 +102,7 @@ export class Models {
     return undefined;
   }
 
-  /** Of a commit that may have been overwritten since. */
+  /** Status of a given commit, which may have been overwritten since. */
   statusOf({ path, commit, files }: Pick<Model, "path" | "commit" | "files">): ModelStatus {
     return this.#statusOf({ path, commit, files, bytes: files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) });
   }
@@ -115,7 +115,7 @@ export class Models {
     const found = this.#found;
     if (found !== undefined) {
       if (found.version === this.#leadership.namespace.version) return found;
-      const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * rememberedPerCost);
+      const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * cacheTimeFactor);
       if (this.#clock.monotonicMs() - found.atMs < rememberedMs) return found;
     }
     this.#finding ??= this.#find().finally(() => {
@@ -188,7 +188,7 @@ function placeOf(
   { bytes, complete }: { readonly bytes: number; readonly complete: number },
 ): Place {
   const state = complete === files.length ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT";
-  // Of a repository of the Hub the worker knows the Hub's own commit, which is in its path.
+  // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
   const there = shownAt(shown, path).find((model) => model.commit === commit || path.endsWith(model.commit));
   return {
     worker: id,
@@ -202,7 +202,7 @@ function placeOf(
 
 type Shown = NonNullable<RegisteredWorker["shown"]>;
 
-/** Of lists that workers have sent: thousands of models are looked for in each. */
+/** Index of each worker's exported models, because thousands of models are looked up in each list. */
 const shownByPath = new WeakMap<Shown, ReadonlyMap<Path, Shown>>();
 
 function shownAt(shown: Shown = [], path: Path): Shown {

@@ -1,9 +1,10 @@
 /**
- * What the Hub calls a commit: all files of a directory tree at one moment, named by a digest of their relative paths,
- * sizes and etags, so the same content has the same name for ever. Commits that were asked for are kept in the state for
- * a while, so that a reader who has resolved one can still open its files after the directory has moved on.
+ * Hub-style commits of directory trees. A commit is all files of a tree at one moment, named by a digest of their
+ * relative paths, sizes and etags, so equal content always has the same name. Requested commits are retained in the
+ * state for a while, so a reader can still open their files after the directory changes.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -19,26 +20,25 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { CachedContents } from "./cached-contents.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
-type KeptRevision = ReturnType<Leadership["namespace"]["revisions"]>[number];
+type RetainedRevision = ReturnType<Leadership["namespace"]["revisions"]>[number];
 
 type Snapshot = {
-  /** Of the last command that was applied before. */
+  /** Applied index when the snapshot began. */
   readonly index: number;
   readonly commit: string;
   readonly files: Revision["files"];
-  /** How long it took to list the tree and to read it, at the worst. */
+  /** The longest time that listing and reading the tree has taken. */
   readonly costMs: number;
-  /** When the oldest listing of its directories was taken in (the state's time). */
+  /** Cluster time of the oldest directory listing. */
   listedMs: number;
   isRecorded: boolean;
 };
 
 const cachedMax = 100;
-/** A repository of more files has no commit: its list would not fit into a message. */
+/** A repository with more files has no commit, because its file list would not fit into a message. */
 export const commitFilesMax = 150_000;
 /**
- * All readers of a model begin at once. So that they do not keep its store busy with listings, one is new enough for a while: twice as long
- * as it took, and at most for so long.
+ * Readers of a model start together. To spare the store, a listing counts as fresh for twice its duration, up to this.
  */
 const coldAgeMs = 30_000;
 const coldAgePerCost = 2;
@@ -50,8 +50,8 @@ export class Revisions {
   readonly #blockSizeBytes: number;
   readonly #blockMap: BlockMap;
   readonly #events: EventLog;
-  /** Valid while nothing changes below their paths. */
-  readonly #cache = new Map<Path, Snapshot>();
+  /** An entry is valid until something changes below its path. */
+  readonly #cache = new BoundedMap<Path, Snapshot>({ entriesMax: cachedMax });
   readonly #taking = new Map<Path, Promise<Snapshot>>();
   readonly #closing: AbortSignal;
   readonly #held: Pick<CachedContents, "has">;
@@ -64,7 +64,6 @@ export class Revisions {
     readonly blockSizeBytes: number;
     readonly events: EventLog;
     readonly held: Pick<CachedContents, "has">;
-    /** Fires when the master closes. */
     readonly closing: AbortSignal;
   }) {
     this.#closing = dependencies.closing;
@@ -78,8 +77,8 @@ export class Revisions {
   }
 
   /**
-   * `main` and `HEAD` are what is there now, as new as the mount promises. Throws `not-found` for a commit that is neither current nor
-   * kept.
+   * `main` and `HEAD` resolve to the current content, as fresh as the mount's sync policy requires. Throws `not-found`
+   * for a commit that is neither current nor retained.
    */
   async find(path: Path, revision: string, signal: AbortSignal): Promise<Revision> {
     const askedMs = this.#leadership.proposer.nowMs();
@@ -89,8 +88,8 @@ export class Revisions {
     const asksForNewest = revision === "main" || revision === "HEAD";
     let now = await this.#snapshot(path, signal);
     if (asksForNewest) {
-      // What nobody holds has to come out of its store, which has only the newest content.
-      const isHeld = now.files.every(({ file }) => this.#isHeld(file));
+      // Uncached files must come from the under store, which has only the newest content.
+      const isHeld = now.files.every(({ file }) => this.#isCached(file));
       const coldMs = isHeld ? Number.POSITIVE_INFINITY : Math.min(coldAgeMs, now.costMs * coldAgePerCost);
       const maxAgeMs = Math.min(coldMs, this.#files.maxAgeMs(path));
       if (askedMs - now.listedMs >= maxAgeMs) {
@@ -103,14 +102,14 @@ export class Revisions {
       await this.#record(status.inodeId, now);
       return { path, commit: now.commit, current: true, files: now.files };
     }
-    const kept = this.#leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);
-    if (kept === undefined) {
+    const retained = this.#leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);
+    if (retained === undefined) {
       throw new HeadpondError(
         "not-found",
         `${path} has no revision ${JSON.stringify(revision)}: its commit now is ${now.commit}`,
       );
     }
-    const files = kept.files.map((file) => ({
+    const files = retained.files.map((file) => ({
       path: file.path,
       file: {
         id: fileVersionId(file.inodeId as InodeId, file.contentVersion),
@@ -127,44 +126,44 @@ export class Revisions {
         ...(file.digest === undefined ? {} : { digest: file.digest }),
       },
     }));
-    return { path, commit: kept.commit, current: false, files };
+    return { path, commit: retained.commit, current: false, files };
   }
 
-  /** Of an older commit that is still wanted: the state keeps the last ones of a directory only. */
+  /** Keeps an older commit from expiring. The state retains only a directory's latest commits. */
   async renew(path: Path, commit: string): Promise<void> {
     const { namespace } = this.#leadership;
     const directory = namespace.find(path);
-    const kept = directory === undefined ? [] : namespace.revisions(directory.inodeId);
-    const at = kept.findLastIndex((revision) => revision.commit === commit);
-    const revision = kept[at];
-    if (directory === undefined || revision === undefined || kept.length - at <= revisionsKeptMax / 2) return;
-    await this.#again(directory.inodeId, revision);
+    const retained = directory === undefined ? [] : namespace.revisions(directory.inodeId);
+    const at = retained.findLastIndex((revision) => revision.commit === commit);
+    const revision = retained[at];
+    if (directory === undefined || revision === undefined || retained.length - at <= revisionsKeptMax / 2) return;
+    await this.#recordAgain(directory.inodeId, revision);
   }
 
-  /** As the newest. */
-  async #again(directoryInodeId: InodeId, { commit, files, metadata }: KeptRevision): Promise<void> {
+  /** Records a retained commit again as the newest. */
+  async #recordAgain(directoryInodeId: InodeId, { commit, files, metadata }: RetainedRevision): Promise<void> {
     const { proposer } = this.#leadership;
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
   }
 
-  /** One more makes the state forget the oldest: before that, those come again that policies and aliases hold on to. */
+  /** A new commit evicts the oldest, so first renew those that policies and aliases retain. */
   async #saveHeld(directoryInodeId: InodeId): Promise<void> {
-    const kept = this.#leadership.namespace.revisions(directoryInodeId);
-    if (kept.length < revisionsKeptMax) return;
-    const isHeld = ({ files }: KeptRevision): boolean =>
+    const retained = this.#leadership.namespace.revisions(directoryInodeId);
+    if (retained.length < revisionsKeptMax) return;
+    const isHeld = ({ files }: RetainedRevision): boolean =>
       files.every(({ inodeId, contentVersion }) => this.#held.has(fileVersionId(inodeId as InodeId, contentVersion)));
-    const oldest = kept.findIndex((revision) => !isHeld(revision));
-    for (const revision of kept.slice(0, Math.max(0, oldest))) await this.#again(directoryInodeId, revision);
+    const oldest = retained.findIndex((revision) => !isHeld(revision));
+    for (const revision of retained.slice(0, Math.max(0, oldest))) await this.#recordAgain(directoryInodeId, revision);
   }
 
-  /** Whether all of a commit can be read: workers have it, or it lies below a root of its store, where nothing changes. */
+  /** Whether a whole commit is readable: it is current, cached, or below an immutable root of its store. */
   isReadable({ current, files }: Revision): boolean {
     const isRooted = (id: MountId): boolean => this.#leadership.mountById(id)?.root !== undefined;
-    return current || files.every(({ file }) => this.#isHeld(file) || isRooted(file.mountId as MountId));
+    return current || files.every(({ file }) => this.#isCached(file) || isRooted(file.mountId as MountId));
   }
 
-  #isHeld({ inodeId, contentVersion, sizeBytes }: FileDescriptor): boolean {
+  #isCached({ inodeId, contentVersion, sizeBytes }: FileDescriptor): boolean {
     return this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#blockSizeBytes) === sizeBytes;
   }
 
@@ -174,7 +173,7 @@ export class Revisions {
       if (cached !== undefined && this.#events.isUnchanged(path, cached.index)) return cached;
       const taking = this.#taking.get(path);
       if (taking === undefined) return untilAborted(this.#begin(path, cached), signal);
-      // It may have passed by what has changed since it began: then it is taken anew.
+      // The running snapshot may have missed a later change; the loop then takes another.
       await untilAborted(
         taking.catch(() => {}),
         signal,
@@ -182,7 +181,7 @@ export class Revisions {
     }
   }
 
-  /** Goes on when nobody waits for it any more: whoever comes back finds it done. */
+  /** Continues even if all callers abort, so that a retry finds the result. */
   #begin(path: Path, last: Snapshot | undefined): Promise<Snapshot> {
     const taking = this.#take(path, last).finally(() => this.#taking.delete(path));
     this.#taking.set(path, taking);
@@ -198,18 +197,11 @@ export class Revisions {
     const isRecorded = last?.isRecorded === true && last.commit === commit;
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
     const snapshot = { index, commit, files: relative, costMs, listedMs, isRecorded };
-    this.#cache.delete(path);
     this.#cache.set(path, snapshot);
-    if (this.#cache.size > cachedMax) {
-      for (const oldest of this.#cache.keys()) {
-        this.#cache.delete(oldest);
-        break;
-      }
-    }
     return snapshot;
   }
 
-  /** A commit of more files than the state keeps can be read as long as it is current. */
+  /** A commit with too many files to retain is readable only while it is current. */
   async #record(directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
     const { commit, files } = snapshot;
     const { namespace, proposer } = this.#leadership;
@@ -246,10 +238,7 @@ export class Revisions {
   }
 }
 
-/**
- * Of files of the Hub the commit that it has given them: their keys name it. Of others SHA-1 over the sorted lines
- * `path NUL size NUL etag LF`.
- */
+/** For Hub files, the Hub's commit from their keys. Otherwise SHA-1 of the sorted lines `path NUL size NUL etag LF`. */
 export function commitOf(
   files: readonly { readonly path: string; readonly file: FileDescriptor }[],
   mountOf: (id: MountId) => { readonly uri: string } | undefined,
@@ -262,7 +251,7 @@ export function commitOf(
   return digest.hex();
 }
 
-/** Undefined: they do not lie in one snapshot, each at its own place. */
+/** Undefined unless all files are at their own paths in one Hub snapshot. */
 function hubCommitOf(files: readonly { readonly path: string; readonly file: FileDescriptor }[]): string | undefined {
   const key = files[0]?.file.key ?? "";
   const commit = /(?:^|\/)snapshots\/([0-9a-f]{40}|[0-9a-f]{64})\//.exec(key)?.[1];

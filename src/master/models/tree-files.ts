@@ -1,4 +1,4 @@
-/** The files of a directory tree as the caches name them: what loads, revisions, models and `free` work on. */
+/** Collects the file descriptors of a directory tree, for loads, revisions, models and `free`. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
@@ -20,9 +20,9 @@ type ListedFiles = { readonly files: FileDescriptor[]; readonly index: number; r
 export interface JobFiles {
   /** All files at or below a path, after the path has been synced. Throws `not-found`, `invalid` beyond `max`. */
   collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]>;
-  /** Objects at or below `path` whose names the namespace cannot express, as far as is known. */
+  /** Number of known objects at or below `path` whose names the namespace cannot represent. */
   leftOutBelow(path: Path): number;
-  /** The file, if it still is and its current content is this one. */
+  /** The file, if it still exists and has this content version. */
   current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined;
 }
 
@@ -45,7 +45,7 @@ export class TreeFiles implements JobFiles {
     this.#slices = dependencies.slices;
   }
 
-  /** The files of a model as its stores have them now. */
+  /** The files of a model, refreshed from its under stores. */
   collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
     const { sync } = this.#leadership;
     const aborted = signal ?? new AbortController().signal;
@@ -57,7 +57,10 @@ export class TreeFiles implements JobFiles {
     });
   }
 
-  /** As `collect`, but directories that were listed before are taken as they are. `index`: of the state that it was read from, or older; `listedMs`: when the oldest of their listings was taken in. */
+  /**
+   * Like `collect`, but trusts earlier listings. `index` is at most that of the state read; `listedMs` is the time of
+   * the oldest listing.
+   */
   collectListed(path: Path, max: number, signal: AbortSignal): Promise<ListedFiles> {
     return this.#leadership.steadily(path, () => this.#collectListed(path, max, signal));
   }
@@ -78,7 +81,7 @@ export class TreeFiles implements JobFiles {
     return { files, index, listedMs };
   }
 
-  /** How old what is known of a tree may be, as its mounts say. */
+  /** The maximum metadata age that the tree's mounts allow. */
   maxAgeMs(path: Path): number {
     const mounts = this.#leadership.mountsWithin(path);
     return mounts.reduce(
@@ -87,7 +90,7 @@ export class TreeFiles implements JobFiles {
     );
   }
 
-  /** Another text whenever something else is mounted at or below a path. */
+  /** A string that changes whenever the mounts at or below a path do. */
   mountsOf(path: Path): string {
     return this.#leadership
       .mountsWithin(path)
@@ -96,8 +99,8 @@ export class TreeFiles implements JobFiles {
   }
 
   /**
-   * Makes what is known of a tree as new as its mounts promise, or no older than `maxAgeMs` at `nowMs`. Resolves with the time of the oldest
-   * listing; undefined: what is known has to do.
+   * Refreshes a tree as its mounts' sync policies require, and to at most `maxAgeMs` at `nowMs`. Resolves with the time
+   * of the oldest listing, or undefined if the existing metadata must suffice.
    */
   async follow(
     path: Path,
@@ -116,7 +119,7 @@ export class TreeFiles implements JobFiles {
     return this.#leadership.sync.leftOutBelow(path);
   }
 
-  /** Complete files at or below `path` that the namespace knows, in the order of a depth-first walk. */
+  /** Known complete files at or below `path`, depth first. */
   async known(
     path: Path,
     max: number,
@@ -139,7 +142,7 @@ export class TreeFiles implements JobFiles {
     return files;
   }
 
-  /** Every inode at or below `path`, in slices of time. Throws `not-found`. */
+  /** Visits every inode at or below `path`, in time slices. Throws `not-found`. */
   async forEach(path: Path, visit: (status: FileStatus) => void, signal: AbortSignal | undefined): Promise<void> {
     const { namespace } = this.#leadership;
     const status = namespace.stat(path);
@@ -153,31 +156,31 @@ export class TreeFiles implements JobFiles {
     await this.#slices.forEach(rows(), visit, signal);
   }
 
-  /** Whether a file is nowhere but on workers: they are told by `WorkerStorageReplicas` alone whether they may let go of it. */
+  /** Whether this is a `workers://` file. Only `WorkerStorageReplicas` may release its replicas. */
   isKept({ mountId }: Pick<FileDescriptor, "mountId">): boolean {
     return isWorkerStorage(this.#leadership.mountById(mountId));
   }
 
-  /** Whether a policy or an alias holds on to a content. */
+  /** Whether a policy or an alias retains a content. */
   isHeld(id: FileVersionId): boolean {
     return this.#held.has(id);
   }
 
-  /** A file that has this content now; it counts as pinned while a policy or an alias holds on to it. */
+  /** A file that currently has this content. It counts as pinned while a policy or an alias retains it. */
   current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined {
     const file = this.#leadership.namespace.current(fileVersionId(inodeId, contentVersion));
     return file?.pinned === false && this.#held.has(file.id) ? { ...file, pinned: true } : file;
   }
 
-  /** Undefined of directories and of files that are being written. */
+  /** Undefined for directories and for files that are being written. */
   describe(status: FileStatus): FileDescriptor | undefined {
     const mount = this.#leadership.mountOfStatus(status);
-    // The status may be from before the mount's root has moved.
+    // The status may predate a switch of the mount's root.
     if (mount?.root !== undefined) return this.#leadership.namespace.describeStatus(status);
     return descriptorOf(status, mount);
   }
 
-  /** As `describe`, of a file that somebody opens. Small ones are not worth a question to their store. */
+  /** Like `describe`, for a file being opened. Small files are not worth a request to their store. */
   async describeOpened(status: FileStatus): Promise<FileDescriptor | undefined> {
     const file = this.describe(status);
     if (file === undefined || file.sizeBytes <= file.blockSizeBytes || !this.#leadership.leads) return file;
@@ -188,7 +191,7 @@ export class TreeFiles implements JobFiles {
     return (await this.#askStores(known, undefined))[0];
   }
 
-  /** Files with what their stores tell only when they are asked: digests, and whether they may share what the caches have of others. */
+  /** Adds what needs extra requests to the store: digests, and whether files can share cached content with others. */
   async #askStores(known: () => Promise<FileDescriptor[]>, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
     const { digests } = this.#leadership.sync;
     let files = await known();

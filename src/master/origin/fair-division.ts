@@ -1,8 +1,8 @@
-/** Division of a whole among those who want parts of it. Pure. */
+/** Max-min fair division of a quota. Pure. */
 
 /**
- * Max-min fair parts of `total`: nobody gets more than he wants while another, who wants more, has less; what nobody wants is divided
- * equally on top, so that who begins to want more has some at hand. The parts add up to `total` (to 0 when nobody asks).
+ * Max-min fair shares of `total`: no share exceeds its demand while a larger demand has less. The surplus is split
+ * equally, as headroom for growing demand. The shares add up to `total`, unless there are no demands.
  */
 export function fairShares(total: number, wants: readonly number[]): number[] {
   const shares = wants.map(() => 0);
@@ -17,7 +17,7 @@ export function fairShares(total: number, wants: readonly number[]): number[] {
   return shares;
 }
 
-/** The same shares in whole numbers: the first ones get what is left after rounding down. */
+/** Rounds shares to integers. The first ones get the remainder. */
 export function wholeShares(total: number, shares: readonly number[]): number[] {
   let left = Math.floor(total);
   for (const share of shares) left -= Math.floor(share);

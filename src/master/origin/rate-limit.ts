@@ -1,14 +1,14 @@
 /**
- * The budget of one under store, divided among the workers of the cluster: each gets a lease for a short time, by what it wants, and
- * the sum of what may be held at any moment never exceeds the budget. Pure; time is an argument.
+ * Divides one under store's rate limit among the workers. Each gets a short lease according to its demand, and the
+ * leases in force never add up to more than the limit. Pure; time is an argument.
  *
- * Why the sum holds: a lease counts in full until it has run out here, or until its worker has said that it goes by a newer one; the
- * worker counts its time from before it asked. A part of the budget, the floors, is set aside for workers that reach no
- * leader; floors last long, and count as long. A new leader does not know what the one before it gave: for as long as such leases can
- * last it lets workers keep what they hold, and gives out nothing more. Only the floors of workers that it has not heard of
- * may come on top: together at most `floorFraction` of the budget.
+ * A lease counts in full until it expires here or its worker acknowledges a newer one, and the worker times it from
+ * before its request. Part of the limit is set aside as floors: long-lived fallback quotas for workers that cannot
+ * reach a leader. A new leader does not know its predecessor's leases, so until those must have expired it lets workers
+ * keep what they have and grants nothing more. Only the floors of workers unknown to it can exceed the limit, by at
+ * most `floorFraction` in total.
  *
- * Left out: requests that have begun are not broken off when a lease shrinks; they count in what their worker has until they end.
+ * Running requests are not aborted when a lease shrinks; they count against their worker until they end.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -23,20 +23,20 @@ import { fairShares, wholeShares } from "./fair-division.ts";
 import { OriginThrottle, type ThrottleLimits } from "./throttle.ts";
 
 export type OriginBudgetLimits = {
-  /** Of the budget, for workers that reach no leader. */
+  /** Fraction of the limit reserved for workers that cannot reach a leader. */
   readonly floorFraction: number;
   readonly floorMs: number;
-  /** A lease lasts for so many intervals of renewal. */
+  /** Lease duration, in renewal intervals. */
   readonly renewalsPerLease: number;
   readonly renewMinMs: number;
   readonly renewMaxMs: number;
-  /** While the shares are still being moved, they are renewed so often. */
+  /** Renewal interval while the shares are converging. */
   readonly renewSoonMs: number;
-  /** Workers for each of which the interval grows by a millisecond: so many demands a second come at most. */
+  /** The interval grows by this much per worker, which bounds the rate of renewals. */
   readonly renewMsPerWorker: number;
-  /** Of requests that are too few for all: so long does one worker have its turn. */
+  /** With fewer request slots than workers, each worker has a slot for this long. */
   readonly turnMs: number;
-  /** With more workers than this the division is made anew only so often: what has run out since still counts, which is safe. */
+  /** With more workers, shares are recomputed only every `divideMs`. Expired leases count until then, which is safe. */
   readonly workersAtOnceMax: number;
   readonly divideMs: number;
 };
@@ -54,10 +54,10 @@ export const originBudgetLimits: OriginBudgetLimits = {
   divideMs: 100,
 };
 
-/** `given`: on top of the floor. */
+/** `given` is in addition to the floor. */
 type Grant = { readonly sequence: number; readonly given: OriginRates; readonly untilMs: number };
 
-type Sums = { [K in OriginRateName]: number };
+type Totals = { [K in OriginRateName]: number };
 
 type Holder = {
   readonly id: WorkerId;
@@ -66,20 +66,20 @@ type Holder = {
   grants: Grant[];
   floor: OriginRates;
   floorUntilMs: number;
-  /** Since when it may send requests without a pause; undefined: it may not. */
+  /** Since when it has had a request slot without interruption. Undefined if it has none. */
   turnSinceMs: number | undefined;
-  /** When it last had its turn. */
+  /** When it last had a request slot. */
   lastTurnMs: number;
-  /** What it has in the sums. */
-  readonly leased: Sums;
-  readonly floors: Sums;
+  /** Its contributions to the totals. */
+  readonly leased: Totals;
+  readonly floors: Totals;
 };
 
-/** Who wants something, and who gets how much of what by that. */
+/** The workers with demand, and their target shares of each rate. */
 type Division = {
   readonly atMs: number;
   readonly demanding: readonly Holder[];
-  readonly placeOf: ReadonlyMap<Holder, number>;
+  readonly indexOf: ReadonlyMap<Holder, number>;
   readonly targets: Map<
     OriginRateName,
     { readonly pool: number; readonly floor: number; readonly shares: readonly number[] }
@@ -91,15 +91,15 @@ export class OriginRateLimit {
   readonly #configured: OriginRates;
   readonly #throttle: OriginThrottle;
   readonly #grantor: string;
-  /** Until then the one before may have given more than is known here. */
+  /** Until this time, unknown leases of the previous leader may be in force. */
   readonly #inheritsUntilMs: number;
   readonly #holders = new Map<WorkerId, Holder>();
-  readonly #leased: Sums = { bytesPerSecond: 0, requests: 0, requestsPerSecond: 0 };
-  readonly #floors: Sums = { bytesPerSecond: 0, requests: 0, requestsPerSecond: 0 };
+  readonly #leased: Totals = { bytesPerSecond: 0, requests: 0, requestsPerSecond: 0 };
+  readonly #floors: Totals = { bytesPerSecond: 0, requests: 0, requestsPerSecond: 0 };
   #division: Division | undefined;
   #sequence = 0;
 
-  /** `grantor`: this leader in this term. `workerCount`: that there are now. `inherits`: another one may have led before. */
+  /** `grantor` identifies this leader and term. `workerCount` is the current number of workers. */
   constructor(options: {
     readonly configured: OriginRates;
     readonly grantor: string;
@@ -119,12 +119,12 @@ export class OriginRateLimit {
     return this.#throttle.episodeCount;
   }
 
-  /** What all may do together now. */
+  /** The current cluster-wide limits. */
   rates(nowMs: number): OriginRates {
     return lowerOf(this.#configured, this.#throttle.rates(nowMs));
   }
 
-  /** `workerCount`: how many there are, whether they want anything or not. */
+  /** `workerCount` includes workers without demand. */
   demand(worker: WorkerId, demand: OriginDemand, nowMs: number, workerCount: number): OriginLease {
     const holder = this.#note(worker, demand, nowMs);
     const division = this.#divided(nowMs);
@@ -185,7 +185,7 @@ export class OriginRateLimit {
       };
       this.#holders.set(worker, holder);
       if (demand.grantor !== this.#grantor && demand.leftMs > 0) {
-        // What it holds was given by the leader before. It counts as a lease that is older than all of ours.
+        // The previous leader granted this lease. It counts as older than all leases of this one.
         holder.grants.push({ sequence: 0, given: demand.held, untilMs: nowMs + demand.leftMs });
       }
     }
@@ -197,7 +197,7 @@ export class OriginRateLimit {
     return holder;
   }
 
-  /** Brings the sums in line with what this one has. */
+  /** Updates the totals with this holder's current leases. */
   #recount(holder: Holder, nowMs: number): void {
     const hasFloor = holder.floorUntilMs > nowMs;
     for (const name of originRateNames) {
@@ -227,15 +227,15 @@ export class OriginRateLimit {
       this.#recount(holder, nowMs);
     }
     const demanding = [...this.#holders.values()].filter((holder) => this.#isDemanding(holder, nowMs));
-    const placeOf = new Map(demanding.map((holder, place) => [holder, place]));
-    this.#division = { atMs: nowMs, demanding, placeOf, targets: new Map() };
+    const indexOf = new Map(demanding.map((holder, index) => [holder, index]));
+    this.#division = { atMs: nowMs, demanding, indexOf, targets: new Map() };
     return this.#division;
   }
 
   #forgetOld(nowMs: number): void {
     for (const [worker, holder] of this.#holders) {
       const isOver = holder.grants.every(({ untilMs }) => untilMs <= nowMs) && holder.floorUntilMs <= nowMs;
-      // The sums are made anew right after.
+      // The caller recomputes the totals.
       if (isOver && holder.demandedMs < nowMs) this.#holders.delete(worker);
     }
   }
@@ -254,7 +254,7 @@ export class OriginRateLimit {
     return used;
   }
 
-  /** What is set aside for floors. Of requests, whole ones: one for each worker if half of them are enough for that, else none. */
+  /** The amount reserved for floors. Requests are integers: one per worker if half the limit covers that, else none. */
   #floorPool(name: OriginRateName, all: number, workerCount: number): number {
     const pool = all * this.#limits.floorFraction;
     if (name !== "requests") return pool;
@@ -263,7 +263,7 @@ export class OriginRateLimit {
     return each * count;
   }
 
-  /** Equal parts for all workers there are, as far as others' floors and leases leave them. */
+  /** An equal share per worker, as far as the other floors and leases allow. */
   #floorOf(holder: Holder, name: OriginRateName, all: number, workerCount: number): number {
     const pool = this.#floorPool(name, all, workerCount);
     const floors = this.#floors[name] - holder.floors[name];
@@ -273,7 +273,7 @@ export class OriginRateLimit {
     return name === "requests" ? Math.floor(floor) : floor;
   }
 
-  /** What it should have on top of its floor. */
+  /** The holder's target share in addition to its floor. */
   #targetOf(
     holder: Holder,
     name: OriginRateName,
@@ -282,17 +282,17 @@ export class OriginRateLimit {
     nowMs: number,
   ): number {
     if (!this.#isDemanding(holder, nowMs)) return 0;
-    const { demanding, targets, placeOf } = division;
-    const place = placeOf.get(holder);
-    // It has come since: the next division has a part for it.
-    if (place === undefined) return name === "requests" ? 1 : pool / (demanding.length + 1);
+    const { demanding, targets, indexOf } = division;
+    const index = indexOf.get(holder);
+    // It arrived after the last division; the next one includes it.
+    if (index === undefined) return name === "requests" ? 1 : pool / (demanding.length + 1);
     let target = targets.get(name);
     const isExact = demanding.length <= this.#limits.workersAtOnceMax;
     if (target === undefined || (isExact && (target.pool !== pool || target.floor !== floor))) {
       target = { pool, floor, shares: this.#sharesOf(name, pool, floor, demanding, nowMs) };
       targets.set(name, target);
     }
-    return target.shares[place] as number;
+    return target.shares[index] as number;
   }
 
   #sharesOf(
@@ -306,19 +306,19 @@ export class OriginRateLimit {
     const shares = fairShares(pool, wants);
     if (name !== "requests") return shares;
     if (pool >= demanding.length) return wholeShares(pool, shares);
-    const places = Math.max(1, Math.floor(pool));
-    const inTurn = new Set(this.#byTurn(demanding, nowMs).slice(0, places));
+    const slots = Math.max(1, Math.floor(pool));
+    const inTurn = new Set(this.#byTurn(demanding, nowMs).slice(0, slots));
     return demanding.map((holder) => (inTurn.has(holder) ? 1 : 0));
   }
 
-  /** There are fewer requests than workers that want one: they take turns. Who has waited longest comes first. */
+  /** Round robin for scarce request slots: the worker that has waited longest comes first. */
   #byTurn(demanding: readonly Holder[], nowMs: number): readonly Holder[] {
     const isMidTurn = ({ turnSinceMs }: Holder): boolean =>
       turnSinceMs !== undefined && nowMs - turnSinceMs < this.#limits.turnMs;
     return demanding.toSorted((a, b) => Number(isMidTurn(b)) - Number(isMidTurn(a)) || a.lastTurnMs - b.lastTurnMs);
   }
 
-  /** As much of the target as nobody else may be using. */
+  /** Grants as much of the target as no other worker can be using. */
   #give(
     holder: Holder,
     name: OriginRateName,
@@ -329,7 +329,7 @@ export class OriginRateLimit {
     const others = this.#leased[name] - holder.leased[name];
     let free = Math.max(0, pool - others);
     if (nowMs < this.#inheritsUntilMs) {
-      // Somebody may hold a lease of the leader before, and has not been heard of here yet.
+      // A worker that has not reported yet may still have a lease from the previous leader.
       let own = 0;
       for (const { given, untilMs } of holder.grants) if (untilMs > nowMs) own = Math.max(own, given[name] ?? 0);
       free = Math.min(free, Math.max(0, own - least));
@@ -353,14 +353,14 @@ export class OriginRateLimit {
   }
 }
 
-/** What a worker's leases may allow it now on top of its floor, and requests that it has begun. */
+/** The most that a worker can be using beyond its floor, by its leases and its running requests. */
 function leasedBy({ grants, demand, floor }: Holder, name: OriginRateName, nowMs: number): number {
   let most = 0;
   for (const { given, untilMs } of grants) if (untilMs > nowMs) most = Math.max(most, given[name] ?? 0);
   return name === "requests" ? Math.max(most, demand.active - (floor.requests ?? 0)) : most;
 }
 
-/** How much a worker can make use of; somewhat more than it uses, so that it can grow. */
+/** A worker's demand: somewhat more than it uses, so that it can grow. */
 function wanted({ active, waiting, used, isHeldBack }: OriginDemand, name: OriginRateName, pool: number): number {
   if (name === "requests") return active + waiting;
   if (isHeldBack) return Number.POSITIVE_INFINITY;

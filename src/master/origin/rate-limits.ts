@@ -1,6 +1,7 @@
 /**
- * The budgets of all under stores, as mounts configure them (master/state/mount-options.ts), while this master leads. Not journaled: a new leader learns
- * from the workers what they hold, and gives out nothing more before what it does not know of has run out (rate-limit.ts).
+ * The leader's rate limits for all under stores, as mount options configure them (master/state/mount-options.ts).
+ * Leases are not journaled: a new leader learns them from the workers, and grants nothing more until unknown ones must
+ * have expired (rate-limit.ts).
  */
 
 import type { MountId, WorkerId } from "../../base/ids.ts";
@@ -21,9 +22,9 @@ export type OriginBudgetsDependencies = {
 
 export type OriginState = {
   readonly mount: Path;
-  /** What all workers together may do now. */
+  /** The current cluster-wide limits. */
   readonly rates: OriginRates;
-  /** How often the store asked for less. */
+  /** Number of times that the store throttled. */
   readonly episodes: number;
 };
 
@@ -32,7 +33,7 @@ type Known = { readonly configured: string; readonly budget: OriginRateLimit };
 export class OriginRateLimits {
   readonly #deps: OriginBudgetsDependencies;
   readonly #budgets = new Map<MountId, Known>();
-  /** When this leadership began, monotonic; leases of the one before may last from then on. */
+  /** Monotonic start of this leadership, from which the previous leader's leases are timed. */
   #beganMs = 0;
   #grantor = "";
 
@@ -40,7 +41,7 @@ export class OriginRateLimits {
     this.#deps = dependencies;
   }
 
-  /** This master begins to lead. */
+  /** Called when this master begins to lead. */
   begin(): void {
     const { clock, leadership } = this.#deps;
     this.#budgets.clear();
@@ -49,7 +50,7 @@ export class OriginRateLimits {
     this.#grantor = `${leadership.journal.status().term}-${Math.round(clock.wallMs())}`;
   }
 
-  /** For metrics: what each mount's workers may do together, and how often its store asked for less. */
+  /** Each mount's limits and throttle count, for metrics. */
   states(): OriginState[] {
     const { clock, leadership } = this.#deps;
     const nowMs = clock.monotonicMs();
@@ -59,10 +60,10 @@ export class OriginRateLimits {
     });
   }
 
-  /** Mounts that are gone get no lease. Throws `not-leader`. */
+  /** Removed mounts get no lease. Throws `not-leader`. */
   async lease(worker: WorkerId, demands: readonly OriginDemand[]): Promise<OriginLease[]> {
     const { leadership, registry, clock } = this.#deps;
-    // A leader that was deposed and does not know it yet would give out what its successor gives, too.
+    // Without a barrier, a deposed leader could grant the same quota as its successor.
     await leadership.barrier({});
     leadership.requireLeader();
     let workerCount = 0;

@@ -1,22 +1,22 @@
 /**
- * How many requests at once an under store bore lately: one that throttles anybody gets half as many from all workers together, and then a
- * few more each second, until long after nothing has been heard of it. Pure; time is an argument.
+ * AIMD control of an under store's request concurrency. When the store throttles any worker, the cluster-wide limit is
+ * halved. It then grows each second, and is lifted after a long quiet period. Pure; time is an argument.
  *
- * Requests at once, and not a second: where the store counts those, fewer at once are fewer a second, too.
+ * Limiting concurrency also lowers the request rate, for stores that count requests per second.
  */
 
 import type { OriginRates } from "../../base/origin-lease.ts";
 
 export type ThrottleLimits = {
-  /** What is left of the requests that the store did not bear. */
+  /** Multiplies the concurrency at which the store throttled. */
   readonly decreaseFactor: number;
-  /** Of the requests that it did not bear, so much more each second. */
+  /** Growth per second, as a fraction of that concurrency. */
   readonly increasePerSecond: number;
-  /** Complaints so soon after another, or after the end of its pause, are about the same requests. */
+  /** Throttling this soon after the last, or after its pause, belongs to the same episode. */
   readonly episodeMs: number;
-  /** Quiet for so long: there is no limit any more. */
+  /** The limit is lifted after this long without throttling. */
   readonly forgetMs: number;
-  /** No store stops everybody for longer at a time. */
+  /** Maximum pause that a store can impose at once. */
   readonly pauseMaxMs: number;
 };
 
@@ -30,7 +30,7 @@ export const throttleLimits: ThrottleLimits = {
 
 export class OriginThrottle {
   readonly #limits: ThrottleLimits;
-  /** Requests at once that the store did not bear, and that all may have under way at `#atMs`. */
+  /** The concurrency at which the store throttled, and the limit as of `#atMs`. */
   #peak = 0;
   #level: number | undefined;
   #atMs = 0;
@@ -42,12 +42,12 @@ export class OriginThrottle {
     this.#limits = { ...throttleLimits, ...limits };
   }
 
-  /** How often less was asked for. */
+  /** Number of throttling episodes. */
   get episodeCount(): number {
     return this.#episodes;
   }
 
-  /** A worker was told by the store to slow down, and to pause for `pauseMs`; `used`: what all of them together did lately. */
+  /** Records that the store throttled a worker and asked for `pauseMs`. `used` is the recent cluster-wide usage. */
   complained(nowMs: number, pauseMs: number, used: OriginRates): void {
     const { decreaseFactor, episodeMs, pauseMaxMs } = this.#limits;
     const pauseEndMs = nowMs + Math.min(pauseMs, pauseMaxMs);
@@ -55,13 +55,13 @@ export class OriginThrottle {
     if (nowMs < this.#episodeEndMs) return;
     this.#peak = Math.max(1, Math.min(this.#levelAt(nowMs) ?? Number.POSITIVE_INFINITY, used.requests ?? 1));
     this.#level = Math.max(1, this.#peak * decreaseFactor);
-    // What was asked for before everybody had heard of it may still be answered so.
+    // Requests sent before all workers had the new limit may still be throttled.
     this.#episodeEndMs = this.#pausedUntilMs + episodeMs;
     this.#atMs = this.#pausedUntilMs;
     this.#episodes++;
   }
 
-  /** What all workers together may do; empty: as much as they like. */
+  /** The cluster-wide limit. Empty means unlimited. */
   rates(nowMs: number): OriginRates {
     const requests = this.#levelAt(nowMs);
     return requests === undefined ? {} : { requests };
@@ -83,5 +83,5 @@ export class OriginThrottle {
   }
 }
 
-/** From one request at a time on it would take for ever otherwise. */
+/** Minimum base of the growth; recovery from one request would otherwise be too slow. */
 const growthOfMin = 4;

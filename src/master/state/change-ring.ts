@@ -1,7 +1,7 @@
 /**
- * The last changes of the namespace, for watchers that come late. Many are made and few are ever asked for: so their numbers
- * stand in typed arrays, the paths of new files as bytes, and an event is only made when somebody wants it. As objects they were a fifth of all that the
- * garbage collector had to carry along while files were created.
+ * Ring buffer of recent namespace changes, for watchers that resume. Few changes are ever read, so numbers are stored
+ * in typed arrays, new files' paths as bytes, and events are built on demand. As objects they were a fifth of what the
+ * garbage collector had to copy during file creation.
  */
 
 import type { InodeId } from "../../base/ids.ts";
@@ -14,16 +14,16 @@ export class ChangeRing {
   readonly #keptMax: number;
   readonly #indexes: Float64Array;
   readonly #times: Float64Array;
-  /** 0: of no inode. */
+  /** 0 means no inode. */
   readonly #inodeIds: Float64Array;
   readonly #kinds: string[] = [];
-  /** Undefined: it stands in `#text`, and was not asked for. */
+  /** Undefined while the path is only in `#text`. */
   readonly #paths: (Path | undefined)[] = [];
   readonly #toPaths: (Path | undefined)[] = [];
-  /** ASCII, one path behind the other, a ring of its own. Positions only grow. */
+  /** A second ring of concatenated ASCII paths. Positions only grow. */
   #text = Buffer.allocUnsafeSlow(firstTextBytes);
   #textEnd = 0;
-  /** Where each path begins; the next one's beginning is its end. */
+  /** Start of each path; it ends where the next one starts. */
   readonly #textStarts: Float64Array;
   #next = 0;
 
@@ -35,7 +35,7 @@ export class ChangeRing {
     this.#textStarts = new Float64Array(keptMax);
   }
 
-  /** Returns the index of the change that had to go, or 0. */
+  /** Returns the index of the evicted change, or 0. */
   push(
     index: number,
     timeMs: number,
@@ -57,7 +57,7 @@ export class ChangeRing {
     return gone;
   }
 
-  /** As `push`, of a path that stands in ASCII in `bytes[from, end)`. */
+  /** Like `push`, for an ASCII path in `bytes[from, end)`. */
   pushAscii(
     index: number,
     timeMs: number,
@@ -80,17 +80,17 @@ export class ChangeRing {
     return gone;
   }
 
-  /** Whether one from `fromIndex` on is such. The newest are looked at first. */
-  some(fromIndex: number, isSuch: (path: Path, toPath: Path | undefined) => boolean): boolean {
+  /** Whether any change from `fromIndex` on matches. Checks the newest first. */
+  some(fromIndex: number, matches: (path: Path, toPath: Path | undefined) => boolean): boolean {
     for (let back = 1; back <= this.#paths.length; back++) {
       const at = (this.#next - back + this.#keptMax) % this.#keptMax;
       if ((this.#indexes[at] as number) < fromIndex) return false;
-      if (isSuch(this.#pathAt(at), this.#toPaths[at])) return true;
+      if (matches(this.#pathAt(at), this.#toPaths[at])) return true;
     }
     return false;
   }
 
-  /** Those from `fromIndex` on, in order. */
+  /** The changes from `fromIndex` on, in order. */
   since(fromIndex: number): ChangeEvent[] {
     const events: ChangeEvent[] = [];
     for (let at = 0; at < this.#paths.length; at++) {
@@ -99,7 +99,6 @@ export class ChangeRing {
     return events.sort((a, b) => a.index - b.index);
   }
 
-  /** The one that was pushed last. */
   newest(): ChangeEvent {
     return this.#eventAt((this.#next - 1 + this.#keptMax) % this.#keptMax);
   }

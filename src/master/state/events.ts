@@ -1,8 +1,7 @@
 /**
- * Changes of the namespace for watchers, on every master: the last ones are kept in a ring, by the index of the commands that
- * made them, as they are applied. A watcher can go on at another master where it stopped at one; one that asks for older changes than
- * the ring has is told `compacted` and has to look at the tree itself: the log has the commands, but not
- * which of them succeeded.
+ * Namespace change events for watchers, on every master. Recent events are kept in a ring, by the log index of their
+ * commands, so a watcher can resume at another master. A watcher that asks for older events gets `compacted` and must
+ * list the tree itself: the log has the commands, but not which of them succeeded.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -18,7 +17,7 @@ import { PushQueue } from "./push-queue.ts";
 export type EventLimits = {
   readonly keptMax: number;
   readonly watchersMax: number;
-  /** Events that one watcher may be behind. */
+  /** Maximum backlog of one watcher. */
   readonly queuedMax: number;
 };
 
@@ -33,8 +32,8 @@ export class EventLog {
   /** Everything from this index on is in the ring. */
   #firstIndex = 1;
   #lastIndex = 0;
-  /** Of the last command that may have changed something and is not in the ring. */
-  #untoldIndex = 0;
+  /** Index of the last command that may have changed something without adding an event. */
+  #unreportedIndex = 0;
   readonly #watchers = new Set<Watcher>();
 
   constructor({ namespace, limits }: { readonly namespace: Namespace; readonly limits?: Partial<EventLimits> }) {
@@ -48,7 +47,7 @@ export class EventLog {
         this.#lastIndex = index;
         const gone = this.#ring.pushAscii(index, timeMs, "created", inodeId, bytes, from, to);
         if (gone >= this.#firstIndex) this.#firstIndex = gone + 1;
-        if (this.#watchers.size > 0) this.#tell(this.#ring.newest());
+        if (this.#watchers.size > 0) this.#notify(this.#ring.newest());
       },
       reset: () => this.#begin(),
     });
@@ -58,19 +57,19 @@ export class EventLog {
     return this.#watchers.size;
   }
 
-  /** The state is another one than before: what made it so is not known. */
+  /** Starts over after the state was replaced, because the changes that led to it are unknown. */
   #begin(): void {
     const appliedIndex = this.#namespace.applied.index;
     this.#ring = new ChangeRing(this.#limits.keptMax);
     this.#firstIndex = appliedIndex + 1;
     this.#lastIndex = appliedIndex;
-    this.#untoldIndex = appliedIndex;
+    this.#unreportedIndex = appliedIndex;
     this.end(this.#compacted());
   }
 
-  /** Whether nothing at or below `path`, and nothing that holds it, has changed since the command `index` was applied. */
+  /** Whether `path`, its descendants and its ancestors are all unchanged since log index `index`. */
   isUnchanged(path: Path, index: number): boolean {
-    if (index < this.#untoldIndex || index + 1 < this.#firstIndex) return false;
+    if (index < this.#unreportedIndex || index + 1 < this.#firstIndex) return false;
     const touches = (other: Path): boolean => isWithin(other, path) || isWithin(path, other);
     return !this.#ring.some(index + 1, (from, to) => touches(from) || (to !== undefined && touches(to)));
   }
@@ -81,13 +80,13 @@ export class EventLog {
     this.#watchers.clear();
   }
 
-  /** In the order of their indexes. `intent`: of `finish-intent`, as it was before. */
+  /** Called in index order. For `finish-intent`, `intent` is the intent that it ended. */
   #applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void {
     this.#lastIndex = index;
     if (!result.ok) return;
-    // What waits for its under store is told when it has happened.
+    // A change that waits for its under store is reported when it completes.
     if ("intentId" in result && result.intentId !== undefined) {
-      this.#untoldIndex = index;
+      this.#unreportedIndex = index;
       return;
     }
     const inodeId = "inodeId" in result ? result.inodeId : 0;
@@ -95,7 +94,7 @@ export class EventLog {
       case "create":
       case "mkdir":
         if ("created" in result && result.created) this.#add(index, command.timeMs, "created", command.path, inodeId);
-        else this.#untoldIndex = index;
+        else this.#unreportedIndex = index;
         return;
       case "complete":
         this.#add(index, command.timeMs, "completed", this.#pathOf(command.inodeId), inodeId);
@@ -131,15 +130,15 @@ export class EventLog {
         return;
       }
       case "finish-intent":
-        this.#untoldIndex = index;
+        this.#unreportedIndex = index;
         if (intent !== undefined && command.outcome === "done") this.#addOfIntent(index, command, intent, inodeId);
         return;
       case "reclaim":
-        // Comes every half minute, mostly for nothing.
-        if ("reclaimed" in result && result.reclaimed > 0) this.#untoldIndex = index;
+        // Runs every 30 s and usually changes nothing.
+        if ("reclaimed" in result && result.reclaimed > 0) this.#unreportedIndex = index;
         return;
       default:
-        if (!withoutFiles.has(command.kind)) this.#untoldIndex = index;
+        if (!withoutFiles.has(command.kind)) this.#unreportedIndex = index;
     }
   }
 
@@ -154,7 +153,7 @@ export class EventLog {
       throw new HeadpondError("overloaded", `there are ${this.#watchers.size} watchers already`);
     }
     const queue = new PushQueue<ChangeEvent>({ name: `changes below ${path}`, limit: this.#limits.queuedMax });
-    // This master may be behind the one that the watcher was at before.
+    // This master may be behind the one that the watcher used before.
     const watcher = { path, fromIndex: fromIndex ?? 0, queue };
     const onAbort = (): void => queue.end();
     const past = fromIndex === undefined ? [] : this.#past(path, fromIndex);
@@ -162,7 +161,7 @@ export class EventLog {
     this.#watchers.add(watcher);
     signal.addEventListener("abort", onAbort, { once: true });
     try {
-      // The first item says up to where the watcher has seen everything.
+      // The first item gives the index up to which the watcher is current.
       yield { events: past, index };
       for await (const event of queue) yield { events: [event], index: event.index };
     } finally {
@@ -177,7 +176,7 @@ export class EventLog {
 
   #compacted(): HeadpondError {
     const firstIndex = this.#firstIndex;
-    const message = `changes before index ${firstIndex} are not kept here: look at the tree, then watch`;
+    const message = `changes before index ${firstIndex} are not kept here: list the tree, then watch`;
     return new HeadpondError("compacted", message, { details: { firstIndex } });
   }
 
@@ -192,15 +191,15 @@ export class EventLog {
     else if (kind === "rename") this.#add(index, command.timeMs, "renamed", path, inodeId, intent.toPath);
   }
 
-  /** An inode that is nowhere any more has no path, and nothing to tell. */
+  /** Removed inodes have no path and produce no event. */
   #add(index: number, timeMs: number, kind: string, path: Path | undefined, inodeId: number, to?: Path): void {
     if (path === undefined) return;
     const gone = this.#ring.push(index, timeMs, kind, path, to, inodeId);
     if (gone >= this.#firstIndex) this.#firstIndex = gone + 1;
-    if (this.#watchers.size > 0) this.#tell(this.#ring.newest());
+    if (this.#watchers.size > 0) this.#notify(this.#ring.newest());
   }
 
-  #tell(event: ChangeEvent): void {
+  #notify(event: ChangeEvent): void {
     const { index } = event;
     for (const watcher of this.#watchers) {
       if (index >= watcher.fromIndex && concerns(event, watcher.path)) watcher.queue.push(event);

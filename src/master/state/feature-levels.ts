@@ -1,7 +1,7 @@
 /**
- * Keeps what only newer masters understand out of the log until all of them do (namespace/feature-level.ts). The leader raises the
- * cluster's level by itself when every member, learners included, has told that its software understands the next one; a member that
- * was never heard of counts as one that does not.
+ * Keeps commands out of the log until all masters understand them (namespace/feature-level.ts). The leader raises the
+ * cluster's feature level automatically once every member, including learners, has reported support for it. A member
+ * that has never reported counts as lacking support.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -16,18 +16,18 @@ export type FeatureLevelsDependencies = {
   readonly journal: Pick<Journal<unknown>, "cluster" | "onMembersChange">;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** What this software understands; others in tests. */
+  /** The level that this software supports; overridden in tests. */
   readonly understood?: number;
   readonly levelOf?: (command: Command) => number;
 };
 
-/** Proposes the new level; rejects when it could not. */
+/** Proposes the new level. Rejects on failure. */
 export type RaiseLevel = (level: number) => Promise<unknown>;
 
-/** Members are looked at when they change, and so often if nobody says that they do. */
+/** Members are checked on each change, and at this interval. */
 const intervalMs = 5000;
 const raiseWaitMs = 5000;
-const raiseLookMs = 20;
+const raisePollMs = 20;
 
 export class FeatureLevels {
   readonly #deps: FeatureLevelsDependencies;
@@ -60,8 +60,8 @@ export class FeatureLevels {
   }
 
   /**
-   * Waits a moment for the level that `command` needs, unless a master is known to be too old: after a first start, or an update, it is about to
-   * be raised.
+   * Waits briefly for the level that `command` needs, which is about to be raised after a first start or an upgrade.
+   * Does not wait if a master is known to be too old.
    */
   async allow(command: Command, signal?: AbortSignal): Promise<void> {
     const { clock, namespace, journal } = this.#deps;
@@ -70,18 +70,18 @@ export class FeatureLevels {
     const isOlder = ({ featureLevel = level }: JournalMember): boolean => featureLevel < level;
     while (namespace.featureLevel < level && clock.monotonicMs() < untilMs) {
       if ((journal.cluster?.members() ?? []).some(isOlder)) return;
-      await clock.sleep(raiseLookMs, signal);
+      await clock.sleep(raisePollMs, signal);
     }
   }
 
-  /** Begins to raise the level whenever it can be: while this master leads. */
+  /** Starts raising the level whenever possible. Runs while this master leads. */
   start(raise: RaiseLevel): void {
     this.#stopping = new AbortController();
     this.#loop = this.#run(raise, this.#stopping.signal);
   }
 
   async stop(): Promise<void> {
-    this.#stopping?.abort(new HeadpondError("cancelled", "this master leads no more"));
+    this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
     await this.#loop;
   }
@@ -128,7 +128,7 @@ export class FeatureLevels {
   }
 }
 
-/** `policy chat`, for those who have heard of no commands. */
+/** A name that users recognize, such as `policy chat`. */
 function nameOf(command: Command): string {
   const isNamed = command.kind === "set-setting" && command.key.includes("/");
   return isNamed ? command.key.replace("/", " ") : command.kind;

@@ -1,6 +1,6 @@
 /**
- * A load job as the journal keeps it: JSON, so that a newer master reads what an older one wrote. The files of a job are
- * its file versions, packed (`packVersions`): what they are called and where they lie is looked up when it is resumed.
+ * Stored format of a load job: JSON, so that newer masters can read older jobs. Files are stored as packed versions
+ * (`packVersions`); their names and locations are looked up when the job resumes.
  */
 
 import type { Static } from "typebox";
@@ -11,26 +11,25 @@ import type { InodeId, JobId } from "../../base/ids.ts";
 import { Count, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
-/** As the state has it. */
 export type StoredJob = { readonly id: JobId; readonly document: string; readonly progress: string | undefined };
 
 const storedJobsMax = 10_000;
 
-/** All of them: loads, and what else is kept among them. */
+/** All job documents: loads, and the other kinds that share their table. */
 export function storedJobs(namespace: Namespace): StoredJob[] {
   return namespace.documents
     .jobs(storedJobsMax)
     .map(({ jobId, document, progress }) => ({ id: jobId, document, progress }));
 }
 
-/** Journals take commands of 1 MiB. */
+/** A journal command is limited to 1 MiB. */
 export const jobDocumentBytesMax = 1_000_000;
-/** Failures that are kept of one job; how many there were besides is said in `reason`. */
+/** Maximum failures stored per job. `reason` reports how many more there were. */
 export const jobFailuresMax = 1000;
 
 /**
- * What a request for a load asks for: journaled first, under the request's origin, so that it must not say anything that
- * another attempt of the same request would say differently. The plan follows.
+ * A load request, journaled before its plan under the request's origin. It must be identical for every retry of the
+ * request.
  */
 export const JobSeed = Type.Object({
   format: Type.Literal(1),
@@ -39,7 +38,7 @@ export const JobSeed = Type.Object({
   to: Type.String(),
   priority: Type.Integer(),
   pin: Type.Boolean(),
-  /** Of a load that nobody asked for: the wish that it is for (master/replication/demand.ts). */
+  /** For an automatic load: the placement request that it serves (master/replication/demand.ts). */
   wish: Type.Optional(Type.String()),
   state: Type.Literal("planning"),
 });
@@ -58,25 +57,25 @@ export const JobDocument = Type.Object({
   startedMs: Type.Optional(TimeMs),
   finishedMs: Type.Optional(TimeMs),
   reason: Type.Optional(Type.String()),
-  /** Why it could not even begin. */
+  /** The error that prevented planning. */
   planError: Type.Optional(Type.Object({ code: Type.String(), message: Type.String(), retryable: Type.Boolean() })),
   plan: LoadPlan,
   /** `packVersions`. */
   versions: Type.String(),
   failed: Type.Array(JobFailure),
   failedCount: Count,
-  /** Of a job that has ended: the last numbers. */
+  /** Final progress, once the job has ended. */
   workers: Type.Optional(Type.Array(JobWorkerProgress)),
-  /** Of a job that has ended: bytes that workers which it did not choose read from the under store for those that it did. */
+  /** Once the job has ended: origin bytes that non-target workers read on behalf of its targets. */
   relayedOriginBytes: Type.Optional(Count),
   /** Bytes per second over the whole run, once it has ended. */
   rate: Type.Optional(Type.Number()),
-  /** How often it was started: 1, and once more for each retry. */
+  /** Number of runs: 1, plus one per retry. */
   runs: Count,
 });
 export type JobDocument = Static<typeof JobDocument>;
 
-/** What is journaled now and then of a running job: the origin bytes counted so far survive a change of leader. */
+/** Periodically journaled progress of a running job, so that origin byte counts survive a leader change. */
 export const JobMark = Type.Object({
   origin: Type.Record(Type.String(), Type.Object({ incarnation: Type.String(), absolute: Count, counted: Count })),
   /** Bytes read from the under store by other workers, as owners of blocks. */
@@ -88,20 +87,20 @@ const documentCheck = Compile(JobDocument);
 const markCheck = Compile(JobMark);
 const seedCheck = Compile(JobSeed);
 
-/** Whether it is a load, readable or not: documents of other kinds are kept among the jobs. */
+/** Whether a job document is a load, readable or not. */
 export function isLoad(text: string): boolean {
   const value = parseStored(text);
   if (typeof value !== "object" || value === null || !("kind" in value)) return true;
   return value.kind !== "drain" && value.kind !== "workers";
 }
 
-/** Undefined when the document is that of a job with a plan. */
+/** Undefined if the job already has a plan. */
 export function readJobSeed(text: string): JobSeed | undefined {
   const value = parseStored(text);
   return seedCheck.Check(value) && !Object.hasOwn(value, "plan") ? value : undefined;
 }
 
-/** What is known of a job before its plan is made. */
+/** The document of a job that has no plan yet. */
 export function unplanned(seed: JobSeed, createdMs: number): JobDocument {
   const rates = { originBytesPerSecond: 0, linkBytesPerSecond: 0, source: "none" };
   const sizes = { files: 0, bytes: 0, blocks: 0, cachedBytes: 0, originBytes: 0, boundSeconds: 0 };
@@ -109,7 +108,7 @@ export function unplanned(seed: JobSeed, createdMs: number): JobDocument {
   return { ...seed, createdMs, plan, versions: "", failed: [], failedCount: 0, runs: 1 };
 }
 
-/** Throws `invalid` when the job is too large to be kept. */
+/** Throws `invalid` if the job is too large to store. */
 export function writeJobDocument(document: JobDocument): string {
   const text = JSON.stringify(document);
   if (Buffer.byteLength(text) > jobDocumentBytesMax) {
@@ -122,27 +121,27 @@ export function writeJobDocument(document: JobDocument): string {
   return text;
 }
 
-/** Throws `corrupt` when it is not one that this version of the software can read. */
+/** Throws `corrupt` if this release cannot read it. */
 export function readJobDocument(id: JobId, text: string): JobDocument {
   const value = parseStored(text);
   if (!documentCheck.Check(value)) throw new HeadpondError("corrupt", `job ${id} cannot be read by this version`);
   return value;
 }
 
-/** Throws why there is none. */
+/** Throws the planning error, if there was one. */
 export function planOf({ plan, planError }: JobDocument): LoadPlan {
   if (planError === undefined) return plan;
   const { code, message, retryable } = planError;
   throw new HeadpondError(isErrorCode(code) ? code : "internal", message, { retryable });
 }
 
-/** A mark that cannot be read is no mark: it only improves numbers. */
+/** An unreadable mark is ignored, because it only affects statistics. */
 export function readJobMark(text: string): JobMark {
   const value = parseStored(text);
   return markCheck.Check(value) ? value : { origin: {} };
 }
 
-/** Undefined: it is no JSON. */
+/** Undefined for invalid JSON. */
 export function parseStored(text: string): unknown {
   try {
     return JSON.parse(text) as unknown;
@@ -154,8 +153,8 @@ export function parseStored(text: string): unknown {
 export type VersionKey = { readonly inodeId: InodeId; readonly contentVersion: number };
 
 /**
- * File versions as text of about 3 characters each: in the order of their inodes, base 36, `difference to the inode
- * before`, and `.contentVersion` unless it is 1; separated by spaces.
+ * Packs file versions into about 3 characters each: sorted by inode and separated by spaces, each is the difference
+ * from the previous inode id, plus `.contentVersion` unless that is 1, in base 36.
  */
 export function packVersions(versions: readonly VersionKey[]): string {
   const sorted = [...versions].sort((a, b) => a.inodeId - b.inodeId);

@@ -1,4 +1,4 @@
-/** How moves of the journal are written into commands and found in the state: as two settings (docs/migration.md). */
+/** Encodes the marks of a journal migration as two settings, and reads them from the state (docs/migration.md). */
 
 import type { MoveArrival, MoveMark, MoveMarks } from "../../journal/migration.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";
@@ -37,7 +37,7 @@ export class JournalMarks implements MoveMarks {
     return this.#setting<MoveArrival>(arrivalKey);
   }
 
-  /** At the state's own time: it does not pass by a move. */
+  /** Uses the state's own time, so that a migration does not advance it. */
   #encode(key: string, value: MoveMark | MoveArrival): Uint8Array {
     return encodeCommand({ kind: "set-setting", key, value: JSON.stringify(value), timeMs: this.#namespace.nowMs });
   }
@@ -48,7 +48,7 @@ export class JournalMarks implements MoveMarks {
   }
 }
 
-/** Of a command behind the mark: its client asks again, and finds the new journal. */
+/** Result of a command that follows the mark. Its client retries and finds the new journal. */
 export const voidByMove: CommandResult = {
   ok: false,
   error: {

@@ -1,38 +1,39 @@
 /**
- * The cluster's time, which a leader stamps into commands. It never runs backwards, and no single wall clock takes TTLs and sessions with it:
- * it goes on from what the state has, by the monotonic clock, and leans towards the wall clock by at most a tenth of the time that passes.
+ * Cluster time, which the leader stamps into commands. It never runs backwards, and a single wrong wall clock cannot
+ * expire TTLs and sessions: it continues from the state's time by the monotonic clock, and slews towards the wall clock
+ * by at most 10 % of the elapsed time. Differences up to `stepMsMax`, normal for a disciplined clock, apply at once.
  *
- * A standby follows it, so a new leader goes on where the old one was, whatever its own wall clock says. Only a master that was started
- * without hearing a leader does not know how long the cluster stood still: until that is settled (`master/leader/pauses.ts`) its time goes on from the state's.
+ * Standbys track it, so a new leader continues from the old one regardless of its own wall clock. A master that started
+ * without contacting a leader does not know how long the cluster was down, and continues from the state's time until
+ * `master/leader/pauses.ts` settles that.
  *
- * A difference below `stepMsMax` is followed at once: that is what a disciplined clock does all the time. Which wall clock counts, this machine's
- * or that of most others, `machine-clocks.ts` says; when machines contradict each other, none does.
+ * `machine-clocks.ts` chooses the reference wall clock: this machine's, the majority's, or none if they disagree.
  */
 
 import type { Clock } from "../../io/clock.ts";
 import type { MachineClocks } from "./machine-clocks.ts";
 
-/** Differences up to this are followed at once. */
+/** Differences up to this apply at once. */
 export const stepMsMax = 1000;
-/** Part of the passing time by which a larger difference is made up for. */
+/** Fraction of elapsed time by which a larger difference is corrected. */
 export const slewRatio = 0.1;
-/** A longer time in which nothing was stamped, or a step of the state's time by more, is a pause of the cluster. */
+/** A longer gap between stamps, or a larger step of the state's time, counts as cluster downtime. */
 export const pauseMsMin = 60_000;
 
 export class LeaderClock {
   readonly #clock: Clock;
   readonly #clocks: Pick<MachineClocks, "verdict">;
-  /** The time when the monotonic clock showed `#anchorMonotonicMs`. */
+  /** Cluster time at monotonic time `#anchorMonotonicMs`. */
   #anchorMs: number;
   #anchorMonotonicMs: number;
-  /** Whether the anchor comes from the state, and not from a wall clock. */
+  /** Whether the anchor comes from the state instead of a wall clock. */
   #isOfState = false;
   #isFollowing = false;
   #isWatched = false;
-  /** Highest time given out or seen in the state. */
+  /** Highest time returned or seen in the state. */
   #last = 0;
   #heldBackMs = 0;
-  /** Of the state while this process did not know how time runs: what is not younger may be older than it seems. */
+  /** The state's time before this process tracked cluster time. Stamps up to it may be older than they seem. */
   #foundMs = 0;
   #steadySinceMs: number;
 
@@ -44,25 +45,25 @@ export class LeaderClock {
     this.#steadySinceMs = this.#anchorMonotonicMs;
   }
 
-  /** Of a standby, a few times a second: the time of the state. `isLive`: it is what a leader has stamped of late. */
+  /** Called on a standby a few times a second. `isLive`: a leader stamped the state's time recently. */
   follow(stateTimeMs: number, isLive: boolean): void {
     this.#isFollowing = true;
     if (isLive) this.#isWatched = true;
     this.#see(stateTimeMs);
   }
 
-  /** Called when this master begins to lead, with the time of the state: it goes on from there. */
+  /** Called when this master begins to lead. Continues from the state's time. */
   begin(stateTimeMs: number): void {
     this.#see(stateTimeMs);
     this.#isFollowing = false;
     if (this.#isOfState) return;
-    // Nothing was ever stamped: there is nothing to go on from.
+    // A new cluster has no stamps to continue from.
     this.#anchorMonotonicMs = this.#clock.monotonicMs();
     this.#anchorMs = this.#wallMs(this.#anchorMonotonicMs, this.#clock.wallMs());
     this.#isWatched = true;
   }
 
-  /** Whole milliseconds since 1970, never less than before. */
+  /** Integer milliseconds since 1970. Never decreases. */
   nowMs(): number {
     const monotonicMs = this.#clock.monotonicMs();
     const passedMs = Math.max(0, monotonicMs - this.#anchorMonotonicMs);
@@ -84,37 +85,34 @@ export class LeaderClock {
     return this.#last;
   }
 
-  /** How far the wall clock that counts is ahead (behind: negative) of what is stamped, when that is more than `stepMsMax`; else 0. */
+  /** How far the reference clock is ahead of cluster time (negative: behind); 0 within `stepMsMax`. */
   get heldBackMs(): number {
     return this.#heldBackMs;
   }
 
-  /** Whether this process knows by itself how the time ran: it has heard a leader, or led, since before anything can have stood still. */
+  /** Whether this process has tracked cluster time, as standby or leader, since before any possible downtime. */
   get isWatched(): boolean {
     return this.#isWatched;
   }
 
-  /** The wall clock and the state's time agree, or the difference is settled: from now on this master knows how time runs. */
+  /** Marks cluster time as tracked: the wall clock agrees with the state, or the difference is settled. */
   watched(): void {
     this.#isWatched = true;
   }
 
-  /** How long this process has seen the time run without a step. What ends by its age alone is as old as that at least. */
+  /** Time since this process saw the last step. Anything that expires by age alone must be this old too. */
   get steadyMs(): number {
     return this.#clock.monotonicMs() - this.#steadySinceMs;
   }
 
-  /**
-   * How long ago `stampMs` may have been, at most: for what is kept of others and must not be too old. What was stamped before this process
-   * saw the state is older by a pause that may have been.
-   */
+  /** Upper bound on the age of a stamp. Stamps from before this process saw the state include possible downtime. */
   ageMs(stampMs: number): number {
     const nowMs = this.nowMs();
     const pauseMs = this.#isWatched || stampMs > this.#foundMs ? 0 : Math.max(0, this.#clock.wallMs() - nowMs);
     return nowMs - stampMs + pauseMs;
   }
 
-  /** The time goes on from `timeMs`, which is ahead: whatever would end by that has been seen to. */
+  /** Steps forward to `timeMs`. The caller has already extended whatever the step would expire. */
   step(timeMs: number): void {
     this.#anchorMs = timeMs;
     this.#anchorMonotonicMs = this.#clock.monotonicMs();
@@ -137,7 +135,7 @@ export class LeaderClock {
     this.#last = Math.max(this.#last, stateTimeMs);
   }
 
-  /** Of the clock that counts; the expected time when none does. */
+  /** The reference clock's time, or `expectedMs` if there is none. */
   #wallMs(monotonicMs: number, expectedMs: number): number {
     const { verdict } = this.#clocks;
     switch (verdict.kind) {

@@ -1,9 +1,10 @@
 /**
- * The wall clocks of the machines that this master hears of: masters report theirs to each other, workers with every beat. One clock proves
- * nothing; when most machines agree, theirs is the time, and whoever differs is named.
+ * Compares the wall clocks of the cluster's machines. Masters report theirs to each other, and workers with each
+ * heartbeat. If a majority of machines agrees, its time is the reference and the others are reported as skewed.
  *
- * A clock is kept as its *epoch*: what it showed when this machine's monotonic clock was 0. So a step of this machine's own wall clock
- * changes what it thinks of itself, and nothing that it has heard. Machines are told apart by host: all processes of one machine have one clock.
+ * A clock is stored as its *epoch*: its reading when this machine's monotonic clock was 0. A step of the local wall
+ * clock therefore leaves the other readings intact. Machines are identified by host, because their processes share one
+ * clock.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -12,19 +13,19 @@ import type { Clock } from "../../io/clock.ts";
 
 export type ClockReading = { readonly host: string; readonly epochMs: number };
 
-/** `own`: nobody contradicts this machine's clock. `others`: most others agree on another time. `unclear`: clocks differ, and no majority agrees. */
+/** `own`: the local clock is uncontradicted. `others`: a majority agrees on another time. `unclear`: no majority. */
 export type ClockVerdict =
   | { readonly kind: "own"; readonly isConfirmed: boolean }
   | { readonly kind: "others"; readonly epochMs: number }
   | { readonly kind: "unclear" };
 
-/** Clocks that are no further apart agree: readings are up to a second old, and may have waited for a busy process. */
+/** Clocks this close agree. Readings are up to a second old, and a busy process may delay them further. */
 export const agreeMs = 10_000;
 
 export type ClockOff = { readonly host: string; readonly offMs: number };
 
-/** What a worker said counts for so long: it beats every second, or in a large fleet every ten. */
-const heardKeptMs = 30_000;
+/** Lifetime of a worker's reading. Heartbeats come every second, or every ten in a large fleet. */
+const readingLifeMs = 30_000;
 
 export class MachineClocks {
   readonly #clock: Clock;
@@ -37,11 +38,11 @@ export class MachineClocks {
 
   constructor(dependencies: {
     readonly clock: Clock;
-    /** Of this machine. */
+    /** This machine's host. */
     readonly host: () => string;
-    /** The other masters that can be reached. */
+    /** The other reachable masters. */
     readonly masters: () => Iterable<ClockReading>;
-    /** The cluster's time: what clocks are held against while no majority agrees. */
+    /** Cluster time: the reference while no majority agrees. */
     readonly clusterMs: () => number;
   }) {
     this.#clock = dependencies.clock;
@@ -50,13 +51,13 @@ export class MachineClocks {
     this.#clusterMs = dependencies.clusterMs;
   }
 
-  /** A worker at `host` says what its wall clock shows. */
+  /** Records the wall clock of a worker at `host`. */
   heard(id: WorkerId, host: string, wallMs: number): void {
     const atMs = this.#clock.monotonicMs();
     this.#workers.set(id, { host, epochMs: wallMs - atMs, atMs });
   }
 
-  /** What the wall clocks of most machines show; the cluster's time where they contradict each other. */
+  /** The majority's wall clock time, or cluster time if there is no majority. */
   nowMs(): number {
     const verdict = this.#verdict;
     switch (verdict.kind) {
@@ -76,9 +77,9 @@ export class MachineClocks {
     return this.#verdict;
   }
 
-  /** To be called about once a second: it counts all machines. */
+  /** Compares all machines. Call about once a second. */
   look(): ClockVerdict {
-    const oldestMs = this.#clock.monotonicMs() - heardKeptMs;
+    const oldestMs = this.#clock.monotonicMs() - readingLifeMs;
     for (const [id, { atMs }] of this.#workers) if (atMs < oldestMs) this.#workers.delete(id);
     const own = { host: this.#host(), epochMs: this.#ownEpochMs() };
     const others = [...this.#masters(), ...this.#workers.values()];
@@ -91,12 +92,12 @@ export class MachineClocks {
     return this.#verdict;
   }
 
-  /** The machines whose clocks differ from those of most, or from the cluster's time while no majority agrees. As of the last `look`. */
+  /** The machines whose clocks differed from the reference at the last `look`. */
   get off(): readonly ClockOff[] {
     return this.#off;
   }
 
-  /** What is wrong with the clock of that epoch, in words; undefined: nothing that is known. */
+  /** Describes the skew of the clock with this epoch, if any. */
   problemOf(epochMs: number | undefined): string | undefined {
     if (epochMs === undefined) return undefined;
     const offMs = this.#offMs(epochMs);
@@ -111,17 +112,17 @@ export class MachineClocks {
     return this.problemOf(this.#workers.get(id)?.epochMs);
   }
 
-  /** As `problemOf`, of this machine. */
+  /** `problemOf` for this machine. */
   get ownProblem(): string | undefined {
     return this.problemOf(this.#ownEpochMs());
   }
 
-  /** How far the clock of that epoch is ahead of the one that counts. */
+  /** How far the clock with this epoch is ahead of the reference. */
   #offMs(epochMs: number): number {
-    return Math.round(epochMs - this.#rightEpochMs());
+    return Math.round(epochMs - this.#referenceEpochMs());
   }
 
-  #rightEpochMs(): number {
+  #referenceEpochMs(): number {
     const verdict = this.#verdict;
     switch (verdict.kind) {
       case "own":
@@ -140,7 +141,7 @@ export class MachineClocks {
   }
 }
 
-/** The time of most machines. With two that differ, or several clocks on one machine, nobody is right. */
+/** Finds the majority's time. Two disagreeing machines, or disagreeing clocks on a single one, are `unclear`. */
 export function judgeClocks(own: ClockReading, others: readonly ClockReading[]): ClockVerdict {
   const all = [own, ...others].sort((a, b) => a.epochMs - b.epochMs);
   const hostsInAll = new Set(all.map(({ host }) => host)).size;

@@ -1,6 +1,5 @@
 /**
- * Options of a mount that are the master's own business; the others are the under store's. They are taken out before a
- * store is opened or a worker is told of the mount.
+ * Mount options that the master interprets. They are removed before a store is opened or a mount is sent to workers.
  */
 
 import { internet, type PriceLocation } from "../../base/egress/prices.ts";
@@ -9,13 +8,13 @@ import type { OriginRates } from "../../base/origin-lease.ts";
 import { parseDurationMs, parseSizeBytes } from "../../base/units.ts";
 import { locationOfStore } from "../../under-store/location.ts";
 
-/** How soon changes that others make in the under store are seen. */
+/** How soon external changes in the under store become visible. */
 export type SyncPolicy =
-  /** After the first access only by `sync` on demand. */
+  /** After the first access, only an explicit `sync` refreshes. */
   | { readonly kind: "never" }
-  /** Every access asks the store. */
+  /** Every access checks the store. */
   | { readonly kind: "always" }
-  /** What is older is looked at anew before it is served. */
+  /** Older metadata is refreshed before it is served. */
   | { readonly kind: "interval"; readonly intervalMs: number };
 
 export const syncPolicyDefault: SyncPolicy = { kind: "interval", intervalMs: 300_000 };
@@ -36,13 +35,13 @@ export function syncPolicy(options: Readonly<Record<string, string>>): SyncPolic
   return intervalMs === 0 ? { kind: "always" } : { kind: "interval", intervalMs };
 }
 
-/** The least rates that make sense: less would take days for a model. */
+/** At a lower rate, a model would take days to load. */
 const originRateMin = 64 * 1024;
 const originCountMax = 1_000_000;
 
 /**
- * What all workers of the cluster together may ask of the under store: `originRate=500MB/s`, `originRequests=64` (under way at once),
- * `originRequestsPerSecond=200`. Empty: as much as they like. Throws `invalid`.
+ * Cluster-wide origin rate limits: `originRate=500MB/s`, `originRequests=64` (concurrent),
+ * `originRequestsPerSecond=200`. Empty means unlimited. Throws `invalid`.
  */
 export function originBudget(options: Readonly<Record<string, string>>): OriginRates {
   const { originRate, originRequests, originRequestsPerSecond } = options;
@@ -80,7 +79,7 @@ function countOf(name: string, text: string): number {
   );
 }
 
-/** Where the under store of a mount is: `place=aws/us-east-1`, else as its address says. */
+/** The location of a mount's under store: its option `place=aws/us-east-1`, or else derived from its address. */
 export function locationOfMount(mount: {
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
@@ -88,12 +87,12 @@ export function locationOfMount(mount: {
   try {
     return locationOfStore(mount);
   } catch {
-    // A place was refused when it was mounted; an option that has been changed by hand stops no load.
+    // `mount` validates the location; a value edited by hand must not stop a load.
     return internet;
   }
 }
 
-/** The options without the master's own. */
+/** The options that belong to the under store. */
 export function storeOptions(options: Readonly<Record<string, string>>): Readonly<Record<string, string>> {
   const {
     sync: _sync,

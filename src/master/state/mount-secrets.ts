@@ -1,6 +1,6 @@
 /**
- * Secret options of mounts: sealed as the journal keeps them, open for whoever opens the under store. Without a key of the masters (io/crypto/seal.ts) they are kept as
- * they are.
+ * Encrypts secret mount options for the journal, and decrypts them to open the under store. If the masters have no key
+ * (io/crypto/seal.ts), they are stored as plain text.
  */
 
 import { isSealed, keyOfSealed } from "../../base/auth/sealed.ts";
@@ -11,19 +11,22 @@ import type { MountRow } from "../../namespace/registry.ts";
 const pathsNamedMax = 5;
 
 type Options = Readonly<Record<string, string>>;
-type Kept = Pick<MountRow, "path" | "options" | "secretOptions">;
+type StoredMount = Pick<MountRow, "path" | "options" | "secretOptions">;
 
 export class MountSecrets {
   readonly #keys: SecretKeys;
-  /** By the options as they are kept, which never change. */
+  /** Cache keyed by the stored options, which are immutable. */
   readonly #opened = new WeakMap<Options, Options>();
 
   constructor(keys: SecretKeys) {
     this.#keys = keys;
   }
 
-  /** Of a new mount: the options as they are to be kept. Throws `invalid` for a value that somebody has found sealed: it would be opened for him. */
-  seal({ path, options, secretOptions }: Kept): Options {
+  /**
+   * A new mount's options as they are stored. Throws `invalid` for an already encrypted value, which would let a caller
+   * use a secret copied from a journal.
+   */
+  seal({ path, options, secretOptions }: StoredMount): Options {
     const found = sealedIn(options)[0];
     if (found !== undefined) {
       throw new HeadpondError("invalid", `option ${found} is a sealed text of a journal: give the secret itself`);
@@ -31,8 +34,8 @@ export class MountSecrets {
     return this.#keys.id === undefined ? options : { ...options, ...this.#sealed(path, options, secretOptions) };
   }
 
-  /** Throws `unsupported` when they are sealed by a key that is not here. */
-  open({ path, options }: Pick<Kept, "path" | "options">): Options {
+  /** Throws `unsupported` if this master lacks the key. */
+  open({ path, options }: Pick<StoredMount, "path" | "options">): Options {
     const sealed = sealedIn(options);
     if (sealed.length === 0) return options;
     let opened = this.#opened.get(options);
@@ -44,8 +47,8 @@ export class MountSecrets {
     return opened;
   }
 
-  /** How the secrets of a mount are kept. `other`: sealed by a key that is not the present one. */
-  state({ options, secretOptions }: Kept): "none" | "plain" | "other" | "sealed" {
+  /** How a mount's secrets are stored. `other`: encrypted with a key that is not the active one. */
+  state({ options, secretOptions }: StoredMount): "none" | "plain" | "other" | "sealed" {
     if (secretOptions.length === 0) return "none";
     const values = secretOptions.map((name) => options[name] ?? "");
     if (!values.every(isSealed)) return "plain";
@@ -53,10 +56,10 @@ export class MountSecrets {
     return id !== undefined && values.every((value) => keyOfSealed(value) === id) ? "sealed" : "other";
   }
 
-  /** What whoever starts a master should know of these mounts; undefined: nothing. */
-  warning(mounts: readonly Kept[]): string | undefined {
+  /** A startup warning about these mounts, if any. */
+  warning(mounts: readonly StoredMount[]): string | undefined {
     const known = new Set(this.#keys.ids);
-    const isLost = ({ options }: Kept): boolean =>
+    const isLost = ({ options }: StoredMount): boolean =>
       sealedIn(options).some((name) => !known.has(keyOfSealed(options[name] ?? "") ?? ""));
     const lost = mounts.filter(isLost).map(({ path }) => path);
     if (lost.length > 0) {
@@ -67,8 +70,8 @@ export class MountSecrets {
     return `secrets of ${plain} mounts are plain in the journal and its backups: \`headpond secrets rotate\` seals them`;
   }
 
-  /** The secrets of a mount sealed by the present key. Throws as `open`. */
-  sealAgain(mount: Kept): Options {
+  /** Re-encrypts a mount's secrets with the active key. Throws like `open`. */
+  sealAgain(mount: StoredMount): Options {
     return this.#sealed(mount.path, this.open(mount), mount.secretOptions);
   }
 

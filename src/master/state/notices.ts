@@ -1,9 +1,9 @@
 /**
- * What happened that people or programs outside want to hear. Parts of the leader tell it here; the newest notices are kept in memory
- * and logged, and who listens passes them on. Telling never waits and never fails, so it can stand anywhere.
+ * Notices of events for external consumers. The leader's components publish them here; the newest are logged, kept in
+ * memory and passed to a listener. Publishing never blocks or fails.
  *
- * A part that journals that something has happened tells it first and waits for `kept`: then no crash in between can lose the notice. The next
- * leader may tell it again.
+ * To survive a crash, a component publishes its notice and awaits `kept` before it journals the event. The next leader
+ * may publish the notice again.
  */
 
 import type { Path } from "../../base/path.ts";
@@ -18,20 +18,20 @@ export type Notice =
       readonly budget: string;
       readonly spentDollars: number;
       readonly limitDollars: number;
-      /** Of a budget in bytes; its dollars are 0. */
+      /** For a budget in bytes, whose dollar fields are 0. */
       readonly spentBytes?: number;
       readonly limitBytes?: number;
       readonly state: "near" | "over";
     };
 
 export interface Notices {
-  /** Once for each thing that happened. After a change of leader a part that is not sure may tell the same again. */
+  /** Call once per event. After a leader change, a notice may be repeated. */
   tell(notice: Notice): void;
-  /** Resolves when all that was told so far is told to the world, whatever becomes of this master. Never rejects. */
+  /** Resolves when all notices so far will be delivered even if this master fails. Never rejects. */
   readonly kept?: Promise<void>;
 }
 
-const keptMax = 1000;
+const newestMax = 1000;
 
 export class NewestNotices implements Notices {
   readonly #logger: Logger;
@@ -43,7 +43,7 @@ export class NewestNotices implements Notices {
     this.#logger = dependencies.logger;
   }
 
-  /** The oldest first. */
+  /** Oldest first. */
   get newest(): readonly Notice[] {
     return this.#newest;
   }
@@ -52,14 +52,14 @@ export class NewestNotices implements Notices {
     return this.#kept;
   }
 
-  /** There is one listener, which never rejects; it resolves when a notice is kept, and those before it are. */
+  /** Sets the only listener. It never rejects, and resolves when the notice and all earlier ones are durable. */
   listen(listener: (notice: Notice) => Promise<void>): void {
     this.#listener = listener;
   }
 
   tell(notice: Notice): void {
     this.#newest.push(notice);
-    if (this.#newest.length > keptMax) this.#newest.shift();
+    if (this.#newest.length > newestMax) this.#newest.shift();
     this.#logger.info("notice", notice);
     this.#kept = this.#listener(notice);
   }

@@ -1,9 +1,7 @@
 /**
- * How the master changes the state: a command with the leader's time on it, made durable and applied by the journal. What
- * was applied and failed comes back as the error that it carries; what the journal could not do, as the journal's error. What not
- * all masters understand is refused as `unsupported` (feature-levels.ts).
- *
- * `alone` lets nobody else propose for a moment: for changes that must not be mixed with others.
+ * Proposes commands to the journal, which makes them durable and applies them. A command that fails when applied
+ * rejects with its own error, and a journal failure with the journal's. Commands that not all masters understand are
+ * refused as `unsupported` (feature-levels.ts). `alone` blocks other proposals during an exclusive change.
  */
 
 import { errorFromDocument } from "../../base/errors.ts";
@@ -17,8 +15,8 @@ export class Proposer {
   readonly #journal: Journal<CommandResult>;
   readonly #clock: LeaderClock;
   readonly #features: Pick<FeatureLevels, "check" | "allow">;
-  /** While somebody proposes alone: what all others wait for. */
-  #turn: Promise<void> | undefined;
+  /** Set during `alone`; other proposals wait for it. */
+  #exclusive: Promise<void> | undefined;
 
   constructor(dependencies: {
     readonly journal: Journal<CommandResult>;
@@ -35,34 +33,34 @@ export class Proposer {
     return this.#clock.nowMs();
   }
 
-  /** How long ago a stamp of the state may have been, at most. */
+  /** Upper bound on the age of a stamp in the state. */
   ageMs(stampMs: number): number {
     return this.#clock.ageMs(stampMs);
   }
 
-  /** How long this master has seen the cluster's time run steadily: nothing ends by its age alone that it has not seen grow old. */
+  /** Time since the last step of cluster time. Nothing may expire by an age that this master has not observed. */
   get steadyMs(): number {
     return this.#clock.steadyMs;
   }
 
   propose<C extends Command>(command: C): Promise<CommandResults[C["kind"]]> {
-    return this.#turn === undefined ? this.#propose(command) : this.#turn.then(() => this.propose(command));
+    return this.#exclusive === undefined ? this.#propose(command) : this.#exclusive.then(() => this.propose(command));
   }
 
-  /** Runs `work` behind all that was proposed before, and before all that is proposed meanwhile. One at a time. */
+  /** Runs `work` exclusively: after all earlier proposals and before all later ones. */
   async alone(
     work: (propose: <C extends Command>(command: C) => Promise<CommandResults[C["kind"]]>) => Promise<void>,
   ): Promise<void> {
-    while (this.#turn !== undefined) await this.#turn;
-    const turn = Promise.withResolvers<void>();
-    this.#turn = turn.promise;
+    while (this.#exclusive !== undefined) await this.#exclusive;
+    const exclusive = Promise.withResolvers<void>();
+    this.#exclusive = exclusive.promise;
     try {
-      // It changes nothing; once it is applied, so is all that came before it.
+      // A no-op: once it is applied, so are all earlier commands.
       await this.#propose({ kind: "renew-sessions", sessionIds: [], timeMs: 0 });
       await work((command) => this.#propose(command));
     } finally {
-      this.#turn = undefined;
-      turn.resolve();
+      this.#exclusive = undefined;
+      exclusive.resolve();
     }
   }
 
@@ -73,15 +71,15 @@ export class Proposer {
     return result as CommandResults[C["kind"]];
   }
 
-  /** As `propose`; after a first start or an update it waits a moment until all masters are known to understand the command. */
+  /** Like `propose`, but after a first start or an upgrade it waits briefly for the required feature level. */
   async proposeWhenUnderstood<C extends Command>(command: C): Promise<CommandResults[C["kind"]]> {
     await this.#features.allow(command);
     return this.propose(command);
   }
 
-  /** As `propose`, with one promise less and the reply made in the same turn: for the hottest of all commands. */
+  /** Like `propose`, with one promise fewer and the reply built in the same tick. For the hottest command. */
   proposeWith<C extends Command, R>(command: C, reply: (result: CommandResults[C["kind"]]) => R): Promise<R> {
-    if (this.#turn !== undefined) return this.propose(command).then(reply);
+    if (this.#exclusive !== undefined) return this.propose(command).then(reply);
     this.#features.check(command);
     return this.#journal.propose(encodeCommand(command)).then(({ result }) => {
       if (!result.ok) throw errorFromDocument(result.error);

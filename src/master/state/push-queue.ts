@@ -1,7 +1,7 @@
 /**
- * A bounded queue between somebody who pushes without waiting and one who reads with `for await`: orders to a worker,
- * events to a watcher, progress to whoever asked. When the reader falls behind by more than `limit` items the queue
- * fails with `overloaded`, so that a slow reader costs a bounded amount of memory and knows that it missed something.
+ * A bounded queue between a non-blocking producer and a `for await` consumer, e.g. for worker orders or watch events.
+ * If the consumer falls more than `limit` items behind, the queue fails with `overloaded`. A slow consumer therefore
+ * uses bounded memory and learns that it missed items.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,12 +10,12 @@ export class PushQueue<T> implements AsyncIterable<T> {
   readonly #limit: number;
   readonly #name: string;
   #items: T[] = [];
-  /** Read position in `#items`: they are dropped together. */
+  /** Read position in `#items`, which is cleared once it is fully read. */
   #at = 0;
   #end: { readonly error: Error | undefined } | undefined;
   #wake: (() => void) | undefined;
 
-  /** `name` is for the message of an overflow, e.g. `orders to worker w1`. */
+  /** `name` appears in the overflow error, e.g. `orders to worker w1`. */
   constructor({ name, limit }: { readonly name: string; readonly limit: number }) {
     this.#name = name;
     this.#limit = limit;
@@ -29,7 +29,7 @@ export class PushQueue<T> implements AsyncIterable<T> {
     return this.#end !== undefined;
   }
 
-  /** False: the queue has ended or has just overflowed, and the item is lost. */
+  /** Returns false, and drops the item, if the queue has ended or just overflowed. */
   push(item: T): boolean {
     if (this.#end !== undefined) return false;
     if (this.length >= this.#limit) {
@@ -41,7 +41,7 @@ export class PushQueue<T> implements AsyncIterable<T> {
     return true;
   }
 
-  /** No more items: the reader gets those that are queued, then the end or `error`. */
+  /** The consumer gets the queued items, then the end or `error`. */
   end(error?: Error): void {
     if (this.#end !== undefined) return;
     this.#end = { error };

@@ -1,6 +1,4 @@
-/**
- * Long work on a thread that others need: it runs in slices of a few milliseconds and lets everybody else in between.
- */
+/** Runs long work on the main thread in slices of a few milliseconds, yielding to the event loop in between. */
 
 import type { Clock } from "../../io/clock.ts";
 
@@ -26,7 +24,7 @@ export class TimeSlices {
     }
   }
 
-  /** Lets timers and sockets have their turn. */
+  /** Yields to timers and sockets. */
   pause(signal?: AbortSignal): Promise<void> {
     return this.#clock.sleep(0, signal);
   }

@@ -1,7 +1,6 @@
 /**
- * The opened under store of each mount. A store is opened when it is needed first, opened anew when its mount's URI or
- * options change, and closed when the mount goes. `check` is what a new mount has to pass: whoever mounts a bucket that is
- * not there hears so at once, not at the first read.
+ * The open under store of each mount. A store is opened on first use, reopened when the mount's URI or options change,
+ * and closed on unmount. `check` validates a new mount, so a missing bucket fails the mount and not the first read.
  */
 
 import { type ClusterLink, isChainError } from "../../base/cluster-chain.ts";
@@ -15,17 +14,17 @@ import type { UnderStore } from "../../under-store/under-store.ts";
 import { storeOptions } from "./mount-options.ts";
 import type { MountSecrets } from "./mount-secrets.ts";
 
-/** What a store is opened with; options include secrets. */
+/** The options include secrets. */
 export type StoreSource = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
 export type OpenUnderStore = (uri: string, options: Readonly<Record<string, string>>) => Promise<UnderStore>;
 
-/** A mount, as far as it matters here. Its secrets may be sealed. */
+/** A mount, whose secrets may be encrypted. */
 export type MountedSource = StoreSource & { readonly id: MountId; readonly path: Path };
 
 export type MountedFacts = Pick<MountRow, "repositoryDepth" | "root">;
 
-/** A store that does not answer the check of a new mount for so long counts as not reachable. */
+/** Timeout for checking a new mount's store. */
 const checkTimeoutMs = 20_000;
 
 type Opened = { readonly fingerprint: string; readonly store: Promise<UnderStore> };
@@ -50,7 +49,7 @@ export class UnderStores {
     this.#logger = dependencies.logger;
   }
 
-  /** The store of a mount. Throws what opening throws, and tries again the next time. */
+  /** The store of a mount. If opening fails, it throws, and the next call tries again. */
   async of(mount: MountedSource): Promise<UnderStore> {
     if (this.#closed) throw new HeadpondError("unavailable", "this master is closing");
     const options = this.#secrets.open(mount);
@@ -67,11 +66,11 @@ export class UnderStores {
     return store;
   }
 
-  /** Closes the stores of mounts that are no more, or have changed. */
+  /** Closes the stores of removed or changed mounts. */
   retain(mounts: Iterable<MountedSource>): void {
     const wanted = new Map<MountId, string>();
     for (const mount of mounts) {
-      // One that cannot be opened has no store that could be right.
+      // If the secrets cannot be decrypted, any open store is out of date.
       const options = attempt(() => this.#secrets.open(mount));
       if (options !== undefined) wanted.set(mount.id, fingerprintOf({ uri: mount.uri, options }));
     }
@@ -81,8 +80,8 @@ export class UnderStores {
   }
 
   /**
-   * Throws unless the store can be opened and its root is there: with the store's code, naming what to do. Resolves with what a mount keeps of
-   * it.
+   * Checks that the store opens and its root exists, and returns the facts that the mount records. Otherwise throws
+   * with the store's error code and a remedy.
    */
   async check(path: Path, source: StoreSource, self: ClusterLink, signal?: AbortSignal): Promise<MountedFacts> {
     let store: UnderStore | undefined;
@@ -139,7 +138,7 @@ function attempt<T>(make: () => T): T | undefined {
   }
 }
 
-/** Stores without listings (a web server) are asked for their root instead. */
+/** For stores without listings, such as a web server, it requests the root instead. */
 async function reach(store: UnderStore, root: string, signal: AbortSignal): Promise<void> {
   try {
     await store.list(root, { limit: 1, signal });
@@ -149,7 +148,7 @@ async function reach(store: UnderStore, root: string, signal: AbortSignal): Prom
   }
 }
 
-/** A cluster must not show itself, not even through others. */
+/** A cluster must not mount itself, directly or through other clusters. */
 async function checkChain(store: UnderStore, self: ClusterLink, signal: AbortSignal): Promise<void> {
   try {
     await store.checkChain?.("", [self], { signal });

@@ -1,12 +1,12 @@
 /**
- * Which worker holds which blocks of which file version. Nothing of it is journaled: every worker reports to every master,
- * so a new leader knows it at once.
+ * Maps file versions to the workers that cache their blocks. It is not journaled: every worker reports to every master,
+ * so a new leader already has it.
  *
- * Made for a thousand workers with ten thousand versions each: a complete version costs one bit per worker, and only
- * incomplete ones have a bitmap. A worker that is lost goes in the time that its own versions take.
+ * Sized for 1,000 workers with 10,000 versions each. A complete version costs one bit per worker, and only incomplete
+ * ones have a bitmap. Removing a worker takes time proportional to its own versions.
  *
- * Versions that the namespace does not know yet (a report overtook the journal) are kept like the others, up to a limit of
- * their own; which versions are dead is decided in master/services/dead-versions.ts.
+ * Versions that the namespace does not know yet, because a report overtook the journal, are stored under a separate
+ * limit. master/services/dead-versions.ts decides which versions are dead.
  */
 
 import { present } from "../../base/assert.ts";
@@ -16,7 +16,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, type InodeId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { SlotSet } from "./slot-set.ts";
 
-/** How much of a version somebody has: the number of blocks and whether the last, shorter one is among them. */
+/** The cached part of a version: the number of blocks, and whether it includes the last, shorter one. */
 export type Coverage = { readonly blocks: number; readonly last: boolean; readonly complete: boolean };
 
 const nothing: Coverage = { blocks: 0, last: false, complete: false };
@@ -28,7 +28,7 @@ export type MapChange = {
   readonly after: Coverage;
   /** Bytes read from the under store since the last report; never negative. */
   readonly originBytes: number;
-  /** Before: the worker did not let go of it by itself. */
+  /** Whether the version was pinned on the worker before the change. */
   readonly wasPinned: boolean;
 };
 
@@ -40,17 +40,17 @@ export type MappedVersion = {
 };
 
 type Version = MappedVersion & {
-  /** Position in `#versions`, used again after the version has gone. */
+  /** Position in `#versions`; reused after the version is removed. */
   readonly slot: number;
   readonly complete: SlotSet;
-  /** Of those that have all of it: who does not let go of it by itself. Undefined: nobody. */
+  /** The workers that have it complete and pinned, if any. */
   pinned: SlotSet | undefined;
   readonly partial: Map<number, BlockBitmap>;
-  /** Bytes read from the under store, by worker slot, as each worker reported last. */
+  /** Bytes read from the under store, by worker slot, as last reported. */
   origin: Float64Array | undefined;
   /** Other contents of the same inode. */
   next: Version | undefined;
-  /** Blocks that at least one worker has, when no worker has all; undefined: to be counted again. */
+  /** Cached union of the partial bitmaps. Undefined if it must be recomputed. */
   union: Coverage | undefined;
   parked: boolean;
 };
@@ -58,14 +58,14 @@ type Version = MappedVersion & {
 type Worker = {
   readonly id: WorkerId;
   readonly slot: number;
-  /** Slots of the versions of which it holds at least one block, or all of none. */
+  /** Slots of the versions of which it has at least one block, and of its empty files. */
   readonly held: SlotSet;
-  /** During a full report: what has not been reported again yet. */
+  /** During a full report: the versions not yet reported again. */
   unconfirmed: SlotSet | undefined;
 };
 
 export type BlockMapDependencies = {
-  /** Whether the namespace has ever given out this inode. */
+  /** Whether the namespace has ever allocated this inode. */
   readonly isKnown: (inodeId: InodeId) => boolean;
   readonly limits?: { readonly versionsMax?: number; readonly parkedMax?: number };
 };
@@ -96,24 +96,24 @@ export class BlockMap {
     return this.#versionCount;
   }
 
-  /** Versions that the namespace did not know when they were reported first. */
+  /** Versions that were unknown to the namespace when first reported. */
   get parkedCount(): number {
     return this.#parkedCount;
   }
 
-  /** Reports that found no room; their workers have to report again. */
+  /** Reports refused because the map was full. Their workers must report again. */
   get refusedCount(): number {
     return this.#refusedCount;
   }
 
-  /** An estimate of the memory that it takes. */
+  /** Estimated memory use. */
   get memoryBytes(): number {
     let bytes = this.#bitmapBytes + this.#versionCount * 400;
     for (const worker of this.#workers.values()) bytes += worker.held.memoryBytes + 200;
     return bytes + this.#versionCount * Math.ceil(this.#bySlot.length / 32) * 4;
   }
 
-  /** Calls back after each change of what a worker holds. Returns what takes the listener away. */
+  /** Calls `listener` after each change of a worker's cache. Returns a function that removes it. */
   onChange(listener: (change: MapChange) => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
@@ -127,7 +127,7 @@ export class BlockMap {
     this.#bySlot[slot] = worker;
   }
 
-  /** Forgets all that the worker holds, in time proportional to that. */
+  /** Forgets the worker's versions, in time proportional to their number. */
   removeWorker(id: WorkerId): void {
     const worker = this.#workers.get(id);
     if (worker === undefined) return;
@@ -137,7 +137,7 @@ export class BlockMap {
     this.#freeWorkerSlots.push(worker.slot);
   }
 
-  /** A full report begins: what it does not mention until `endFull` is gone. Until then it counts as held. */
+  /** Starts a full report. Versions that it does not mention stay until `endFull` drops them. */
   beginFull(id: WorkerId): void {
     const worker = this.#worker(id);
     worker.unconfirmed = worker.held.copy();
@@ -153,7 +153,7 @@ export class BlockMap {
     });
   }
 
-  /** False: there is no room for another version; the worker must report again later. Throws `invalid`. */
+  /** Returns false if the map is full; the worker must report again later. Throws `invalid`. */
   report(id: WorkerId, holding: Holding): boolean {
     const worker = this.#worker(id);
     const { inodeId, contentVersion } = parseFileVersionId(holding.id);
@@ -186,18 +186,18 @@ export class BlockMap {
     worker.held.add(version.slot);
     worker.unconfirmed?.delete(version.slot);
     const originBytes = this.#countOrigin(worker, version, holding.originBytes);
-    this.#tell(worker, version, before, after, originBytes, { wasPinned, isPinChanged });
+    this.#notify(worker, version, before, after, originBytes, { wasPinned, isPinChanged });
     return true;
   }
 
-  /** Workers that have at least one block (or all, of an empty file). */
+  /** Workers that have at least one block, or the file if it is empty. */
   holders(inodeId: InodeId, contentVersion: number): WorkerId[] {
     const result: WorkerId[] = [];
     this.forEachHolder(inodeId, contentVersion, (id) => result.push(id));
     return result;
   }
 
-  /** Calls back for each worker that holds something of the version. */
+  /** Visits each worker that has part of the version. */
   forEachHolder(inodeId: InodeId, contentVersion: number, visit: (id: WorkerId, coverage: Coverage) => void): void {
     const version = this.#find(inodeId, contentVersion);
     if (version === undefined) return;
@@ -219,7 +219,7 @@ export class BlockMap {
     return worker !== undefined && this.#find(inodeId, contentVersion)?.complete.has(worker.slot) === true;
   }
 
-  /** Whether the worker has all of it, and does not let go of it by itself. */
+  /** Whether the version is complete and pinned on the worker. */
   isPinned(id: WorkerId, inodeId: InodeId, contentVersion: number): boolean {
     const worker = this.#workers.get(id);
     return worker !== undefined && this.#find(inodeId, contentVersion)?.pinned?.has(worker.slot) === true;
@@ -241,26 +241,25 @@ export class BlockMap {
     return coverageBytes(this.union(inodeId, contentVersion), sizeBytes, blockSizeBytes);
   }
 
-  /** Bytes that this worker read from the under store for this version, as it reported last. */
+  /** Bytes of this version that the worker read from the under store, as last reported. */
   originBytes(id: WorkerId, inodeId: InodeId, contentVersion: number): number {
     const worker = this.#workers.get(id);
     if (worker === undefined) return 0;
     return this.#find(inodeId, contentVersion)?.origin?.[worker.slot] ?? 0;
   }
 
-  /** The versions that a worker holds anything of, as they are now. */
+  /** The versions of which a worker currently has any part. */
   heldBy(id: WorkerId): MappedVersion[] {
     const held: MappedVersion[] = [];
     this.#workers.get(id)?.held.forEach((slot) => held.push(present(this.#versions[slot], "a held version is mapped")));
     return held;
   }
 
-  /** How many versions a worker holds. */
   heldCount(id: WorkerId): number {
     return this.#workers.get(id)?.held.count ?? 0;
   }
 
-  /** At most `limit` versions from `cursor` on, with the cursor behind them: for walks in slices. `next` 0: it was the end. */
+  /** Up to `limit` versions from `cursor`, and the next cursor, which is 0 at the end. */
   slice(cursor: number, limit: number): { readonly versions: readonly MappedVersion[]; readonly next: number } {
     const versions: MappedVersion[] = [];
     let at = cursor;
@@ -341,7 +340,7 @@ export class BlockMap {
     version.partial.set(worker.slot, next);
   }
 
-  /** Returns whether it was otherwise. */
+  /** Returns whether the pin changed. */
   #pin(worker: Worker, version: Version, isPinned: boolean): boolean {
     if ((version.pinned?.has(worker.slot) ?? false) === isPinned) return false;
     version.pinned ??= new SlotSet();
@@ -355,7 +354,7 @@ export class BlockMap {
     version.partial.delete(worker.slot);
   }
 
-  /** The worker holds nothing of the version any more. */
+  /** Removes the version from the worker. */
   #drop(worker: Worker, version: Version, originBytes?: number): void {
     const before = this.#coverage(version, worker);
     const read = originBytes === undefined ? 0 : this.#countOrigin(worker, version, originBytes);
@@ -367,7 +366,7 @@ export class BlockMap {
     worker.held.delete(version.slot);
     worker.unconfirmed?.delete(version.slot);
     if (version.origin !== undefined) version.origin[worker.slot] = 0;
-    this.#tell(worker, version, before, nothing, read, { wasPinned, isPinChanged: wasPinned });
+    this.#notify(worker, version, before, nothing, read, { wasPinned, isPinChanged: wasPinned });
     if (version.complete.count === 0 && version.partial.size === 0) this.#forget(version);
   }
 
@@ -388,7 +387,7 @@ export class BlockMap {
     if (version.origin !== undefined) this.#bitmapBytes -= version.origin.byteLength;
   }
 
-  /** A worker counts from its start: a lower number than before is the count of a new life. */
+  /** Workers count from their start, so a lower number means a restart. */
   #countOrigin(worker: Worker, version: Version, originBytes: number): number {
     const before = version.origin?.[worker.slot] ?? 0;
     if (originBytes === before) return 0;
@@ -420,7 +419,7 @@ export class BlockMap {
     return unionOf(version.blockCount, bitmaps);
   }
 
-  #tell(
+  #notify(
     worker: Worker,
     version: Version,
     before: Coverage,
@@ -438,7 +437,7 @@ export class BlockMap {
   }
 }
 
-/** Bytes of the file that a coverage stands for. */
+/** Size of a coverage in bytes. */
 export function coverageBytes(coverage: Coverage, sizeBytes: number, blockSizeBytes: number): number {
   if (coverage.blocks === 0) return 0;
   if (coverage.complete) return sizeBytes;
@@ -462,7 +461,7 @@ function unionOf(blockCount: number, bitmaps: Iterable<BlockBitmap>): Coverage {
     const bytes = bitmap.toBytes();
     for (let i = 0; i < union.length; i++) union[i] = (union[i] as number) | (bytes[i] as number);
   }
-  // A union of all blocks is not `complete`: no single worker vouches for the whole.
+  // A union of all blocks is not `complete`, because no single worker has verified the whole file.
   return bitmapCoverage(BlockBitmap.fromBytes(union, blockCount));
 }
 

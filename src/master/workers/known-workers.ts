@@ -1,7 +1,7 @@
 /**
- * Which workers the cluster has, as the journal keeps them: one document of the kind `workers`, among the jobs. Whoever leads after all
- * masters were gone knows from it whom to wait for before it plans a load or names owners; without it, whoever comes first would be
- * taken for everybody. It is allowed to be a little old: those that come or go for a moment only are not written down.
+ * Journals the cluster's workers in one job document of kind `workers`. After an outage of all masters, it tells the
+ * new leader which workers to wait for before planning loads or assigning owners. Otherwise the first to arrive would
+ * be taken for the whole fleet. The document may lag: brief arrivals and absences are not recorded.
  */
 
 import type { Static } from "typebox";
@@ -24,16 +24,16 @@ type WorkersDocument = Static<typeof WorkersDocument>;
 const check = Compile(WorkersDocument);
 
 export type KnownWorkersLimits = {
-  /** A worker counts when it has been here for so long; one that is gone no longer counts after so long. */
+  /** A worker is added after being present for `steadyMs`, and removed after being absent for `forgetMs`. */
   readonly steadyMs: number;
   readonly forgetMs: number;
-  /** The document is written no more often. */
+  /** Minimum interval between writes. */
   readonly writeIntervalMs: number;
 };
 
 export const knownWorkersLimits: KnownWorkersLimits = { steadyMs: 5000, forgetMs: 60_000, writeIntervalMs: 15_000 };
 
-/** Undefined: it is another job. */
+/** Undefined for other kinds of job document. */
 export function readWorkers(text: string): readonly WorkerId[] | undefined {
   const value = parseStored(text);
   return check.Check(value) ? value.workers : undefined;
@@ -48,7 +48,7 @@ export class KnownWorkers {
   readonly #limits: KnownWorkersLimits;
   #jobId: JobId | undefined;
   #written: ReadonlySet<WorkerId> = new Set();
-  /** Since when each worker has been here, or been away; monotonic. */
+  /** Monotonic time since which each worker has been present or absent. */
   readonly #hereMs = new Map<WorkerId, number>();
   readonly #awayMs = new Map<WorkerId, number>();
   #writtenAtMs = Number.NEGATIVE_INFINITY;
@@ -70,7 +70,7 @@ export class KnownWorkers {
     this.#limits = { ...knownWorkersLimits, ...dependencies.limits };
   }
 
-  /** As the state has them: this master begins to lead. */
+  /** Reads the document from the state. Called when this master begins to lead. */
   load(): void {
     this.#jobId = undefined;
     this.#written = new Set();
@@ -84,12 +84,12 @@ export class KnownWorkers {
     }
   }
 
-  /** Those that are written down and not here (yet). */
+  /** Recorded workers that are not serving. */
   missing(): WorkerId[] {
     return [...this.#written].filter((id) => !isServing(this.#registry.get(id)?.state));
   }
 
-  /** Called now and then while this master leads. */
+  /** Called periodically while this master leads. */
   async refresh(): Promise<void> {
     const nowMs = this.#clock.monotonicMs();
     const wanted = this.#wanted(nowMs);
@@ -115,7 +115,7 @@ export class KnownWorkers {
     }
   }
 
-  /** Those that have been here for a while, and those written down that have not been away for long. */
+  /** Workers that have been present for a while, and recorded ones that have not been absent for long. */
   #wanted(nowMs: number): WorkerId[] {
     const here = new Set<WorkerId>();
     for (const { id, state } of this.#registry.all()) if (isServing(state)) here.add(id);

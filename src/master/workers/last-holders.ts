@@ -1,15 +1,13 @@
-/**
- * Who had files last that nobody has now: of those that workers do not let go of by themselves. As this master has seen it since it started.
- */
+/** Remembers which workers last had a pinned replica that is now gone, as seen since this master started. */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { BlockMap } from "./block-map.ts";
 
-/** Versions that are remembered; the oldest are forgotten. */
 const versionsMax = 100_000;
 
 export class LastHolders {
-  readonly #holders = new Map<FileVersionId, Set<WorkerId>>();
+  readonly #holders = new BoundedMap<FileVersionId, Set<WorkerId>>({ entriesMax: versionsMax });
 
   constructor({ blockMap }: { readonly blockMap: Pick<BlockMap, "onChange"> }) {
     blockMap.onChange(({ worker, version: { id }, after, wasPinned }) => {
@@ -18,16 +16,13 @@ export class LastHolders {
     });
   }
 
-  /** Empty: it is not known. */
+  /** Empty if unknown. */
   of(id: FileVersionId): readonly WorkerId[] {
     return [...(this.#holders.get(id) ?? [])].sort();
   }
 
   #note(id: FileVersionId, worker: WorkerId): void {
     const holders = this.#holders.get(id) ?? new Set();
-    this.#holders.delete(id);
     this.#holders.set(id, holders.add(worker));
-    const [oldest] = this.#holders.keys();
-    if (this.#holders.size > versionsMax && oldest !== undefined) this.#holders.delete(oldest);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * What this master tells clients and workers about the masters: who they are, where, and who leads, as it sees it. Told when
- * somebody begins to listen, and again whenever it changes. A list replaces the one before it, so a slow listener misses none that counts.
+ * Publishes this master's view of the masters, their addresses and the leader to clients and workers: on subscription
+ * and on every change. Each list replaces the previous one, so a slow subscriber may safely skip some.
  */
 
 import type { MasterId } from "../../base/ids.ts";
@@ -12,7 +12,7 @@ export type MasterListsDependencies = {
   readonly id: MasterId;
   /** Whether this master leads and has taken over. */
   readonly leads: () => boolean;
-  /** `host:port` for clients and workers, as others should use it. */
+  /** The advertised `host:port` for clients and workers. */
   readonly rpc: () => string;
 };
 
@@ -43,9 +43,9 @@ export class MasterLists {
     this.#listeners.add(listener);
   }
 
-  /** Tells everybody, if there is news. */
+  /** Notifies all subscribers if the list has changed. */
   refresh(): void {
-    if (!this.#look() || this.#closed) return;
+    if (!this.#update() || this.#closed) return;
     const list = this.#current as MasterList;
     for (const listener of this.#listeners) listener(list);
     const waiting = [...this.#waiting];
@@ -53,7 +53,7 @@ export class MasterLists {
     for (const wake of waiting) wake();
   }
 
-  /** The present list, and each newer one. Ends when the signal fires. */
+  /** Yields the current list and each newer one, until the signal fires. */
   async *watch(signal: AbortSignal): AsyncGenerator<MasterList> {
     let sent: MasterList | undefined;
     while (!signal.aborted && !this.#closed) {
@@ -75,14 +75,14 @@ export class MasterLists {
     }
   }
 
-  /** Ends all that listen. */
+  /** Ends all watches. */
   close(): void {
     this.#closed = true;
     for (const wake of [...this.#waiting]) wake();
   }
 
-  /** Whether it has changed. */
-  #look(): boolean {
+  /** Rebuilds the list. Returns whether it changed. */
+  #update(): boolean {
     const list = this.#make();
     const text = JSON.stringify(list);
     if (text === this.#text) return false;
@@ -96,7 +96,7 @@ export class MasterLists {
     const { term } = journal.status();
     const leads = this.#deps.leads() ? { leads: true } : {};
     const { cluster } = journal;
-    // The only one is where whoever asks has reached it; that address may be better than what it knows of itself.
+    // A sole master omits its address: the one by which the client reached it may be better.
     if (cluster === undefined) {
       const leader = journal.role === "leader" ? { leader: id } : {};
       return { self: id, term, ...leader, masters: [{ id, voter: true }], ...leads };

@@ -1,25 +1,25 @@
 /**
- * Which holders of a content are named to who asks, where there are more than an answer has room for: as many of each egress domain, so that everybody hears of near
- * ones. They are others each time, so that not all come to the same.
+ * Samples the workers that cache a content when they do not all fit into a reply. It takes equally many from each
+ * region, so that every client learns of nearby ones, and rotates the choice to spread the load.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
 
-/** Holders named in one answer: more are no use to a reader. */
+/** Maximum holders per reply. A reader has no use for more. */
 export const holdersMax = 64;
 
-/** `turn`: another number for each answer. */
+/** `rotation` differs for each reply. */
 export function namedHolders(
   holders: readonly WorkerId[],
   domainOf: (worker: WorkerId) => string | undefined,
-  turn: number,
+  rotation: number,
 ): readonly WorkerId[] {
   if (holders.length <= holdersMax) return holders;
   const domains = [...Map.groupBy(holders, domainOf).values()];
   const named: WorkerId[] = [];
   for (let i = 0; named.length < holdersMax; i++) {
     for (const workers of domains) {
-      if (i < workers.length) named.push(workers[(turn + i) % workers.length] as WorkerId);
+      if (i < workers.length) named.push(workers[(rotation + i) % workers.length] as WorkerId);
     }
   }
   return named.slice(0, holdersMax);

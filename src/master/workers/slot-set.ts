@@ -1,4 +1,4 @@
-/** A growing set of small whole numbers, one bit each: which workers hold a version, which versions a worker holds. */
+/** A growable bit set of small integers: the workers that cache a version, or the versions that a worker caches. */
 
 export class SlotSet {
   #words: Uint32Array = new Uint32Array(0);
@@ -8,7 +8,7 @@ export class SlotSet {
     return this.#count;
   }
 
-  /** Bytes of memory that it takes, about. */
+  /** Approximate memory use. */
   get memoryBytes(): number {
     return this.#words.byteLength + 64;
   }

@@ -1,10 +1,10 @@
 /**
- * The workers that a master knows: who is attached, under which incarnation, what each reported last, who is lost. Every
- * worker reports to every master; only the leader's list is sent to the workers (worker-list.ts), with a version that no other leader gives
- * (`term * 2^22 + n`), so that two views with one version never make two owners.
+ * Registry of workers: attachment, incarnation, last report and liveness. Every worker reports to every master, but
+ * only the leader's list is sent to workers (worker-list.ts). Its version (`term * 2^22 + n`) is unique across leaders,
+ * so two workers with the same version agree on the owner of each block.
  *
- * A worker is lost when its stream has been broken, or it has been silent, for a while on the monotonic clock. What it
- * holds is forgotten then, and reported anew when it comes back. Synchronous: timers and streams are the callers'.
+ * A worker is lost after its stream has been broken or silent for a while, by the monotonic clock. Its cache contents
+ * are then forgotten until it returns and reports again. Synchronous: callers own the timers and streams.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -26,11 +26,11 @@ import type { BlockMap } from "./block-map.ts";
 
 export type WorkerRegistryLimits = {
   readonly workersMax: number;
-  /** A worker whose stream has broken is lost after this. */
+  /** A worker counts as lost this long after its stream breaks. */
   readonly lossTimeoutMs: number;
-  /** So long may a worker whose stream looks alive be silent. */
+  /** Maximum silence of a worker whose stream is still open. */
   readonly silenceTimeoutMs: number;
-  /** Lost workers are shown for so long, and not more of them than `workersMax`. */
+  /** Lost workers are listed for this long, and count towards `workersMax`. */
   readonly lostKeptMs: number;
 };
 
@@ -42,14 +42,15 @@ export const workerRegistryLimits: WorkerRegistryLimits = {
 };
 
 /**
- * A worker beats every second; of many each one less often, so that a leader hears about a thousand beats a second at most, and a standby,
- * which only has to know who lives, a fifth of that. Never so seldom that clocks (master/state/machine-clocks.ts) are forgotten in between.
+ * Heartbeats come every second. In large fleets the interval grows so that the leader gets about 1,000 a second, and a
+ * standby, which only tracks liveness, 200. The maximum is below the lifetime of a clock reading
+ * (master/state/machine-clocks.ts).
  */
 const beatMsMin = 1000;
 const beatMsMax = 10_000;
 const beatMsPerWorker = { leader: 1, standby: 5 };
 
-/** Lists of one term fit below this; see the header. */
+/** Range of list versions per term. */
 const listsPerTerm = 2 ** 22;
 
 export type Attach = {
@@ -63,7 +64,7 @@ export type Attach = {
 
 export type Welcome = Extract<WorkerOrder, { readonly kind: "welcome" }>;
 
-/** How orders reach a worker; made by whoever holds its stream. */
+/** Delivers orders to a worker's stream. */
 export type OrderSink = { push(order: WorkerOrder): boolean; end(error?: Error): void };
 
 export type HoldingsReport = {
@@ -98,35 +99,35 @@ export type RegisteredWorker = {
   sink: OrderSink | undefined;
   /** It understands the order `workers-changed`. */
   takesChanges: boolean;
-  /** It can be told to keep a file that is nowhere else. */
+  /** It can store `workers://` files. */
   keeps: boolean;
-  /** Monotonic time of the last sign of life; of a broken stream, when it broke. */
+  /** Monotonic time of the last contact, or when the stream broke. */
   seenMonotonicMs: number;
   seenWallMs: number;
-  /** The sequence that the next report must carry; undefined: only a full report will do. */
+  /** The sequence expected of the next report. Undefined if a full report is required. */
   nextSequence: number | undefined;
-  /** Since it attached it has not reported everything yet. */
+  /** It has not finished reporting since it attached. */
   isReporting: boolean;
   capacityBytes: number;
   usedBytes: number;
-  /** Of its cache: what no eviction may take. */
+  /** Cache bytes that cannot be evicted. */
   keptBytes: number;
-  /** The largest file that fits; undefined: it has not said. */
+  /** The largest file that fits, if reported. */
   fileBytesMax: number | undefined;
   originBytes: number;
   originRate: number;
   peerRate: number;
   problems: readonly string[];
-  /** Commits of models that it shows as ordinary files; undefined: it does not do that. */
+  /** Model commits that it exports as ordinary files. Undefined if it does not export. */
   shown: readonly ShownModel[] | undefined;
-  /** What bounds it now. */
+  /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
 };
 
 export type RegistryEvents = {
   /**
-   * It has reported everything since it attached: from now on it counts. Also when it attached again within its life:
-   * orders that were on their way down the old stream are lost.
+   * The worker has finished reporting and is live. Also fires when the same incarnation reattaches, because orders in
+   * flight on the old stream are lost.
    */
   readonly onLive: (worker: RegisteredWorker) => void;
   readonly onLost: (worker: RegisteredWorker) => void;
@@ -139,7 +140,7 @@ export class WorkerRegistry {
   readonly #limits: WorkerRegistryLimits;
   readonly #workers = new Map<WorkerId, RegisteredWorker>();
   #events: RegistryEvents = { onLive: () => {}, onLost: () => {} };
-  /** Whose `live` is `draining`. */
+  /** Workers whose state is `draining` instead of `live`. */
   #draining: ReadonlySet<WorkerId> = new Set();
   #listVersion = 0;
   #list: WorkerList | undefined;
@@ -160,23 +161,23 @@ export class WorkerRegistry {
     this.#events = events;
   }
 
-  /** The leader's lists begin anew with each term. */
+  /** Starts the range of list versions for a new term. */
   beginTerm(term: number): void {
     this.#listVersion = Math.max(this.#listVersion + 1, term * listsPerTerm);
     this.#list = undefined;
   }
 
-  /** How often each worker shall beat. */
+  /** The heartbeat interval that workers should use. */
   beatMs(role: keyof typeof beatMsPerWorker): number {
     return Math.min(beatMsMax, Math.max(beatMsMin, this.#workers.size * beatMsPerWorker[role]));
   }
 
-  /** Of `list`, which costs more. */
+  /** The version of `list`, without building it. */
   get listVersion(): number {
     return this.#listVersion;
   }
 
-  /** The workers that count, with the version of this view. The same object until it changes. */
+  /** The serving workers and the list's version. Returns the same object until it changes. */
   get list(): WorkerList {
     if (this.#list === undefined) {
       const workers = [...this.#workers.values()]
@@ -192,7 +193,7 @@ export class WorkerRegistry {
     return this.#workers.get(id);
   }
 
-  /** All that are known, lost ones too. */
+  /** Includes lost workers. */
   get size(): number {
     return this.#workers.size;
   }
@@ -201,17 +202,17 @@ export class WorkerRegistry {
     return this.#workers.values();
   }
 
-  /** Those that new bytes may be brought to. */
+  /** Workers that can be assigned new data. */
   live(): RegisteredWorker[] {
     return [...this.#workers.values()].filter(({ state }) => state === "live");
   }
 
-  /** Those that give what they hold: the draining ones too. */
+  /** Workers that serve reads, including draining ones. */
   serving(): RegisteredWorker[] {
     return [...this.#workers.values()].filter(({ state }) => isServing(state));
   }
 
-  /** These are to be emptied: they serve, but nothing new is brought to them. Also such that are not attached now. */
+  /** Sets the draining workers, attached or not. They serve reads but get no new data. */
   setDraining(ids: ReadonlySet<WorkerId>): void {
     this.#draining = ids;
     for (const worker of this.#workers.values()) {
@@ -220,29 +221,29 @@ export class WorkerRegistry {
   }
 
   /**
-   * `welcome` is the first order that goes down the stream, with what is known of this life of the worker. Throws `already-exists` when another process uses the worker's
-   * id, `overloaded` when there are too many workers.
+   * Sends `welcome` as the first order, with what is known of this incarnation. Throws `already-exists` if another
+   * process uses the worker's id, and `overloaded` if there are too many workers.
    */
   attach(attach: Attach, sink: OrderSink, welcome: Welcome): RegisteredWorker {
     const { id } = attach.address;
     const known = this.#workers.get(id);
     if (known !== undefined) {
       this.#refuseDuplicate(known, attach);
-      const sameLife = known.incarnation === attach.incarnation && known.state !== "lost";
+      const sameIncarnation = known.incarnation === attach.incarnation && known.state !== "lost";
       known.sink?.end(new HeadpondError("cancelled", `worker ${id} has attached again, at ${attach.address.data}`));
       known.sink = sink;
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
       known.isReporting = true;
       const { nextSequence } = known;
-      sink.push(sameLife && nextSequence !== undefined ? { ...welcome, nextSequence } : welcome);
+      sink.push(sameIncarnation && nextSequence !== undefined ? { ...welcome, nextSequence } : welcome);
       this.#see(known);
       known.capacityBytes = attach.capacityBytes;
       const moved = JSON.stringify(known.address) !== JSON.stringify(attach.address);
       known.address = attach.address;
-      if (sameLife) {
+      if (sameIncarnation) {
         if (moved && isServing(known.state)) this.#changeList();
-        // The order to report anew may have been lost with the stream.
+        // An earlier `report-all` may have been lost with the stream.
         if (known.nextSequence === undefined) sink.push({ kind: "report-all" });
         return known;
       }
@@ -288,7 +289,7 @@ export class WorkerRegistry {
     return worker;
   }
 
-  /** The worker's stream has ended. The clock of its loss starts, unless it has opened another one. */
+  /** Called when a worker's stream ends. Starts the loss timeout, unless the worker has opened another stream. */
   detach(id: WorkerId, sink: OrderSink): void {
     const worker = this.#workers.get(id);
     if (worker?.sink !== sink) return;
@@ -301,7 +302,7 @@ export class WorkerRegistry {
     const worker = this.#seen(report.workerId, report.incarnation);
     const begins = report.full && report.sequence === 0;
     if (!begins && report.sequence !== worker.nextSequence) {
-      // Something was lost on the way: what is known stays until the full report has come.
+      // A report was lost. Keep the known contents until a full report arrives.
       if (worker.nextSequence !== undefined) worker.sink?.push({ kind: "report-all" });
       worker.nextSequence = undefined;
       return;
@@ -313,7 +314,7 @@ export class WorkerRegistry {
       if (!this.#blockMap.report(worker.id, holding)) refused++;
     }
     if (refused > 0) {
-      this.#logger.warn("no room for what a worker reported", { worker: worker.id, refused });
+      this.#logger.warn("the block map is full: part of a worker's report was refused", { worker: worker.id, refused });
     }
     if (!report.last) return;
     if (report.full) this.#blockMap.endFull(worker.id);
@@ -323,7 +324,7 @@ export class WorkerRegistry {
     this.#events.onLive(worker);
   }
 
-  /** Throws `not-found` as `report`. */
+  /** Throws `not-found` like `report`. */
   heartbeat(beat: Heartbeat): void {
     const worker = this.#seen(beat.workerId, beat.incarnation);
     worker.usedBytes = beat.usedBytes;
@@ -338,7 +339,7 @@ export class WorkerRegistry {
     if (beat.shown !== undefined) worker.shown = beat.shown;
   }
 
-  /** The worker, when it is attached under this incarnation; it counts as a sign of life. Throws `not-found`. */
+  /** Returns the worker and records the contact. Throws `not-found` unless it is attached with this incarnation. */
   #seen(id: WorkerId, incarnation: string): RegisteredWorker {
     const worker = this.#workers.get(id);
     if (worker === undefined || worker.state === "lost" || worker.incarnation !== incarnation) {
@@ -348,12 +349,12 @@ export class WorkerRegistry {
     return worker;
   }
 
-  /** As `#seen`, for other calls of a worker. */
+  /** `#seen`, for a worker's other calls. */
   check(id: WorkerId, incarnation: string): RegisteredWorker {
     return this.#seen(id, incarnation);
   }
 
-  /** Finds the lost. To be called a few times in each `lossTimeoutMs`. */
+  /** Detects lost workers. Call a few times per `lossTimeoutMs`. */
   tick(): void {
     const now = this.#clock.monotonicMs();
     for (const worker of this.#workers.values()) {
@@ -397,8 +398,8 @@ export class WorkerRegistry {
   }
 
   /**
-   * Another process under the same id is refused, unless the known one has gone: its stream is broken, or the new one
-   * listens where it did (a port has one listener: the old process is dead and its connection half open).
+   * Refuses a second process with the same id, unless the first is gone: its stream is broken, or the new one listens
+   * on the same address, which means that the old connection is half-open.
    */
   #refuseDuplicate(known: RegisteredWorker, attach: Attach): void {
     if (known.incarnation === attach.incarnation || known.sink === undefined || known.state === "lost") return;
