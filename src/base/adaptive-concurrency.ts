@@ -1,25 +1,25 @@
 /**
- * How much of something to do at once, found by trying; pure. Twice as much is tried, and kept if things come noticeably faster by it: so a store that
- * gives little on each connection is asked on many, and one that fills the line is not.
+ * Finds a good concurrency by hill climbing; pure. It doubles the concurrency and keeps the change if throughput rises
+ * noticeably. A store that is slow per connection gets many connections; one that saturates the link does not.
  */
 
-/** Twice as many at once are worth it if so much more comes. */
+/** Minimum throughput gain that justifies doubling. */
 const gain = 1.2;
-/** What began together ends together: the time of so many rounds is taken, and of no less than that. */
+/** Requests that start together end together, so a measurement spans several rounds and a minimum time. */
 const roundsTimed = 2;
 const timedMsMin = 250;
-/** With less than so many rounds left it does not pay to try. */
+/** With fewer rounds left, a trial does not pay off. */
 const roundsLeftMin = 4;
-/** Rounds until it is tried again, twice as many each time. */
+/** Rounds until the next trial; doubles after each failed one. */
 const restRounds = 16;
 
 export class AdaptiveConcurrency {
   #least: number;
   #most: number;
   #atOnce: number;
-  /** While more are tried than before: how many those were, and how much came by them in a millisecond. */
+  /** During a trial: the previous concurrency and its throughput per millisecond. */
   #before: { readonly atOnce: number; readonly rate: number } | undefined;
-  /** The time is taken from here on, and began then; undefined: what was begun before the last change is on its way still. */
+  /** Count and time at the start of the measurement. The time is undefined while earlier requests are in flight. */
   #from = 0;
   #fromMs: number | undefined;
   #restUntil = 0;
@@ -39,7 +39,6 @@ export class AdaptiveConcurrency {
     return this.#atOnce > this.#least;
   }
 
-  /** From now on it may be so much. */
   setBounds(least: number, most: number): void {
     if (!this.hasClimbed) this.#atOnce = least;
     this.#least = least;
@@ -47,9 +46,9 @@ export class AdaptiveConcurrency {
     if (this.#atOnce > this.#most) this.#begin(this.#most, this.#from);
   }
 
-  /** `got`: how many have come, with fractions, counted from the beginning; `left`: how many have not been begun. */
+  /** `got`: items received so far, including fractions. `left`: items not started yet. */
   look(got: number, left: number, nowMs: number): void {
-    // Nothing is timed before the first ones come: what the beginning takes has nothing to do with how many they are.
+    // Timing starts with the first item, because startup latency does not depend on concurrency.
     if (got === 0 || got < this.#from) return;
     if (this.#fromMs === undefined) {
       this.#from = got;

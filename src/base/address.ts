@@ -1,4 +1,4 @@
-/** Where something listens: a host and a port, as text `host:port`, with IPv6 in brackets. */
+/** Network addresses: a host and a port, written `host:port` with IPv6 hosts in brackets. */
 
 import { HeadpondError } from "./errors.ts";
 
@@ -23,14 +23,14 @@ export function parseAddressSetting(raw: unknown): Address {
   throw new HeadpondError("invalid", `${JSON.stringify(raw)} is not host:port`);
 }
 
-/** Whether only programs of the same machine reach it. */
+/** Whether the address is reachable only from the same machine. */
 export function isLoopback({ host }: Address): boolean {
   return host === "localhost" || host === "::1" || /^127(\.[0-9]{1,3}){3}$/.test(host);
 }
 
 export const masterPortDefault = 7070;
 
-/** A master as people name it, made uniform: without a port it is the default one. Throws `invalid`. */
+/** Parses a master address typed by a user; the port is optional. Throws `invalid`. */
 export function parseMasterAddress(text: string): Address {
   const typed = text.trim();
   const address = readAddress(typed) ?? readAddress(`${bracketed(typed)}:${masterPortDefault}`);
@@ -40,7 +40,7 @@ export function parseMasterAddress(text: string): Address {
   throw new HeadpondError("invalid", `${JSON.stringify(typed.slice(0, 256))} is no master's address: write ${hint}`);
 }
 
-/** Several in one text, separated by commas, semicolons or spaces. Throws `invalid`. */
+/** Parses a list separated by commas, semicolons or spaces. Throws `invalid`. */
 export function parseMasterAddresses(text: string): Address[] {
   return text
     .split(/[\s,;]+/)
@@ -53,7 +53,7 @@ function bracketed(host: string): string {
   return /^[0-9a-fA-F:.%]*:[0-9a-fA-F:.%]*:[0-9a-fA-F:.%]*$/.test(host) ? `[${host}]` : host;
 }
 
-/** As others write it, made uniform; undefined: it is none. */
+/** The canonical form of an address, or undefined if it is malformed. */
 export function normaliseAddress(text: string): string | undefined {
   const address = readAddress(text);
   return address === undefined ? undefined : formatAddress(address);

@@ -1,15 +1,15 @@
-/** Assertions are for our own mistakes: a failed one is a defect of Headpond, and the process should end. */
+/** Assertions. A failed one is a bug in Headpond, and the process should exit. */
 
 export class AssertionError extends Error {
   override readonly name = "AssertionError";
 }
 
-/** `message` as a function where many are checked: to put a text together costs more than most checks. */
+/** On hot paths pass `message` as a function: building the string costs more than most checks. */
 export function assert(condition: unknown, message: string | (() => string)): asserts condition {
   if (!condition) throw new AssertionError(typeof message === "string" ? message : message());
 }
 
-/** The value, which cannot be absent here. */
+/** Asserts that the value is neither undefined nor null. */
 export function present<T>(value: T | undefined | null, message: string): T {
   if (value === undefined || value === null) throw new AssertionError(message);
   return value;

@@ -1,4 +1,4 @@
-/** Blocks of a file, and the bitmap that says which of them somebody holds (1 TB in 4 MiB blocks: 32 KiB). */
+/** Blocks of a file, and bitmaps of cached blocks (32 KiB for 1 TB in 4 MiB blocks). */
 
 import { assert } from "./assert.ts";
 import { HeadpondError } from "./errors.ts";
@@ -8,7 +8,7 @@ import { MiB } from "./units.ts";
 /** The unit of presence, checksum, placement and transfer. */
 export const blockSizeBytesDefault = 4 * MiB;
 
-/** Blocks of one file version: 64 TiB in 4 MiB blocks, a bitmap of 2 MiB. */
+/** Maximum blocks per file version: 64 TiB in 4 MiB blocks, with a bitmap of 2 MiB. */
 export const blockCountMax = 2 ** 24;
 
 export type BlockRange = {
@@ -21,14 +21,14 @@ export function blockCount(sizeBytes: number, blockSizeBytes: number): number {
   return Math.ceil(sizeBytes / blockSizeBytes);
 }
 
-/** Where block `index` lies in its file; the last block may be shorter. */
+/** The byte range of block `index`. The last block may be shorter. */
 export function blockRange(index: BlockIndex, sizeBytes: number, blockSizeBytes: number): BlockRange {
   const position = index * blockSizeBytes;
   assert(position < sizeBytes, `block ${index} lies behind the end of a file of ${sizeBytes} bytes`);
   return { position, length: Math.min(blockSizeBytes, sizeBytes - position) };
 }
 
-/** A growable-by-copy, fixed-length set of block indexes. */
+/** A fixed-length set of block indexes. */
 export class BlockBitmap {
   readonly length: number;
   #bits: Uint8Array;
@@ -60,7 +60,6 @@ export class BlockBitmap {
     return bitmap;
   }
 
-  /** How many blocks are in the set. */
   get count(): number {
     return this.#count;
   }
@@ -89,7 +88,7 @@ export class BlockBitmap {
     return true;
   }
 
-  /** Blocks that are in one of both sets of the same length and not in the other. */
+  /** The symmetric difference with a set of the same length. */
   differences(other: BlockBitmap): BlockIndex[] {
     assert(other.length === this.length, `sets of ${this.length} and ${other.length} blocks are not compared`);
     const found: BlockIndex[] = [];

@@ -1,20 +1,20 @@
 /**
- * Clusters that show each other's files. A question that goes from one to the next carries those that it has passed, so that a circle ends
- * where it closes, and a chain at a known length.
+ * Cycle detection for clusters that mount each other. A request carries the clusters that it has passed through, so
+ * cycles and overlong chains are refused.
  */
 
 import type { Static } from "typebox";
 import { HeadpondError, isHeadpondError } from "./errors.ts";
 import { ClusterIdSchema, Type } from "./schema.ts";
 
-/** A cluster, for people by its name. */
+/** A cluster's id, and its name for messages. */
 export const ClusterLink = Type.Object({ id: ClusterIdSchema, name: Type.String({ maxLength: 1024 }) });
 export type ClusterLink = Static<typeof ClusterLink>;
 
-/** Clusters behind each other, the first and the last included. */
+/** Maximum length of a chain, including both ends. */
 export const chainMax = 8;
 
-/** The way so far, with the next cluster. Throws `invalid` where that makes a circle, or too long a chain. */
+/** Appends `next` to the chain. Throws `invalid` if that closes a cycle or exceeds `chainMax`. */
 export function chainWith(passed: readonly ClusterLink[], next: ClusterLink): readonly ClusterLink[] {
   const chain = [...passed, next];
   const text = chain.map(({ id, name }) => `${name} (${id})`).join(" → ");
@@ -27,7 +27,7 @@ export function chainWith(passed: readonly ClusterLink[], next: ClusterLink): re
   );
 }
 
-/** Whether an error is one of `chainWith`, also when it came over a wire. */
+/** Whether an error came from `chainWith`, locally or over RPC. */
 export function isChainError(error: unknown): error is HeadpondError {
   return isHeadpondError(error, "invalid") && error.details?.["clusters"] !== undefined;
 }

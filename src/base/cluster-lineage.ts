@@ -1,6 +1,6 @@
 /**
- * Which clusters were restored from one another. A restored cluster has an id of its own, so that nobody mixes it up with the one before; its end names the first
- * cluster of the line, however often it was restored. So everybody who knows two ids knows whether the clusters have a past in common.
+ * Lineage of restored clusters. A restored cluster gets a new id, so that it cannot be confused with its source. The
+ * id's suffix identifies the first cluster of the lineage, so two ids show whether their clusters share a history.
  */
 
 import type { ClusterId } from "./ids.ts";

@@ -1,4 +1,4 @@
-/** Masters, workers, jobs and models as the outside sees them, and what masters and workers tell each other. */
+/** Public schemas of masters, workers, jobs and models, and the messages between masters and workers. */
 
 import type { Static } from "typebox";
 import { EgressBudget } from "./egress/budget.ts";
@@ -21,7 +21,7 @@ import {
   WorkerIdSchema,
 } from "./schema.ts";
 
-/** Where a worker is and where it listens. */
+/** A worker's location and addresses. */
 export const WorkerAddress = Type.Object({
   id: WorkerIdSchema,
   place: PlaceSchema,
@@ -31,18 +31,18 @@ export const WorkerAddress = Type.Object({
   http: Type.String(),
   /** `host:port` of each gateway it serves: `hf`, `files`, `s3`. */
   gateways: Type.Record(Type.String(), Type.String()),
-  /** It gives what it holds, but is about to go: nothing new is brought to it, and it owns no blocks. */
+  /** It serves reads, but gets no new data and owns no blocks. */
   draining: Type.Optional(Type.Boolean()),
-  /** `host:port` of the data port on further network cards: blocks come by all of them. */
+  /** `host:port` of the data port on additional network interfaces. Transfers use all of them. */
   cards: Type.Optional(Type.Array(Type.String())),
 });
 export type WorkerAddress = Static<typeof WorkerAddress>;
 
-/** The live workers, as versioned by a master: two views with one version never make two owners. */
+/** The live workers, versioned by a master. Workers with the same version agree on each block's owner. */
 export const WorkerList = Type.Object({ version: Count, workers: Type.Array(WorkerAddress) });
 export type WorkerList = Static<typeof WorkerList>;
 
-/** What workers need to know of each other. */
+/** The fields that workers need about each other. */
 export const ListedWorker = Type.Object({
   id: WorkerAddress.properties.id,
   place: WorkerAddress.properties.place,
@@ -52,24 +52,23 @@ export const ListedWorker = Type.Object({
 });
 export type ListedWorker = Static<typeof ListedWorker>;
 
-/** What makes one list of workers from another one (`listed-workers.ts`). Who is neither gone, changed nor in one of the `parts` stays as he was. */
+/** The difference between two worker lists (`listed-workers.ts`). Workers that it does not cover are unchanged. */
 export const WorkerListChanges = Type.Object({
-  /** Nobody stays. */
+  /** Replaces the whole list. */
   whole: Type.Optional(Type.Boolean()),
-  /** Of these only who is named in `changed` is left. */
+  /** Partitions that are replaced by their workers in `changed`. */
   parts: Type.Array(Count),
   gone: Type.Array(WorkerIdSchema),
-  /** New ones too. */
+  /** Includes new workers. */
   changed: Type.Array(ListedWorker),
 });
 export type WorkerListChanges = Static<typeof WorkerListChanges>;
 
-/** `registering`: it tells what it holds; `lost`: nothing was heard of it for some seconds. */
+/** `registering`: it is reporting its cache. `lost`: it has been unreachable for several seconds. */
 export const WorkerState = oneOf("registering", "live", "draining", "lost");
 export type WorkerState = Static<typeof WorkerState>;
 
-/** One worker as the leader knows it. `data` and `http` are `host:port`, `gateways` has one for each gateway it serves. */
-/** The part of a worker that is full while bytes move: its network card, disks, processors, or the under store. */
+/** A worker's bottleneck during transfers: network interface, disks, CPU or the under store. */
 export const WorkerLimit = oneOf("card", "disk", "cores", "origin");
 export type WorkerLimit = Static<typeof WorkerLimit>;
 
@@ -82,99 +81,99 @@ export const WorkerStatus = Type.Object({
   gateways: Type.Record(Type.String(), Type.String()),
   capacityBytes: Count,
   usedBytes: Count,
-  /** File versions of which it holds at least one block. */
+  /** File versions of which it caches at least one block. */
   files: Count,
   /** Bytes it read from under stores since it started. */
   originBytes: Count,
   lastSeenMs: TimeMs,
-  /** Clear states of trouble, e.g. `/nvme1: no space, fills stopped`. */
+  /** Current problems, e.g. `/nvme1: no space, fills stopped`. */
   problems: Type.Array(Type.String()),
-  /** READY models are there as ordinary files (`worker.files`). */
+  /** It exports READY models as ordinary files (`worker.files`). */
   showsModels: Type.Optional(Type.Boolean()),
-  /** What bounds it now; absent: it has little to do, or nothing is full. */
+  /** Its current bottleneck. Absent if it is mostly idle or nothing is saturated. */
   limit: Type.Optional(WorkerLimit),
 });
 export type WorkerStatus = Static<typeof WorkerStatus>;
 
-/** One master as the one that answers knows it: of others, as of their last report. */
+/** A master's status. For masters other than the responding one, as of their last report. */
 export const MasterStatus = Type.Object({
   id: MasterIdSchema,
-  /** `host:port` for clients and workers; of its journal while nothing else was heard of it. */
+  /** `host:port` for clients and workers; its journal address until it has reported. */
   address: Type.String(),
   role: oneOf("leader", "standby"),
-  /** 0 while nothing was heard of it. */
+  /** 0 until it has reported. */
   appliedIndex: Count,
-  /** Of its state at `digestIndex`; empty while none is known. */
+  /** Digest of its state at `digestIndex`; empty if unknown. */
   digest: Type.String(),
   digestIndex: Type.Optional(Count),
   /** Entries that are committed and that it has not applied yet. */
   lagEntries: Count,
   /** False: a learner. */
   voter: Type.Boolean(),
-  /** `host:port` of its journal's own traffic with the other masters; absent if there is none. */
+  /** `host:port` for journal traffic between masters, if any. */
   journalAddress: Type.Optional(Type.String()),
   http: Type.Optional(Type.String()),
-  /** Heard of within the last seconds. */
+  /** In contact within the last few seconds. */
   reachable: Type.Optional(Type.Boolean()),
-  /** Why it cannot do its part, e.g. because the others refuse its disk. Absent: it can. */
+  /** The reason why it is not ready, e.g. the other masters refuse its disk. Absent if it is ready. */
   notReady: Type.Optional(Type.String()),
-  /** Other trouble in words, e.g. a clock that differs from all others. Absent: none is known. */
+  /** Other known problems, e.g. clock skew. */
   problems: Type.Optional(Type.Array(Type.String())),
-  /** It was added, and has never come: once it is removed, its id is free again. */
+  /** It was added but has never joined. Removing it frees its id. */
   awaited: Type.Optional(Type.Boolean()),
 });
 export type MasterStatus = Static<typeof MasterStatus>;
 
-/** The whole cluster as the master that answers knows it. */
+/** The cluster's status, as seen by the responding master. */
 export const ClusterStatus = Type.Object({
   clusterId: ClusterIdSchema,
   name: Type.String(),
   journal: oneOf("local", "raft", "zookeeper"),
-  /** `host:port` for clients; absent while there is none. */
+  /** `host:port` for clients; absent if there is no leader. */
   leader: Type.Optional(Type.String()),
-  /** Rises with every change of the leader. */
+  /** Increases with every leader change. */
   term: Count,
   masters: Type.Array(MasterStatus),
   workers: Type.Array(WorkerStatus),
   files: Count,
   directories: Count,
-  /** What an operator should know about its safety. Absent: nothing. */
+  /** Security warnings for operators, if any. */
   warnings: Type.Optional(Type.Array(Type.String())),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;
 
-/** What a worker holds of one file version, or what changed since its last report. */
+/** A worker's cached blocks of one file version, or the change since its last report. */
 export const Holding = Type.Object({
   id: FileVersionIdSchema,
   blockCount: Count,
-  /** The whole set (`BlockBitmap.toBytes`); absent: `added` and `removed` change the reported one. */
+  /** The full set (`BlockBitmap.toBytes`). If absent, `added` and `removed` update the last reported set. */
   bitmap: Type.Optional(BytesSchema),
   added: Type.Optional(Type.Array(BlockIndexSchema)),
   removed: Type.Optional(Type.Array(BlockIndexSchema)),
-  /** Every block is there, verified and durable. */
+  /** Every block is present, verified and durable. */
   complete: Type.Boolean(),
-  /** Nothing of it is held any more. */
+  /** No block is cached any more. */
   gone: Type.Optional(Type.Boolean()),
-  /** Bytes of it that this worker read from the under store since it started; counts also what failed or was read twice. */
+  /** Bytes of it read from the under store since the worker started, including failed and repeated reads. */
   originBytes: Count,
-  /** The worker does not let go of it by itself. */
+  /** The worker does not evict it. */
   pinned: Type.Optional(Type.Boolean()),
 });
 export type Holding = Static<typeof Holding>;
 
-/** What a master tells a worker, in order, on the stream that the worker opened with `attachWorker`. */
+/** An order from a master, delivered in sequence on the worker's `attachWorker` stream. */
 export const WorkerOrder = Type.Union([
-  /** `term`: in which it leads or stands by; orders of a master that led in an older term are not obeyed. */
+  /** `term` is the master's current term. Workers ignore orders from a leader of an older term. */
   Type.Object({
     kind: Type.Literal("welcome"),
     clusterId: ClusterIdSchema,
     leader: Type.Boolean(),
     term: Type.Optional(Count),
-    /** It has what this life of the worker has reported before this sequence: only changes since then are wanted. */
+    /** The master has this incarnation's reports before this sequence, and needs only later changes. */
     nextSequence: Type.Optional(Count),
   }),
   Type.Object({ kind: Type.Literal("workers"), list: WorkerList }),
-  /** The whole mount table, options with their secrets: workers read under stores themselves. */
+  /** The whole mount table including secrets, because workers read under stores directly. */
   Type.Object({
     kind: Type.Literal("mounts"),
     mounts: Type.Array(
@@ -184,22 +183,22 @@ export const WorkerOrder = Type.Union([
         uri: Type.String(),
         readOnly: Type.Boolean(),
         options: Type.Record(Type.String(), Type.String()),
-        /** What all workers may ask of it is limited: a worker asks for a lease first (`leaseOrigins`). */
+        /** The mount is rate-limited: a worker needs a lease first (`leaseOrigins`). */
         budgeted: Type.Optional(Type.Boolean()),
-        /** Where it is: `aws/us-east-1`, `internet`. */
+        /** The store's location, e.g. `aws/us-east-1` or `internet`. */
         spot: Type.Optional(Type.String()),
       }),
     ),
-    /** Hard ones: what counts for them is read only after it was allowed (`reportEgress`). */
+    /** Hard egress budgets. Reads that count against them need an allowance first (`reportEgress`). */
     budgets: Type.Optional(Type.Array(EgressBudget)),
   }),
-  /** Bring these in and keep them whole; each is answered by `reportLoad`. Repeating an order is harmless. */
+  /** Fetch these files completely, and report each with `reportLoad`. Idempotent. */
   Type.Object({
     kind: Type.Literal("load"),
     jobId: JobIdSchema,
     priority: Type.Integer({ minimum: 0, maximum: 9 }),
     files: Type.Array(FileDescriptor),
-    /** The egress domains of all workers that load the files at the same time, if there are several: they bring them in together. */
+    /** The regions of all workers in this load, if there are several. They fetch cooperatively. */
     domains: Type.Optional(Type.Array(Type.String())),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
@@ -209,16 +208,16 @@ export const WorkerOrder = Type.Union([
     versions: Type.Array(FileVersionIdSchema),
     pinned: Type.Boolean(),
   }),
-  /** Report everything from the start. */
+  /** Send a full cache report. */
   Type.Object({ kind: Type.Literal("report-all") }),
-  /** Who the masters are: of each of them, whoever leads. */
+  /** The master list. Sent by every master. */
   Type.Object({ kind: Type.Literal("masters"), list: MasterList }),
-  /** In place of `workers`, for those that understand it (`takesChanges`): there is another list, which has this `version` and `sum`. */
+  /** Replaces `workers` if the worker set `takesChanges`: announces a new list by version and checksum. */
   Type.Object({
     kind: Type.Literal("workers-changed"),
     version: Count,
     sum: Type.String(),
-    /** The version from which the `changes` (`WorkerListChanges`, encoded and deflated once for all) lead there. */
+    /** The version to which `changes` (`WorkerListChanges`, encoded and deflated) apply. */
     from: Type.Optional(Count),
     changes: Type.Optional(BytesSchema),
   }),
@@ -229,7 +228,7 @@ export type WorkerOrder = Static<typeof WorkerOrder>;
 export const JobState = oneOf("planning", "running", "succeeded", "partial", "failed", "cancelled");
 export type JobState = Static<typeof JobState>;
 
-/** A file that did not get onto a worker. `code` is one of `ErrorCode`. */
+/** A file that failed to load onto a worker. `code` is an `ErrorCode`. */
 export const JobFailure = Type.Object({
   path: PathSchema,
   worker: Type.String(),
@@ -238,37 +237,37 @@ export const JobFailure = Type.Object({
 });
 export type JobFailure = Static<typeof JobFailure>;
 
-/** What a load would do, before it does. */
+/** The plan of a load, computed before it starts. */
 export const LoadPlan = Type.Object({
   path: PathSchema,
   files: Count,
-  /** Bytes of the model, once. */
+  /** Size of one copy of the model. */
   bytes: Count,
   blocks: Count,
-  /** Bytes that the chosen workers already hold, summed over workers. */
+  /** Bytes already cached on the target workers, in total. */
   cachedBytes: Count,
-  /** Bytes that must leave the under store: held by no live worker of the chosen domains. */
+  /** Bytes that must come from the under store, because no live worker in the target regions has them. */
   originBytes: Count,
-  /** max(S/origin, S/link, ...) by the configured or measured rates; 0 when nothing has to move. */
+  /** Minimum load time: max(S/origin, S/link, ...) at configured or measured rates. 0 if nothing has to move. */
   boundSeconds: Type.Number(),
-  /** What the bound was computed from. */
+  /** The rates used for `boundSeconds`. */
   rates: Type.Object({ originBytesPerSecond: Type.Number(), linkBytesPerSecond: Type.Number(), source: Type.String() }),
   workers: Type.Array(WorkerIdSchema),
-  /** Objects below the path that are left out because the namespace cannot express their names. Absent: none is known. */
+  /** Known objects below the path that are skipped because the namespace cannot represent their names. */
   inexpressible: Type.Optional(Count),
-  /** Reasons why it cannot be done, e.g. a worker that lacks the space. Empty: it can. */
+  /** Reasons why the load cannot run, e.g. a worker without enough space. */
   problems: Type.Array(Type.String()),
-  /** What the clouds ask for the bytes that leave them. Absent: nothing, as far as prices are known. */
+  /** Cloud egress charges. Absent if there are none at the known prices. */
   egress: Type.Optional(
     Type.Object({
       dollars: Type.Number(),
-      /** If each worker read all that it lacks from the under store. */
+      /** The cost if each worker read everything that it lacks from the under store. */
       copiesDollars: Type.Number(),
       links: Type.Array(
         Type.Object({
           from: Type.String(),
           to: Type.String(),
-          /** It comes from the under store there, not from workers. */
+          /** The source is the under store at `from`, not its workers. */
           store: Type.Boolean(),
           bytes: Count,
           dollars: Type.Number(),
@@ -276,14 +275,14 @@ export const LoadPlan = Type.Object({
       ),
     }),
   ),
-  /** Budgets that it would go beyond. Absent: none. */
+  /** Budgets that the load would exceed, if any. */
   exceeded: Type.Optional(
     Type.Array(Type.Object({ budget: Type.String(), hard: Type.Boolean(), message: Type.String() })),
   ),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 
-/** How far a load is on one worker. */
+/** Progress of a load on one worker. */
 export const JobWorkerProgress = Type.Object({
   worker: WorkerIdSchema,
   bytesDone: Count,
@@ -297,7 +296,7 @@ export const JobWorkerProgress = Type.Object({
 });
 export type JobWorkerProgress = Static<typeof JobWorkerProgress>;
 
-/** A load: what was asked for, how far it is, how it ended. */
+/** A load's request, progress and result. */
 export const JobStatus = Type.Object({
   id: JobIdSchema,
   kind: oneOf("load"),
@@ -311,11 +310,11 @@ export const JobStatus = Type.Object({
   /** Summed over workers. */
   bytesDone: Count,
   bytesTotal: Count,
-  /** Bytes of the model, once. */
+  /** Size of one copy of the model. */
   uniqueBytes: Count,
   /** Bytes per second over the last seconds, summed over workers. */
   rate: Type.Number(),
-  /** boundSeconds / time in all; while it runs, of the part that is done to the time so far. 0 when there is no bound. */
+  /** `boundSeconds` / elapsed time; while running, for the completed part. 0 if `boundSeconds` is. */
   efficiency: Type.Number(),
   boundSeconds: Type.Number(),
   etaSeconds: Type.Optional(Type.Number()),
@@ -324,43 +323,43 @@ export const JobStatus = Type.Object({
   originAmplification: Type.Number(),
   workers: Type.Array(JobWorkerProgress),
   failed: Type.Array(JobFailure),
-  /** Why it is in this state, when that is not plain. */
+  /** Explains the state, if it is not obvious. */
   reason: Type.Optional(Type.String()),
 });
 export type JobStatus = Static<typeof JobStatus>;
 
-/** A worker that is being emptied, and what is still whole on it and on no worker that stays. */
+/** Progress of draining a worker. */
 export const DrainStatus = Type.Object({
   worker: WorkerIdSchema,
-  /** `drained`: nothing is lost when it goes. `away`: it cannot be reached. `live`: it is not (no longer) drained. */
+  /** `drained`: safe to remove. `away`: unreachable. `live`: not being drained. */
   state: oneOf("draining", "drained", "away", "live"),
   startedMs: Type.Optional(TimeMs),
-  /** What is whole on it and on no worker that stays. */
+  /** Files that are complete on it and on no remaining worker. */
   files: Count,
   bytes: Count,
   /** Loads that make the copies. */
   jobs: Type.Array(JobIdSchema),
-  /** Why it does not get on. */
+  /** Reasons why the drain is not progressing. */
   problems: Type.Array(Type.String()),
 });
 export type DrainStatus = Static<typeof DrainStatus>;
 
-/** `READY`: every file of the model is whole on the worker, checked and durable. */
+/** `READY`: every file of the model is complete, verified and durable on the worker. */
 export const ReadyState = oneOf("READY", "FILLING", "ABSENT");
 export type ReadyState = Static<typeof ReadyState>;
 
-/** A commit of a model that a worker shows as ordinary files. */
+/** A model commit that a worker exports as ordinary files. */
 export const ShownModel = Type.Object({
   path: PathSchema,
   commit: Type.String(),
   /** On the worker's machine. */
   directory: Type.String(),
-  /** A program of that machine has files of it open, or has linked them elsewhere: they are not given up. */
+  /** A local program has its files open or has hard-linked them, so they are not evicted. */
   inUse: Type.Optional(oneOf("open", "linked")),
 });
 export type ShownModel = Static<typeof ShownModel>;
 
-/** A repository with weights, or the topmost directory that holds some (base/models/model-roots.ts). */
+/** A repository with weights, or the topmost directory that contains some (base/models/model-roots.ts). */
 export const ModelStatus = Type.Object({
   path: PathSchema,
   /** The commit of its content: 40 hexadecimal digits. */
@@ -373,24 +372,24 @@ export const ModelStatus = Type.Object({
       place: PlaceSchema,
       state: ReadyState,
       bytes: Count,
-      /** Where the worker shows this commit as ordinary files (`worker.files`); absent: nowhere, or not yet. */
+      /** The directory in which the worker exports this commit (`worker.files`), if it does. */
       directory: Type.Optional(Type.String()),
       inUse: ShownModel.properties.inUse,
     }),
   ),
-  /** Names of the aliases that lead here. Absent: none. */
+  /** Names of the aliases that point here, if any. */
   aliases: Type.Optional(Type.Array(Type.String())),
-  /** That decides what becomes of it. Absent: none does. */
+  /** The policy that governs it, if any. */
   policy: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;
 
-/** All files of a directory tree at one moment: what the Hub calls a commit. */
+/** All files of a directory tree at one moment, like a commit on the Hub. */
 export const Revision = Type.Object({
   path: PathSchema,
   /** 40 hexadecimal digits, derived from the files' relative paths, sizes and etags. */
   commit: Type.String(),
-  /** Whether it is what the directory holds now. */
+  /** Whether it is the directory's current content. */
   current: Type.Boolean(),
   /** `path` is relative to the directory. */
   files: Type.Array(Type.Object({ path: Type.String(), file: FileDescriptor })),
@@ -399,7 +398,7 @@ export type Revision = Static<typeof Revision>;
 
 const weightsName = /\.(safetensors|gguf|ggml|bin|pt|pth|onnx|h5|msgpack|npz|tflite|ot|mlmodel|engine)$/i;
 
-/** Whether a file of this name holds weights: it makes its directory a model. */
+/** Whether the name is that of a weights file, which makes its directory a model. */
 export function isWeightsName(name: string): boolean {
   return weightsName.test(name);
 }

@@ -1,4 +1,4 @@
-/** The kinds of settings (config.ts): what a value may be written as, and what it becomes. */
+/** Types of settings (config.ts): the accepted syntax of each, and its parser. */
 
 import {
   type Address,
@@ -13,17 +13,17 @@ import { parseMasterId } from "./ids.ts";
 import { type Place, parsePlace } from "./place.ts";
 import { parseDurationMs, parseSizeSetting } from "./units.ts";
 
-/** One cache directory; a capacity in bytes, or undefined: nine tenths of its file system. */
+/** One cache directory. An undefined capacity means 90 % of its file system. */
 export type CacheDirectorySetting = { readonly path: string; readonly capacityBytes: number | undefined };
 
 export type Setting<T> = {
   readonly kind: string;
-  /** As written in a file. */
+  /** The default, as it would be written in a file. */
   readonly initial: unknown;
   readonly help: string;
-  /** Throws `invalid` with what is wrong, without the key. */
+  /** Throws `invalid`. The message does not include the key. */
   readonly parse: (raw: unknown) => T;
-  /** Of a value that holds secrets: what may be shown of it. Absent: all. */
+  /** Redacts a value that contains secrets. Absent: show it unchanged. */
   readonly shown?: (raw: unknown) => unknown;
 };
 
@@ -85,7 +85,7 @@ export function integerOrAuto(min: number, max: number, help: string): Setting<n
 
 export function choice<const T extends string>(initial: NoInfer<T>, values: readonly T[], help: string): Setting<T> {
   const parse = (raw: unknown): T => {
-    // YAML reads `on` as a text, and `true` as what it is.
+    // YAML parses `on` as a string and `true` as a boolean.
     const typed = typeof raw === "boolean" ? (raw ? "on" : "off") : String(raw).trim().toLowerCase();
     const value = values.find((candidate) => candidate.toLowerCase() === typed);
     if (value === undefined) throw wrong(raw, `one of ${values.join(", ")}`);
@@ -94,7 +94,7 @@ export function choice<const T extends string>(initial: NoInfer<T>, values: read
   return { kind: values.join(" \\| "), initial, help, parse };
 }
 
-/** As `choice`, where what holds without it depends on other settings: `help` says on which. */
+/** Like `choice`, for a default that depends on other settings. `help` explains it. */
 export function optionalChoice<const T extends string>(values: readonly T[], help: string): Setting<T | undefined> {
   const { kind, parse } = choice(values[0] as NoInfer<T>, values, help);
   return {
@@ -119,7 +119,7 @@ function parseMaster(raw: unknown): Address {
   return parseMasterAddress(raw);
 }
 
-/** As text `endpoint=https://h,region=eu`. */
+/** A map of strings; in string form `endpoint=https://h,region=eu`. */
 export function texts(help: string): Setting<Readonly<Record<string, string>>> {
   const parse = (raw: unknown): Readonly<Record<string, string>> => {
     const given: unknown =
@@ -134,13 +134,13 @@ export function texts(help: string): Setting<Readonly<Record<string, string>>> {
   return { kind: "map of texts", initial: {}, help, parse };
 }
 
-/** Secrets by the names that they belong to; as text `name=secret,...`. No message repeats one. */
+/** A map of secrets; in string form `name=secret,...`. Errors never include a secret. */
 export function secrets(help: string): Setting<Readonly<Record<string, string>>> {
   const wanted = "it is not { name: secret, ... }, with the secrets in quotes";
   const parse = (raw: unknown): Readonly<Record<string, string>> => {
     const pairs = typeof raw === "string" ? raw.split(",").map(splitPair) : Object.entries(raw ?? {});
     for (const [name, secret] of pairs) {
-      // A number has lost its leading zeros already.
+      // A secret parsed as a number has already lost its leading zeros.
       if (Array.isArray(raw) || name === "" || typeof secret !== "string" || secret === "") {
         throw new HeadpondError("invalid", wanted);
       }
@@ -162,7 +162,7 @@ function splitPair(text: string): readonly [name: string, value: string] {
   return equals === -1 ? ["", ""] : [text.slice(0, equals).trim(), text.slice(equals + 1).trim()];
 }
 
-/** As text `a,b`. */
+/** A list of names; in string form `a,b`. */
 export function names(initial: readonly string[], help: string): Setting<readonly string[]> {
   const parse = (raw: unknown): readonly string[] => {
     const given: unknown = typeof raw === "string" ? raw.split(",").map((name) => name.trim()) : raw;
@@ -175,7 +175,7 @@ export function names(initial: readonly string[], help: string): Setting<readonl
 /** `off`, or an address with a scheme. */
 export function endpointOrOff(initial: string, help: string): Setting<string | undefined> {
   const parse = (raw: unknown): string | undefined => {
-    // YAML reads `off` as a text, and `false` as what it is.
+    // YAML parses `off` as a string and `false` as a boolean.
     if (raw === false || (typeof raw === "string" && /^(?:off|false|no|none)$/i.test(raw.trim()))) return undefined;
     const url = typeof raw === "string" ? URL.parse(raw.trim()) : null;
     if (url === null || !/^https?:$/.test(url.protocol) || url.username !== "" || url.search !== "" || url.hash !== "")
@@ -216,7 +216,7 @@ function parseDirectoryText(entry: string): { path: string; capacity?: string } 
   return capacity === undefined ? { path } : { path, capacity };
 }
 
-/** In the environment: `https://login.example=headpond`, the issuer and the audience, separated by commas. */
+/** Token issuers; in string form `https://login.example=headpond` (issuer and audience), separated by commas. */
 export function issuers(help: string): Setting<readonly TokenIssuer[]> {
   const known = ["issuer", "audience", "keys", "name", "groups", "prefix"];
   const parse = (raw: unknown): readonly TokenIssuer[] => {
@@ -231,8 +231,8 @@ export function issuers(help: string): Setting<readonly TokenIssuer[]> {
       if (typeof issuer !== "string" || !URL.canParse(issuer)) throw wrong(issuer, "the address of an issuer");
       if (typeof audience !== "string" || audience === "") throw wrong(audience, "the audience that its tokens name");
       if (keys !== undefined && !URL.canParse(String(keys))) throw wrong(keys, "the address of its keys");
-      const told = { issuer, audience, name: String(name), groups: String(groups), prefix: String(prefix) };
-      return keys === undefined ? told : { ...told, keys: String(keys) };
+      const parsed = { issuer, audience, name: String(name), groups: String(groups), prefix: String(prefix) };
+      return keys === undefined ? parsed : { ...parsed, keys: String(keys) };
     });
   };
   return { kind: "list of { issuer, audience, keys, name, groups, prefix }", initial: [], help, parse };
@@ -250,7 +250,7 @@ export function address(initial: string, help: string): Setting<Address> {
 export function optionalAddress(help: string): Setting<Address | undefined> {
   const parse = (raw: unknown): Address | undefined =>
     raw === undefined || raw === null ? undefined : parseAddressSetting(raw);
-  return { kind: "address", initial: undefined, help: `${help} Not served if absent.`, parse };
+  return { kind: "address", initial: undefined, help: `${help} Disabled if not set.`, parse };
 }
 
 export function addresses(help: string): Setting<readonly Address[]> {
@@ -262,7 +262,7 @@ export function addresses(help: string): Setting<readonly Address[]> {
   return { kind: "list of addresses", initial: [], help, parse };
 }
 
-/** Ids and addresses; as text `m1=h1:7072,m2=h2:7072`. */
+/** Member ids and addresses; in string form `m1=h1:7072,m2=h2:7072`. */
 export function members(help: string): Setting<Readonly<Record<string, Address>>> {
   const parse = (raw: unknown): Readonly<Record<string, Address>> => {
     const given: unknown =

@@ -1,9 +1,9 @@
 /**
- * Configuration: one table of settings, each with its kind, default and meaning. From it come the checks, `config show`,
- * `config docs` and the environment's names. Precedence: flag, then `HEADPOND_SECTION_KEY`, then file, then default.
+ * The table of settings, each with its type, default and description. Validation, `config show`, `config docs` and
+ * environment variable names derive from it. Precedence: flag, `HEADPOND_SECTION_KEY`, file, default.
  *
- * An unknown key and a value of the wrong unit are errors that name the nearest right key. Pure: the CLI reads the
- * file and the environment.
+ * Unknown keys and wrong units are errors, which suggest the nearest valid key. Pure: the CLI reads the file and the
+ * environment.
  */
 
 import { isLoopback } from "./address.ts";
@@ -36,194 +36,212 @@ import { HeadpondError } from "./errors.ts";
 
 /** Every setting by its full key. Values in `Config` have these types. */
 export const settings = {
-  "cluster.name": text("headpond", "Name of the cluster, for people."),
+  "cluster.name": text("headpond", "Display name of the cluster."),
   "cluster.id": optionalText(
-    "Id of the cluster, drawn anew for each (`uuidgen`). `headpond format` takes it from here; a master whose directory is empty, or belongs to another cluster, then refuses to start.",
+    "Unique id of the cluster; generate it with `uuidgen`. `headpond format` uses it. If it is set, a master refuses to start when its directory is empty or belongs to another cluster.",
   ),
   "cluster.linkRate": optionalSize(
-    "What one worker's network card moves in a second, for the bound of a load; 1250MB is assumed.",
+    "Network bandwidth of one worker in bytes per second, used to compute the minimum load time. Default: 1250MB.",
   ),
   "cluster.originRate": optionalSize(
-    "What an under store gives one region in a second, for the bound of a load; 1250MB is assumed.",
+    "Bandwidth from an under store to one region in bytes per second, used to compute the minimum load time. Default: 1250MB.",
   ),
   "cluster.linkLocalStores": choice(
     "refused",
     ["refused", "allowed"],
-    "Whether under stores may be at link-local addresses and at metadata services of clouds, which give this machine's credentials to whoever asks from it. The same on all masters and workers.",
+    "Whether under stores may use link-local addresses and cloud metadata services, which expose this machine's credentials. Must be the same on all masters and workers.",
   ),
-  "master.id": masterId("m1", "Name of this master, unique in the cluster and never used again for another disk."),
+  "master.id": masterId(
+    "m1",
+    "Name of this master. Must be unique in the cluster, and never reused with another disk.",
+  ),
   "master.dir": text("/var/lib/headpond/master", "Directory of the journal and the state."),
-  "master.rpc": address("0.0.0.0:7070", "Where clients and workers reach this master."),
-  "master.http": address("0.0.0.0:7071", "Status page, JSON API, health and metrics."),
+  "master.rpc": address("0.0.0.0:7070", "Listen address for clients and workers."),
+  "master.http": address("0.0.0.0:7071", "Listen address for the status page, JSON API, health checks and metrics."),
   "master.advertise": optionalText(
-    "Host name or address that clients, workers and other masters reach this master by; default: the host that it listens on, or that `journal.raft.members` names.",
+    "Host name or address by which clients, workers and other masters reach this master. Default: the listen host, or its host in `journal.raft.members`.",
   ),
   "master.secretsFile": optionalText(
-    "File with the keys of the cluster's secrets, the same on all masters; default: `secrets.key` in `master.dir` (docs/security.md).",
+    "File with the keys that encrypt the cluster's secrets, identical on all masters. Default: `secrets.key` in `master.dir` (docs/security.md).",
   ),
   "master.inodeCache": size(
     "256MiB",
-    "Memory for inodes that were made or read last, 80 to 150 bytes each; what is not in it is read from the state's file. Used as inodes come.",
+    "Maximum memory for recently used inodes, at 80 to 150 bytes each. Other inodes are read from the state file.",
   ),
-  "master.workerTimeout": duration("10s", "A worker whose connection is gone for this long is lost."),
-  "journal.type": choice("local", ["local", "raft", "zookeeper"], "Which journal keeps the masters' commands."),
-  "journal.checkpointEvery": size("1GiB", "Bytes of log after which a checkpoint is made and the log is cut."),
-  "journal.raft.listen": address("0.0.0.0:7072", "Where the other masters reach this master's journal."),
+  "master.workerTimeout": duration("10s", "Time after which a disconnected worker counts as lost."),
+  "journal.type": choice("local", ["local", "raft", "zookeeper"], "The journal that stores the masters' commands."),
+  "journal.checkpointEvery": size("1GiB", "Log size after which the master writes a checkpoint and truncates the log."),
+  "journal.raft.listen": address("0.0.0.0:7072", "Listen address for Raft traffic between masters."),
   "journal.raft.members": members(
-    "The founders, as the others reach them: `{ m1: h1:7072, m2: h2:7072, m3: h3:7072 }`. Afterwards the journal knows the members, and looks here only for those that it does not find: all may have moved at once.",
+    "The initial members and their Raft addresses: `{ m1: h1:7072, m2: h2:7072, m3: h3:7072 }`. After bootstrap the journal stores the members, and uses this setting only to find unreachable ones, e.g. after all have moved.",
   ),
   "journal.raft.electionTimeout": duration(
     "300ms",
-    "T: a master that has not heard of the leader for [T, 2T), drawn at random each time, stands for election.",
+    "Election timeout T. A master starts an election after a random time between T and 2T without contact from the leader.",
   ),
-  "journal.raft.heartbeat": duration("30ms", "How often the leader shows that it is there; at most a third of T."),
+  "journal.raft.heartbeat": duration(
+    "30ms",
+    "Heartbeat interval of the leader. At most a third of the election timeout.",
+  ),
   "journal.raft.logKeep": size(
     "256MiB",
-    "Log that is kept behind a checkpoint for masters that are a little behind; who lacks more gets the checkpoint.",
+    "Amount of log retained after a checkpoint for lagging masters. A master that lags further receives the checkpoint.",
   ),
-  "journal.raft.logMax": size("4GiB", "The log never grows beyond, however far behind a master is."),
-  "journal.raft.snapshotRate": size("256MiB", "Bytes a second of a checkpoint that is sent to another master."),
+  "journal.raft.logMax": size("4GiB", "Maximum size of the log, however far a master lags."),
+  "journal.raft.snapshotRate": size(
+    "256MiB",
+    "Bandwidth limit in bytes per second for sending a checkpoint to another master.",
+  ),
   "journal.zookeeper.servers": addresses(
-    "The servers of the ensemble that elects the leader: `[zk1:2181, zk2:2181, zk3:2181]`.",
+    "The ZooKeeper ensemble that elects the leader: `[zk1:2181, zk2:2181, zk3:2181]`.",
   ),
-  "journal.zookeeper.root": text("/headpond", "Node below which the masters meet: of this cluster alone."),
+  "journal.zookeeper.root": text(
+    "/headpond",
+    "ZooKeeper node under which the masters coordinate. Must not be shared with another cluster.",
+  ),
   "journal.zookeeper.sessionTimeout": duration(
     "1s",
-    "A master that ZooKeeper has not heard for so long takes part no more. The servers may ask for more: their least is two of their ticks.",
+    "ZooKeeper session timeout. A master whose session expires drops out of the election. The servers enforce a minimum of two ticks.",
   ),
   "journal.zookeeper.store": optionalText(
-    "Where the log is, for all masters: `file:///mnt/shared/journal`, `s3://bucket/prefix` or `gs://bucket/prefix`.",
+    "Shared storage for the log: `file:///mnt/shared/journal`, `s3://bucket/prefix` or `gs://bucket/prefix`.",
   ),
   "journal.zookeeper.storeOptions": texts(
-    'Options of the store, as those of a mount: `{ endpoint: "https://s3.example" }`.',
+    'Options of that storage, as for a mount: `{ endpoint: "https://s3.example" }`.',
   ),
   "journal.zookeeper.auth": choice(
     "none",
     ["none", "digest", "sasl"],
-    "How masters prove to ZooKeeper who they are; its nodes are then theirs alone. sasl: DIGEST-MD5.",
+    "How masters authenticate to ZooKeeper. With authentication, only they can access their nodes. `sasl` uses DIGEST-MD5.",
   ),
-  "journal.zookeeper.user": optionalText("Name for `auth`."),
+  "journal.zookeeper.user": optionalText("User name for `auth`."),
   "journal.zookeeper.passwordFile": optionalText("File whose first line is the password for `auth`."),
   "journal.zookeeper.tls": choice("off", ["off", "on"], "Whether connections to ZooKeeper are encrypted."),
   "journal.zookeeper.tlsCa": optionalText(
-    "File with the certificates (PEM) that the servers' are checked by; the system's, if absent.",
+    "File with the CA certificates (PEM) that verify the servers. Default: the system's CAs.",
   ),
   "journal.zookeeper.tlsCertificate": optionalText(
-    "File with this master's own certificate (PEM), for servers that ask for one.",
+    "File with this master's client certificate (PEM), for servers that require one.",
   ),
-  "journal.zookeeper.tlsKey": optionalText("File with the key (PEM) of that certificate."),
+  "journal.zookeeper.tlsKey": optionalText("File with the private key (PEM) of `tlsCertificate`."),
   "journal.zookeeper.tlsServerName": optionalText(
-    "Name that the servers' certificates are for, where it is not the one that they are reached by.",
+    "Name to verify in the servers' certificates, if it differs from their host names.",
   ),
-  "worker.id": optionalText("Name of this worker; drawn once and kept in its first cache directory if not given."),
+  "worker.id": optionalText("Name of this worker. Default: generated once and stored in its first cache directory."),
   "worker.masters": masters(["localhost:7070"], "RPC addresses of all masters."),
-  "worker.place": place("local/local/local/localhost", "Where this worker is: cloud/region/zone/host."),
+  "worker.place": place("local/local/local/localhost", "Location of this worker: `cloud/region/zone/host`."),
   "worker.dirs": directories(
     [{ path: "/var/lib/headpond/cache" }],
-    "Cache directories, one NVMe each: path and capacity. Without a capacity a directory takes its share of what is free.",
+    "Cache directories, one per NVMe drive, each with a path and a capacity. Without a capacity, a directory takes a share of the free space.",
   ),
-  "worker.data": address("0.0.0.0:7080", "HTTP ranges and framed RPC."),
-  "worker.http": address("0.0.0.0:7081", "Health and metrics."),
+  "worker.data": address("0.0.0.0:7080", "Listen address of the data port (HTTP ranges and framed RPC)."),
+  "worker.http": address("0.0.0.0:7081", "Listen address for health checks and metrics."),
   "worker.advertise": optionalText(
-    "Host name or address that others reach this worker by; default: the host of its place.",
+    "Host name or address by which others reach this worker. Default: the host in `worker.place`.",
   ),
   "worker.cards": names(
     [],
-    "Host names or addresses of this machine's further network cards: blocks come and go by all of them side by side.",
+    "Host names or addresses of this machine's additional network interfaces (NICs). Transfers use all of them in parallel.",
   ),
   "worker.originConcurrency": integer(
     32,
     1,
     1024,
-    "Blocks read from each under store at once, at most: several workers that load a file begin with few, and read more where that brings more.",
+    "Maximum concurrent block reads from each under store. Workers that load a file together start with fewer, and add more while throughput rises.",
   ),
-  "worker.peerConcurrency": integer(32, 1, 1024, "Blocks taken from other workers at once."),
+  "worker.peerConcurrency": integer(32, 1, 1024, "Maximum concurrent block reads from other workers."),
   "worker.loads": choice(
     "claims",
     ["claims", "owners"],
-    "How the blocks of a load come: by claims, which move to whoever is ahead and go round in a ring, or from the owner of each (docs/distribution.md).",
+    "Distribution strategy for loads. `claims`: faster workers fetch more blocks and pass them round a ring. `owners`: each block comes from its owner (docs/distribution.md).",
   ),
   "worker.files": choice(
     "off",
     ["off", "ready"],
-    "ready: each model that is READY here is an ordinary directory, `files/org/name` in its cache directory (docs/files.md).",
+    "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/files.md).",
   ),
   "worker.threads": integerOrAuto(
     1,
     256,
-    "Threads of each kind: that receive bytes, send them, and speak TLS; the last two need Linux and the package koffi. auto: half of the processors, and with fewer than four the worker's own thread receives and speaks TLS.",
+    "Number of threads for each of receiving, sending and TLS. Send and TLS threads need Linux and the koffi package. `auto`: half the CPUs; with fewer than four CPUs, the main thread receives and handles TLS.",
   ),
   "worker.fillBuffers": size(
     "96MiB",
-    "Memory for blocks that are arriving or have just arrived: at least 4 MiB for each read whose memory is kept: 23 of them, or fewer if fewer are allowed at once.",
+    "Memory for blocks that are arriving or have just arrived. Needs at least 4 MiB for each read with a reserved buffer: 23 reads, or fewer at lower concurrency limits.",
   ),
   "worker.writeBehind": optionalSize(
-    "Memory beyond that for blocks which a reader has got and a slow disk has not: taken when it is needed, and given back. Default: a sixteenth of the machine's, at most 1 GiB.",
+    "Additional memory for blocks that have been served but not yet written to a slow disk. Allocated on demand and released afterwards. Default: 1/16 of the machine's memory, at most 1 GiB.",
   ),
-  "gateways.s3": optionalAddress("S3 for stock clients (docs/s3.md)."),
+  "gateways.s3": optionalAddress("Listen address of the S3 gateway (docs/s3.md)."),
   "gateways.s3Keys": secrets(
-    "Secret access keys by their ids: `{ AKEXAMPLE: secret }`. Without any, and on loopback only, `headpond` with the secret `headpond`.",
+    "Secret access keys by key id: `{ AKEXAMPLE: secret }`. If none is set, a gateway on loopback accepts the key `headpond` with the secret `headpond`.",
   ),
-  "gateways.s3KeysFile": optionalText("File with more of them, one `id:secret` a line."),
-  "gateways.s3Anonymous": choice("none", ["none", "read", "write"], "What S3 clients without a key may do."),
+  "gateways.s3KeysFile": optionalText("File with additional access keys, one `id:secret` per line."),
+  "gateways.s3Anonymous": choice("none", ["none", "read", "write"], "Permissions of S3 clients without a key."),
   "gateways.s3UploadRoom": size(
     "256GiB",
-    "Room for parts of uploads that are not complete yet, in `uploads` of the first of `worker.dirs`.",
+    "Disk space for incomplete multipart uploads, in `uploads` under the first of `worker.dirs`.",
   ),
-  "gateways.s3Root": text("/", "Directory whose directories are the buckets."),
-  "gateways.s3Domain": text("localhost", "Host name below which `BUCKET.name` is a bucket; paths work in any case."),
-  "gateways.hf": optionalAddress("Hugging Face Hub mirror."),
-  "gateways.files": optionalAddress("Plain files over HTTP."),
+  "gateways.s3Root": text("/", "Directory whose subdirectories are the buckets."),
+  "gateways.s3Domain": text(
+    "localhost",
+    "Domain for virtual-hosted-style requests (`BUCKET.domain`). Path-style requests always work.",
+  ),
+  "gateways.hf": optionalAddress("Listen address of the Hugging Face Hub mirror."),
+  "gateways.files": optionalAddress("Listen address of the plain HTTP file gateway."),
   "gateways.hubRoot": text(
     "/models",
-    "Directory whose org/name children are the Hub's models; the same on all masters and workers.",
+    "Directory whose `org/name` subdirectories are served as Hub models. Must be the same on all masters and workers.",
   ),
   "hub.endpoint": endpointOrOff(
     "https://huggingface.co",
-    "Where the Hub mirror takes repositories from that nobody has mounted; off: it serves only what is mounted.",
+    "Upstream from which the Hub mirror fetches repositories that are not mounted. With `off`, it serves only mounted ones.",
   ),
   "hub.tokenFile": optionalText(
-    "File with the mirror's own token for the Hub, at the same path on all masters and workers. Gated models need one whose account has access.",
+    "File with the mirror's Hub token, at the same path on all masters and workers. Gated models need a token whose account has access.",
   ),
   "hub.allow": names(
     ["*/*", "*"],
-    "Repositories that the mirror may take by itself: `acme/*`, `acme/tiny`. Upper and lower case are the same.",
+    "Repositories that the mirror may fetch on demand, e.g. `acme/*` or `acme/tiny`. Case-insensitive.",
   ),
-  "hub.deny": names([], "Repositories that it never takes, also if `allow` names them."),
-  "hub.path": text("/hub", "Directory at which the mirror mounts the Hub when it is asked first."),
+  "hub.deny": names([], "Repositories that the mirror never fetches, even if `hub.allow` matches them."),
+  "hub.path": text("/hub", "Directory at which the mirror mounts the Hub on first use."),
   "artifacts.path": text(
     "/artifacts",
-    "Directory for what engines have compiled for their models (docs/artifacts.md): below a mount that can be written to.",
+    "Directory for compile caches (docs/artifacts.md). Must be below a writable mount.",
   ),
   "access.requestsPerSecond": integer(
     0,
     0,
     1_000_000,
-    "Requests that one caller may make in a second at each master and each worker's gateways, while access is on; five times as many at once. 0: no limit.",
+    "Request rate limit per caller, at each master and at each worker's gateways, while access control is on. Bursts may be five times as large. 0 disables the limit.",
   ),
   "access.tokenFile": optionalText(
-    "File with a secret that all masters and workers have: by it they know each other where access is on and they have no certificates.",
+    "File with a secret shared by all masters and workers. They authenticate each other with it if access control is on and they have no certificates.",
   ),
   "access.issuers": issuers(
-    "Who else makes tokens (JWT) that masters take where access is on: OpenID Connect for people, Kubernetes for pods (docs/security.md).",
+    "External token (JWT) issuers that masters trust while access control is on: OpenID Connect for people, Kubernetes for pods (docs/security.md).",
   ),
   "audit.dir": optionalText(
-    "Directory of the audit; default: `audit` in `master.dir`, and in the first of `worker.dirs` (docs/security.md).",
+    "Directory of the audit log. Default: `audit` in `master.dir` or in the first of `worker.dirs` (docs/security.md).",
   ),
-  "audit.size": size("64MiB", "Room for the audit of each master and worker; the oldest entries go first."),
+  "audit.size": size(
+    "64MiB",
+    "Maximum size of the audit log of each master and worker. The oldest entries are deleted first.",
+  ),
   "tls.mode": optionalChoice(
     ["off", "accept", "require"],
-    "TLS between the parts of the cluster, on all of their ports (docs/security.md). accept: plain text is spoken as well, for a rolling change. Default: require once there is a certificate, else off.",
+    "TLS on all ports of masters and workers (docs/security.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set, else `off`.",
   ),
-  "tls.ca": optionalText("File with the certificates (PEM) of the authorities whose parts and clients are let in."),
+  "tls.ca": optionalText("File with the CA certificates (PEM) that verify masters, workers and clients."),
   "tls.certificate": optionalText(
-    "File with the certificate (PEM) that this process shows, its chain behind it. A new one is taken without a restart.",
+    "File with this process's certificate (PEM), followed by its chain. Reloaded without a restart.",
   ),
-  "tls.key": optionalText("File with the key (PEM) of that certificate."),
+  "tls.key": optionalText("File with the private key (PEM) of `tls.certificate`."),
   "tls.serverName": optionalText(
-    "A name that the certificates of all masters and workers carry: then they need not name the machines.",
+    "A name shared by the certificates of all masters and workers, so that they need not list host names.",
   ),
-  "log.level": choice("info", ["debug", "info", "warn", "error"], "Least severe messages that are logged."),
+  "log.level": choice("info", ["debug", "info", "warn", "error"], "Minimum severity of logged messages."),
 } as const satisfies Record<string, Setting<unknown>>;
 
 export type SettingKey = keyof typeof settings;
@@ -245,7 +263,7 @@ export type ConfigInput = {
   readonly flags?: Readonly<Partial<Record<SettingKey, unknown>>>;
 };
 
-/** Throws `invalid` that lists every problem at once. */
+/** Throws one `invalid` error that lists every problem. */
 export function loadConfig(input: ConfigInput): LoadedConfig {
   const problems: string[] = [];
   const fromFile = flatten(input.file, problems);
@@ -281,7 +299,7 @@ export function loadConfig(input: ConfigInput): LoadedConfig {
   };
 }
 
-/** `config` with other values, as written in a file, for some settings. Throws `invalid` that lists every problem. */
+/** Overrides settings of `config` with unparsed values. Throws one `invalid` error that lists every problem. */
 export function withSettings(config: Config, raw: Readonly<Record<string, unknown>>): Config {
   const problems: string[] = [];
   const changed: Record<string, unknown> = { ...config };
@@ -309,14 +327,16 @@ export function environmentName(key: string): string {
     .toUpperCase()}`;
 }
 
-/** The reference of all settings in Markdown: docs/configuration.md is this text. */
+/** Generates docs/configuration.md. */
 export function configurationReference(): string {
   const lines = [
     "# Configuration",
     "",
-    "Made by `headpond config docs`; a test holds the two together. Precedence: flag, environment, file (`--config`, else",
-    "`headpond.yaml` or `headpond.yml` in the current directory, else in `/etc/headpond`), default. `headpond config show` tells each",
-    "value and where it came from. Sizes are written `512MiB`, durations `300ms`, addresses `host:port`.",
+    "This page is generated by `headpond config docs`. A flag overrides the environment, which overrides the file.",
+    "The environment variable for `journal.checkpointEvery` is `HEADPOND_JOURNAL_CHECKPOINT_EVERY`, and so on.",
+    "The file is the one given by `--config`, or else `headpond.yaml` or `headpond.yml` in the current directory or in",
+    "`/etc/headpond`. `headpond config show` prints each value and its source.",
+    "Write sizes as `512MiB`, durations as `300ms` and addresses as `host:port`.",
     "",
   ];
   let section = "";
@@ -332,7 +352,7 @@ export function configurationReference(): string {
   return `${lines.join("\n").trimEnd()}\n`;
 }
 
-/** The candidate with the fewest edits from `wrong`, if it is near enough to be meant. */
+/** The candidate nearest to `wrong` by edit distance, if it is near enough to be a typo. */
 export function nearestName(wrong: string, candidates: readonly string[]): string | undefined {
   let best: string | undefined;
   let bestEdits = Math.max(2, Math.floor(wrong.length / 3)) + 1;
@@ -343,7 +363,7 @@ export function nearestName(wrong: string, candidates: readonly string[]): strin
   return best;
 }
 
-/** What is wrong with values that are right one by one. */
+/** Conflicts between individually valid values. */
 function contradictions(config: Config): string[] {
   const problems = [
     ...(config["journal.type"] === "zookeeper" ? zookeeperProblems(config) : []),
@@ -360,7 +380,7 @@ function contradictions(config: Config): string[] {
   ];
 }
 
-/** A door to all data that stands open to a network must have been meant. */
+/** Exposing all data to a network without keys must be an explicit choice. */
 function s3Problems(config: Config): string[] {
   const listen = config["gateways.s3"];
   const hasKeys = Object.keys(config["gateways.s3Keys"]).length > 0 || config["gateways.s3KeysFile"] !== undefined;
@@ -420,7 +440,7 @@ function flatten(file: unknown, problems: string[]): Map<string, unknown> {
     }
     for (const [name, child] of Object.entries(value)) {
       const key = prefix === "" ? name : `${prefix}.${name}`;
-      // All lines below it are commented out: nothing was given.
+      // An empty section, e.g. with all its lines commented out.
       if (child === null && (Object.hasOwn(settings, key) || isSection(key))) continue;
       if (Object.hasOwn(settings, key)) found.set(key, child);
       else if (child !== null && typeof child === "object" && !Array.isArray(child)) visit(child, key);
@@ -435,7 +455,7 @@ function isSection(key: string): boolean {
   return Object.keys(settings).some((setting) => setting.startsWith(`${key}.`));
 }
 
-/** Word processors and chats put them in place of plain ones; YAML takes them for part of the text. */
+/** Word processors and chat tools substitute typographic quotes, which YAML treats as part of the value. */
 function refuseTypographicQuotes(raw: unknown): void {
   if (typeof raw === "object" && raw !== null) for (const value of Object.values(raw)) refuseTypographicQuotes(value);
   if (typeof raw !== "string" || !/^[“”„«»‘’‚]|[“”«»‘’]$/u.test(raw)) return;

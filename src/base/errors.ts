@@ -1,10 +1,10 @@
 /**
- * The one table of error codes. An error says what happened, to which thing, why, and what to do next; edges translate
- * its code exactly once, into an exit code, an HTTP status or an S3 code, and never look at messages.
+ * The table of error codes. An error says what happened, to which object, why, and what to do next. Each boundary
+ * translates the code once, into an exit code, an HTTP status or an S3 code, and never inspects the message.
  */
 
 type ErrorTraits = {
-  /** Whether the same request may succeed later without anybody changing it. */
+  /** Whether the same request may succeed later. */
   readonly retryable: boolean;
   /** The exit code of the command line (0 ok, 1 failed, 2 usage, 3 not found, 4 unavailable, 5 partly, 6 denied, 7 unknown). */
   readonly exitCode: number;
@@ -37,16 +37,16 @@ export const errorTable = {
   internal: { retryable: false, exitCode: 1, httpStatus: 500 },
 } as const satisfies Record<string, ErrorTraits>;
 
-/** What happened. Programs decide by it, never by the message. */
+/** Programs branch on the code, never on the message. */
 export type ErrorCode = keyof typeof errorTable;
 
 /** `none`: the operation did not and will not take effect. `unknown`: it may have, or may yet. */
 export type Outcome = "none" | "unknown";
 
-/** Facts for programs, beside the message: `{ leader: "h1:7070" }`, `{ retryAfterMs: 500 }`. JSON values only. */
+/** Machine-readable facts, e.g. `{ leader: "h1:7070" }` or `{ retryAfterMs: 500 }`. JSON values only. */
 export type ErrorDetails = Readonly<Record<string, string | number | boolean>>;
 
-/** The form an error has in CLI JSON, HTTP bodies and RPC replies. */
+/** The serialized error in CLI JSON, HTTP bodies and RPC replies. */
 export type ErrorDocument = {
   readonly code: ErrorCode;
   readonly message: string;
@@ -55,22 +55,22 @@ export type ErrorDocument = {
   readonly details?: ErrorDetails;
 };
 
-/** What a `HeadpondError` carries beside its code and message. */
+/** Optional fields of a `HeadpondError`. */
 export type HeadpondErrorOptions = {
   readonly cause?: unknown;
   readonly outcome?: Outcome;
   readonly details?: ErrorDetails;
-  /** Overrides the table, e.g. an under-store error that no retry will cure. */
+  /** Overrides the table, e.g. for a permanent under-store error. */
   readonly retryable?: boolean;
 };
 
-/** What every failed call ends with. */
+/** The error type of every failed call. */
 export class HeadpondError extends Error {
   override readonly name = "HeadpondError";
   readonly code: ErrorCode;
-  /** Whether the same request may succeed later without anybody changing it. */
+  /** Whether the same request may succeed later. */
   readonly retryable: boolean;
-  /** Whether the operation may have taken effect all the same. */
+  /** Whether the operation may have taken effect despite the error. */
   readonly outcome: Outcome;
   readonly details: ErrorDetails | undefined;
 
@@ -98,7 +98,7 @@ export function isHeadpondError(error: unknown, ...codes: readonly ErrorCode[]):
   return error instanceof HeadpondError && (codes.length === 0 || codes.includes(error.code));
 }
 
-/** Rebuilds an error that came over a wire; what is not one of ours becomes `internal`. */
+/** Deserializes an error. Unknown codes become `internal`. */
 export function errorFromDocument(document: unknown): HeadpondError {
   const { code, message, retryable, outcome, details } = (document ?? {}) as Partial<ErrorDocument>;
   return new HeadpondError(isErrorCode(code) ? code : "internal", String(message ?? "no message"), {
@@ -108,7 +108,7 @@ export function errorFromDocument(document: unknown): HeadpondError {
   });
 }
 
-/** Every throwable as a `HeadpondError`: an edge may meet anything, and must answer something. */
+/** Converts any thrown value to a `HeadpondError`. */
 export function toHeadpondError(error: unknown): HeadpondError {
   if (error instanceof HeadpondError) return error;
   const message = error instanceof Error ? error.message : String(error);
@@ -118,13 +118,13 @@ export function toHeadpondError(error: unknown): HeadpondError {
   return new HeadpondError("internal", message, { cause: error });
 }
 
-/** What the operating system calls an error, in Node's words: `ENOENT`. */
+/** The system error code, e.g. `ENOENT`. */
 export function errnoOf(error: unknown): string | undefined {
   const code = (error as { readonly code?: unknown } | undefined)?.code;
   return typeof code === "string" ? code : undefined;
 }
 
-/** Why the signal fired, as an error of ours: `cancelled`, unless the reason says something else. */
+/** The signal's reason as a `HeadpondError`: `cancelled`, unless the reason has a more specific code. */
 export function cancellation(signal: AbortSignal): HeadpondError {
   const reason: unknown = signal.reason;
   const error = toHeadpondError(reason);

@@ -1,4 +1,4 @@
-/** What a file is to the outside (`FileStatus`) and to the caches (`FileDescriptor`). */
+/** Schemas of files: `FileStatus` for clients and `FileDescriptor` for the caches. */
 
 import type { Static } from "typebox";
 import { type InodeId, parseFileVersionId } from "./ids.ts";
@@ -14,34 +14,34 @@ import {
   withHeldPosition,
 } from "./schema.ts";
 
-/** A digest of a whole file that its under store vouches for. `value` is hexadecimal, lower case. */
+/** A whole-file digest provided by the under store. `value` is lower-case hexadecimal. */
 export const ContentDigest = Type.Object({
   algorithm: oneOf("sha256", "crc32", "crc32c", "crc64nvme"),
   value: Type.String({ pattern: "^[0-9a-f]{8,64}$" }),
 });
 export type ContentDigest = Static<typeof ContentDigest>;
 
-/** What a path names. There are no links. */
+/** The type of an inode. There are no links. */
 export const FileKind = oneOf("file", "directory");
 export type FileKind = Static<typeof FileKind>;
 
-/** User attributes: at most 4 KiB a value, 64 KiB an inode. */
+/** User attributes: at most 4 KiB per value and 64 KiB per inode. */
 export const Attributes = Type.Record(Type.String(), Type.String());
 export type Attributes = Static<typeof Attributes>;
 
-/** What happens when a TTL is over: the cached bytes go, or the file itself. */
+/** The action when a TTL expires: evict the cached bytes, or delete the file. */
 export const TtlAction = oneOf("free", "delete");
 export type TtlAction = Static<typeof TtlAction>;
 
-/** Inode and path as people and programs see them: what `fs stat` and the rows of `fs ls` show. Times are milliseconds since 1970. */
+/** An inode and its path, as `fs stat` and `fs ls` show them. Times are milliseconds since 1970. */
 export const FileStatus = withHeldPosition(
   Type.Object({
     path: PathSchema,
     kind: FileKind,
     inodeId: InodeIdSchema,
-    /** Raised by every change of the inode itself; a directory's also by a child that comes or goes. */
+    /** Incremented by every change of the inode; for a directory, also when a child is added or removed. */
     version: Count,
-    /** 0 of a directory. */
+    /** 0 for a directory. */
     sizeBytes: Count,
     /** POSIX permission bits. */
     mode: Count,
@@ -50,28 +50,28 @@ export const FileStatus = withHeldPosition(
     createdMs: TimeMs,
     modifiedMs: TimeMs,
     attributes: Attributes,
-    /** Of a file: bytes of the current content that at least one live worker holds. Filled in by the master, 0 in the state. */
+    /** Bytes of a file's current content cached on at least one live worker. Set by the master; 0 in the state. */
     cachedBytes: Count,
-    /** Raised when the bytes change. */
+    /** Incremented when the content changes. */
     contentVersion: Count,
     /** False while a file is being written through to its under store. */
     complete: Type.Boolean(),
     /** Its cached bytes are not evicted. */
     pinned: Type.Boolean(),
-    /** What happens to it, and when. */
+    /** Expiry time and action. */
     ttl: Type.Optional(Type.Object({ expiresMs: TimeMs, action: TtlAction })),
-    /** How many workers are to hold it whole. */
+    /** Number of workers that should have a complete copy. */
     replicas: Type.Optional(Type.Object({ min: Count, max: Count })),
-    /** Path of the mount that holds it. */
+    /** Path of the mount that contains it. */
     mount: Type.Optional(PathSchema),
-    /** The under store's identity of the present content. */
+    /** The under store's identifier of the current content. */
     etag: Type.Optional(Type.String()),
     digest: Type.Optional(ContentDigest),
-    /** Of a directory. */
+    /** Directories only. */
     childCount: Type.Optional(Count),
-    /** Where it really is, if `path` goes through an alias. */
+    /** The real path, if `path` goes through an alias. */
     target: Type.Optional(PathSchema),
-    /** Of a file with the same bytes as another one that was there before: the id under which the caches have both. */
+    /** For a file with the same bytes as an earlier one: the id under which both are cached. */
     cachedAs: Type.Optional(FileVersionIdSchema),
   }),
   20,
@@ -79,28 +79,28 @@ export const FileStatus = withHeldPosition(
 );
 export type FileStatus = Static<typeof FileStatus>;
 
-/** What names the present content of a file in the caches. */
+/** The cache key of a file's current content. */
 export function contentKeyOf(status: FileStatus): { readonly inodeId: InodeId; readonly contentVersion: number } {
   return status.cachedAs === undefined ? status : parseFileVersionId(status.cachedAs);
 }
 
 /**
- * One immutable content of a file: all that a worker needs to fetch, check and serve it. It is written beside the
- * cached blocks, so that a worker can serve what it holds while no master can be reached.
+ * One immutable content of a file, with all that a worker needs to fetch, verify and serve it. It is stored beside the
+ * cached blocks, so that a worker can serve them while no master is reachable.
  */
 export const FileDescriptor = Type.Object({
   id: FileVersionIdSchema,
-  /** The two parts of the id. Files with the same bytes have the same id: `path`, `key` and what follows are those of one of them. */
+  /** The parts of the id. Files with identical bytes share an id; the remaining fields describe one of them. */
   inodeId: InodeIdSchema,
   contentVersion: Count,
-  /** Where the file was when it was described; for messages only. */
+  /** The file's path when it was described; for messages only. */
   path: PathSchema,
   sizeBytes: Count,
   blockSizeBytes: Count,
   mountId: MountIdSchema,
   /** The object's key, relative to the mount. */
   key: Type.String(),
-  /** The under store's identity of this content: every read is conditional on it. */
+  /** The under store's identifier of this content. Every read is conditional on it. */
   etag: Type.String(),
   modifiedMs: TimeMs,
   digest: Type.Optional(ContentDigest),
@@ -108,7 +108,7 @@ export const FileDescriptor = Type.Object({
 });
 export type FileDescriptor = Static<typeof FileDescriptor>;
 
-/** An under store that is shown below `path`. */
+/** An under store mounted at `path`. */
 export const MountInfo = withHeldPosition(
   Type.Object({
     id: MountIdSchema,
@@ -116,11 +116,11 @@ export const MountInfo = withHeldPosition(
     /** Without secrets. */
     uri: Type.String(),
     readOnly: Type.Boolean(),
-    /** Without the values of secrets. */
+    /** Secret values are redacted. */
     options: Type.Record(Type.String(), Type.String()),
-    /** Where the under store is, as prices see it: `aws/us-east-1`, `internet`. */
+    /** The store's location for pricing, e.g. `aws/us-east-1` or `internet`. */
     spot: Type.Optional(Type.String()),
-    /** The directory of the under store that is shown now, where the store has one: it is replaced as a whole. */
+    /** The currently mounted directory, for stores whose root is switched atomically. */
     root: Type.Optional(Type.String()),
   }),
   4,
@@ -129,7 +129,7 @@ export const MountInfo = withHeldPosition(
 );
 export type MountInfo = Static<typeof MountInfo>;
 
-/** One object or directory that a listing of an under store showed; `namespace` turns rows into inodes. */
+/** An object or directory in an under store listing. `namespace` turns rows into inodes. */
 export const ListedRow = Type.Object({
   name: Type.String(),
   kind: FileKind,

@@ -1,30 +1,30 @@
-/** Branded ids: a number that names an inode cannot be passed where one that names a mount is wanted. */
+/** Branded id types, so that an inode id cannot be passed where a mount id is expected. */
 
 import { HeadpondError } from "./errors.ts";
 
 declare const brand: unique symbol;
 export type Brand<T, Name extends string> = T & { readonly [brand]: Name };
 
-/** Names an inode for ever: never used again, also not after removal. The root is 1. */
+/** Identifies an inode; never reused, even after removal. The root is 1. */
 export type InodeId = Brand<number, "InodeId">;
-/** Names a mount for ever. */
+/** Identifies a mount; never reused. */
 export type MountId = Brand<number, "MountId">;
-/** Names a job for ever; `headpond jobs ls` shows it. Of a plain number: `7 as JobId`. */
+/** Identifies a job, as `headpond jobs ls` shows it; never reused. From a number: `7 as JobId`. */
 export type JobId = Brand<number, "JobId">;
 /** A client's session: the scope of its sequence numbers. */
 export type SessionId = Brand<number, "SessionId">;
-/** Chosen by the operator or drawn at random on the first start, kept in the worker's directory. */
+/** Set by the operator or generated on the first start, and stored in the worker's directory. */
 export type WorkerId = Brand<string, "WorkerId">;
 /** Chosen by the operator: `master.id`. */
 export type MasterId = Brand<string, "MasterId">;
-/** Drawn at random when the cluster is founded. */
+/** Generated when the cluster is bootstrapped. */
 export type ClusterId = Brand<string, "ClusterId">;
 /** Position of a block in its file, from 0. */
 export type BlockIndex = Brand<number, "BlockIndex">;
 
 /**
- * Names one immutable content of a file: `"<inodeId>-<contentVersion>"`, e.g. `"42-3"`. It is the unit of caching:
- * blocks, bitmaps and READY belong to a file version, so bytes of two contents can never be mixed.
+ * Identifies one immutable content of a file: `"<inodeId>-<contentVersion>"`, e.g. `"42-3"`. It is the unit of caching:
+ * blocks, bitmaps and READY belong to a file version, so bytes of two contents are never mixed.
  */
 export type FileVersionId = Brand<string, "FileVersionId">;
 
@@ -34,7 +34,7 @@ export function fileVersionId(inodeId: InodeId, contentVersion: number): FileVer
   return `${inodeId}-${contentVersion}` as FileVersionId;
 }
 
-/** Checks text from outside: it becomes part of files' names, lists and addresses. Throws `invalid`. */
+/** Validates an untrusted id, which is used in file names, lists and addresses. Throws `invalid`. */
 export function parseMasterId(text: unknown): MasterId {
   if (typeof text === "string" && /^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$/.test(text)) return text as MasterId;
   const shown = JSON.stringify(text)?.slice(0, 80);
@@ -44,14 +44,14 @@ export function parseMasterId(text: unknown): MasterId {
   );
 }
 
-/** Checks text from outside. Throws `invalid`. */
+/** Validates an untrusted id. Throws `invalid`. */
 export function parseClusterId(text: string): ClusterId {
   if (/^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$/.test(text)) return text as ClusterId;
   const shown = JSON.stringify(text.slice(0, 80));
   throw new HeadpondError("invalid", `${shown} is no id of a cluster: take what \`uuidgen\` prints`);
 }
 
-/** Checks text from outside. Throws `invalid`. */
+/** Validates an untrusted id. Throws `invalid`. */
 export function parseFileVersionId(text: string): {
   id: FileVersionId;
   inodeId: InodeId;

@@ -1,14 +1,17 @@
 /**
- * The list of workers as masters and workers keep it: a set with a version. Two sides compare their sets by a sum, find where they differ by
- * the sums of its parts, and tell each other only that. A list never changes; a newer one is another object.
+ * The worker list as an immutable, versioned set. Two nodes compare lists by checksum, locate differences by the
+ * checksums of its partitions (`parts`), and exchange only those.
  *
- * Sums find accidents, not forgeries: whoever may tell the list may tell any.
+ * The checksums detect accidents, not forgery: a node that may send the list is trusted.
  */
 
 import type { ListedWorker, WorkerListChanges } from "./cluster.ts";
 import { hashText } from "./rendezvous.ts";
 
-/** A worker belongs to one of so many parts, by its id. Part of the format (docs/formats/worker-lists.md), as are the seeds. */
+/**
+ * Workers are hashed into this many partitions. The count and the seeds are part of the format
+ * (docs/formats/worker-lists.md).
+ */
 const partCount = 1024;
 const partSeed = 1;
 const sumSeeds = [2, 3] as const;
@@ -18,7 +21,7 @@ type Entry = { readonly worker: ListedWorker; readonly part: number; readonly su
 
 export class ListedWorkers {
   readonly version: number;
-  /** By id. */
+  /** Sorted by id. */
   readonly #entries: readonly Entry[];
   #workers: readonly ListedWorker[] | undefined;
   #sum: string | undefined;
@@ -29,7 +32,7 @@ export class ListedWorkers {
     this.#entries = entries;
   }
 
-  /** What a worker knows that was told nothing yet. */
+  /** The list of a worker that has not received one yet. */
   static readonly none = new ListedWorkers(0, []);
 
   static of(version: number, workers: readonly ListedWorker[]): ListedWorkers {
@@ -41,19 +44,19 @@ export class ListedWorkers {
     return this.#workers;
   }
 
-  /** The same for the same workers, whatever the version. */
+  /** Checksum of the workers, independent of the version. */
   get sum(): string {
-    this.#sum ??= this.#add();
+    this.#sum ??= this.#checksum();
     return this.#sum;
   }
 
-  /** The sum of each part, 4 bytes each. */
+  /** The 4-byte checksum of each partition. */
   get partSums(): Uint8Array {
-    this.#partSums ??= this.#addParts();
+    this.#partSums ??= this.#partChecksums();
     return this.#partSums;
   }
 
-  #addParts(): Uint8Array {
+  #partChecksums(): Uint8Array {
     const sums = new Uint32Array(partCount);
     for (const { part, sums: own } of this.#entries) sums[part] = (sums[part] as number) + own[0];
     const bytes = new DataView(new ArrayBuffer(partCount * partSumBytes));
@@ -70,7 +73,7 @@ export class ListedWorkers {
     return list;
   }
 
-  /** What leads from `before` to this list. */
+  /** The changes from `before` to this list. */
   changesSince(before: ListedWorkers): WorkerListChanges {
     const known = new Map(before.#entries.map((entry) => [entry.worker.id, entry]));
     const changed: ListedWorker[] = [];
@@ -82,7 +85,7 @@ export class ListedWorkers {
     return { parts: [], gone: [...known.keys()], changed };
   }
 
-  /** The numbers of the parts in which a list with these `partSums` differs; undefined: they are no such sums. */
+  /** The partitions in which a list with these `partSums` differs. Undefined if they are malformed. */
   partsUnlike(partSums: Uint8Array): readonly number[] | undefined {
     if (partSums.length !== partCount * partSumBytes) return undefined;
     const own = this.partSums;
@@ -98,7 +101,7 @@ export class ListedWorkers {
     return unlike;
   }
 
-  /** All there is in these parts, in place of what others have there; without `parts` the whole list. */
+  /** Changes that replace these partitions, or the whole list if `parts` is absent. */
   contents(parts?: readonly number[]): WorkerListChanges {
     if (parts === undefined) return { whole: true, parts: [], gone: [], changed: [...this.workers] };
     const wanted = new Set(parts);
@@ -106,7 +109,7 @@ export class ListedWorkers {
     return { parts: [...parts], gone: [], changed };
   }
 
-  /** The list of this `version` that the changes lead to. */
+  /** Applies changes, and returns the list with the given `version`. */
   with(changes: WorkerListChanges, version: number): ListedWorkers {
     if (changes.whole === true) return ListedWorkers.of(version, changes.changed);
     const added = changes.changed.map(entryOf);
@@ -116,7 +119,7 @@ export class ListedWorkers {
     return new ListedWorkers(version, [...kept, ...added].sort(byId));
   }
 
-  #add(): string {
+  #checksum(): string {
     const sums = new Uint32Array(2);
     for (const { sums: own } of this.#entries) {
       sums[0] = (sums[0] as number) + own[0];
@@ -126,13 +129,13 @@ export class ListedWorkers {
   }
 }
 
-/** Only what a list tells counts: an address has more. */
+/** Keeps only the listed fields; a `WorkerAddress` has more. */
 function entryOf({ id, place, data, draining, cards }: ListedWorker): Entry {
   const isDraining = draining === true;
   const more = { ...(isDraining ? { draining } : {}), ...(cards === undefined ? {} : { cards }) };
   const worker = { id, place, data, ...more };
   const fields = [id, place, data, isDraining ? "draining" : "", ...(cards ?? [])];
-  // Texts that collide under one seed tend to collide under others: the second sum is of another text.
+  // Strings that collide under one seed tend to collide under others, so the second hash uses another string.
   const sums = [hashText(fields.join("\n"), sumSeeds[0]), hashText(fields.reverse().join("\n"), sumSeeds[1])] as const;
   return { worker, part: hashText(id, partSeed) % partCount, sums };
 }

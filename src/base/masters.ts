@@ -1,29 +1,29 @@
 /**
- * The masters as one of them sees them now: what it tells clients and workers when they connect and whenever it changes, so that
- * they need to be given one master only, and follow a new leader at once.
+ * One master's view of all masters. It is sent to clients and workers when they connect and on every change, so they
+ * need only one configured address and follow a new leader immediately.
  */
 
 import type { Static } from "typebox";
 import { Count, MasterIdSchema, Type } from "./schema.ts";
 
 export const MasterList = Type.Object({
-  /** Who says it. */
+  /** The sender. */
   self: MasterIdSchema,
-  /** Raft's term or the shared journal's epoch, as of the one who says it: of two leaders, the one with the higher term leads. */
+  /** The sender's Raft term or shared journal epoch. Of two leaders, the one with the higher term is current. */
   term: Count,
   leader: Type.Optional(MasterIdSchema),
   masters: Type.Array(
     Type.Object({
       id: MasterIdSchema,
-      /** `host:port` for clients and workers; absent: not heard of yet, or the address that was used to ask. */
+      /** `host:port` for clients and workers. Absent if unknown, or if it is the address that the client used. */
       rpc: Type.Optional(Type.String()),
       voter: Type.Boolean(),
     }),
   ),
-  /** Of a leader that has taken over: it answers as one. Between its election and then it asks for a moment. */
+  /** The sender leads and has finished taking over. Until then, an elected leader asks clients to retry. */
   leads: Type.Optional(Type.Boolean()),
 });
 export type MasterList = Static<typeof MasterList>;
 
-/** Which master answers: the one that leads, whichever, or one by its id. */
+/** The master that serves a read: the leader, any master, or one with the given id. */
 export type ReadFrom = "leader" | "any" | { readonly master: string };

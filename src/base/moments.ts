@@ -1,12 +1,10 @@
-/** Points in time as people write them: `7d` ago, `2026-12`, `2026-12-01`, `2026-12-01T14:00Z`. What names no zone is UTC. */
+/** Parses points in time: `7d` (ago), `2026-12`, `2026-12-01`, `2026-12-01T14:00Z`. The default zone is UTC. */
 
 import { dayMs, periodAt, periodStartMs } from "./egress/periods.ts";
 import { HeadpondError } from "./errors.ts";
 import { parseDurationMs } from "./units.ts";
 
-/**
- * A day or a month counts as a whole: as the `end` of a time it is over when the next one begins. Throws `invalid`.
- */
+/** As an `end`, a day or month is included in full. Throws `invalid`. */
 export function parseMoment(text: string, nowMs: number, edge: "start" | "end"): number {
   const trimmed = text.trim();
   if (trimmed === "now") return nowMs;

@@ -1,15 +1,15 @@
 /**
- * What a worker and the leader say to each other about reads from an under store: the worker what it wants and does, the leader what
- * it may do until when. The sum of all leases of a mount never exceeds what its options allow (`master/origin/rate-limit.ts`).
+ * Messages for origin rate limiting: a worker reports its demand and usage, and the leader grants a time-limited quota.
+ * A mount's leases never add up to more than its options allow (`master/origin/rate-limit.ts`).
  */
 
 import type { Static } from "typebox";
 import { Count, MountIdSchema, Type } from "./schema.ts";
 
-/** How much at most; what is absent has no limit. */
+/** Limits; an absent field is unlimited. */
 export const OriginRates = Type.Object({
   bytesPerSecond: Type.Optional(Type.Number({ minimum: 0 })),
-  /** Under way at once. */
+  /** Concurrent requests. */
   requests: Type.Optional(Type.Number({ minimum: 0 })),
   requestsPerSecond: Type.Optional(Type.Number({ minimum: 0 })),
 });
@@ -20,21 +20,21 @@ export type OriginRateName = (typeof originRateNames)[number];
 
 export const OriginDemand = Type.Object({
   mountId: MountIdSchema,
-  /** Of the newest lease that it goes by: it does not go by older ones any more. 0: by none. */
+  /** The lease that the worker follows, which releases all older ones. 0 if it has none. */
   sequence: Count,
-  /** Who gave that lease: a new leader counts anew. */
+  /** The leader that granted it. Each leader has its own sequence. */
   grantor: Type.String(),
-  /** What is left of that lease, and what it allows: a new leader lets workers keep what they have. */
+  /** Remaining time and limits of that lease, so that a new leader can let the worker keep it. */
   leftMs: Type.Number({ minimum: 0 }),
   held: OriginRates,
-  /** Reads that run, and reads that wait for their turn. */
+  /** Running and queued reads. */
   active: Count,
   waiting: Count,
-  /** As of late. */
+  /** Recent usage. */
   used: OriginRates,
-  /** It would have read more of late, had it been allowed to. */
+  /** The limit has recently slowed the worker down. */
   isHeldBack: Type.Boolean(),
-  /** The store has asked for less since the last demand, and for a pause of so long. */
+  /** The store has throttled since the last demand, and asked for a pause of this length. */
   throttledMs: Type.Optional(Type.Number({ minimum: 0 })),
 });
 export type OriginDemand = Static<typeof OriginDemand>;
@@ -43,14 +43,14 @@ export const OriginLease = Type.Object({
   mountId: MountIdSchema,
   sequence: Count,
   grantor: Type.String(),
-  /** Both from the moment at which the demand was sent. */
+  /** Both count from when the demand was sent. */
   leaseMs: Type.Number({ minimum: 0 }),
   renewMs: Type.Number({ minimum: 0 }),
   limits: OriginRates,
-  /** What it may go on doing when the lease has run out and no leader is to be had, and for how long. */
+  /** The fallback quota for when the lease has expired and no leader is reachable, and its duration. */
   floor: OriginRates,
   floorMs: Type.Number({ minimum: 0 }),
-  /** Nobody starts a request for so long: the store has asked somebody for a pause. */
+  /** No request may start for this long, because the store asked some worker to pause. */
   pauseMs: Type.Number({ minimum: 0 }),
 });
 export type OriginLease = Static<typeof OriginLease>;

@@ -1,7 +1,7 @@
 /**
- * Patterns of paths as people write them for models: `acme/*`, `/models/acme/chat`, `**`. `*` stands for any text in a name, `?` for one
- * character, `**` for any number of names. What does not begin with a slash is the name of a model, as at the Hub. A pattern that names a
- * directory means all that is in it. Letters count as they are written, as in paths.
+ * Glob patterns for model paths: `acme/*`, `/models/acme/chat`, `**`. `*` matches any text within a name, `?` one
+ * character, and `**` any number of names. A pattern without a leading slash is a Hub model name. A pattern that
+ * matches a directory matches everything in it. Matching is case-sensitive.
  */
 
 import { HeadpondError } from "./errors.ts";
@@ -10,9 +10,9 @@ import { joinPath, type Path, parsePath, pathNames, rootPath } from "./path.ts";
 const quotedMax = 200;
 
 export class PathPattern {
-  /** Absolute, without what says nothing. */
+  /** The normalized, absolute pattern. */
   readonly text: string;
-  /** All that matches is here or below. */
+  /** All matches are at or below this path. */
   readonly base: Path;
   readonly #names: readonly string[];
 
@@ -21,7 +21,7 @@ export class PathPattern {
     this.text = `/${names.join("/")}`;
     let base: Path = rootPath;
     for (const name of names) {
-      if (isOpen(name)) break;
+      if (hasWildcard(name)) break;
       base = joinPath(base, name);
     }
     this.base = base;
@@ -44,22 +44,22 @@ export class PathPattern {
     }
     const isWhole = trimmed.startsWith("/") || /^\*\*(?:\/|$)/.test(trimmed);
     const names = [...pathNames(parsePath(`${isWhole ? "" : hubRoot}/${trimmed}`))];
-    // At the end it says what is said without it.
+    // A trailing `**` is redundant.
     while (names.at(-1) === "**") names.pop();
     return new PathPattern(names.filter((name, i) => name !== "**" || names[i + 1] !== "**"));
   }
 
-  /** Whether it says where, at least in part. */
+  /** Whether the pattern consists only of wildcards. */
   get isEverything(): boolean {
     return this.#names.every((name) => /^[*?]*$/.test(name));
   }
 
-  /** Whether a path or a directory above it is meant. */
+  /** Whether the path or one of its ancestors matches. */
   matches(path: Path): boolean {
     return matchNames(this.#names, pathNames(path), 0, 0);
   }
 
-  /** Below zero: this one says more about where than the other. */
+  /** Negative if this pattern is more specific than the other. */
   compare(other: PathPattern): number {
     const [names, characters] = this.#weight();
     const [otherNames, otherCharacters] = other.#weight();
@@ -67,12 +67,12 @@ export class PathPattern {
   }
 
   #weight(): readonly [names: number, characters: number] {
-    const plain = this.#names.filter((name) => !isOpen(name)).length;
+    const plain = this.#names.filter((name) => !hasWildcard(name)).length;
     return [plain, this.#names.join("").replace(/[*?]/g, "").length];
   }
 }
 
-function isOpen(name: string): boolean {
+function hasWildcard(name: string): boolean {
   return /[*?]/.test(name);
 }
 
@@ -90,7 +90,7 @@ function matchNames(wanted: readonly string[], names: readonly string[], at: num
   return true;
 }
 
-/** In time that grows with both lengths only, however many `*` there are. */
+/** The running time depends only on the two lengths, not on the number of `*`. */
 function matchName(wanted: string, name: string): boolean {
   let [i, j] = [0, 0];
   let [star, mark] = [-1, 0];

@@ -9,7 +9,7 @@ import type { Brand } from "./ids.ts";
 /** `"/"` or `"/a/b"`: no empty, `.` or `..` part, no trailing slash. */
 export type Path = Brand<string, "Path">;
 
-/** As on Linux: bytes of UTF-8, not characters. */
+/** As on Linux, limits count UTF-8 bytes, not characters. */
 export const nameBytesMax = 255;
 export const pathBytesMax = 4096;
 
@@ -32,8 +32,8 @@ export function parsePath(text: string): Path {
 }
 
 /**
- * Whether `text` is a path as it stands, seen in one pass: printable ASCII, no empty name, none that begins with a dot,
- * none too long. Every request has a path, and nearly all are such.
+ * Fast path for nearly all requests: whether `text` is already normalized printable ASCII, with no name that is empty,
+ * too long or begins with a dot.
  */
 function isPlain(text: string): boolean {
   if (text.charCodeAt(0) !== slashCode || text.length > pathBytesMax) return false;
@@ -47,14 +47,14 @@ function isPlain(text: string): boolean {
       return false;
     }
   }
-  // The root ends where its first name would begin; any other path that does has a slash at its end.
+  // Only the root may end with a slash.
   return text.length === 1 || (nameStart < text.length && text.length - nameStart <= nameBytesMax);
 }
 
 const slashCode = 0x2f;
 const dotCode = 0x2e;
 
-/** One part of a path. Throws `invalid`. */
+/** Validates one path component. Throws `invalid`. */
 export function checkName(name: string): void {
   if (name === "" || name === "." || name === "..") {
     throw new HeadpondError("invalid", `${quote(name)} cannot be a name: paths are absolute and have no . or .. parts`);
@@ -71,21 +71,21 @@ export function pathNames(path: Path): readonly string[] {
   return path === "/" ? [] : path.slice(1).split("/");
 }
 
-/** Where the slash before the last name is. A loop, because names are short and `lastIndexOf` is a call into the engine. */
+/** Index of the last slash. A loop is faster for short names than `lastIndexOf`, which calls into the engine. */
 export function lastSlash(path: Path): number {
   let at = path.length - 1;
   while (at > 0 && path.charCodeAt(at) !== slashCode) at--;
   return at;
 }
 
-/** The parent, or undefined of the root. */
+/** The parent, or undefined for the root. */
 export function parentPath(path: Path): Path | undefined {
   if (path === "/") return undefined;
   const slash = lastSlash(path);
   return (slash === 0 ? "/" : path.slice(0, slash)) as Path;
 }
 
-/** The last name; `""` of the root. */
+/** The last name; `""` for the root. */
 export function baseName(path: Path): string {
   return path.slice(lastSlash(path) + 1);
 }

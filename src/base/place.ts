@@ -1,4 +1,4 @@
-/** Where a worker or client is: `cloud/region/zone/host`, from the widest part to the narrowest. */
+/** Locations (`Place`) of workers and clients: `cloud/region/zone/host`. */
 
 import { HeadpondError } from "./errors.ts";
 import type { Brand } from "./ids.ts";
@@ -17,12 +17,12 @@ export function parsePlace(text: string): Place {
   return text as Place;
 }
 
-/** The set of places between which bytes are free: by default a region. A block has one owner per egress domain. */
+/** The region, within which traffic is free by default. A block has one owner per region. */
 export function egressDomain(place: Place): string {
   return place.split("/").slice(0, 2).join("/");
 }
 
-/** How many leading parts two places share, 0 to 4: the larger, the nearer. */
+/** Number of leading components that two locations share, from 0 to 4. Larger is nearer. */
 export function nearness(a: Place, b: Place): number {
   const as = a.split("/");
   const bs = b.split("/");
@@ -31,9 +31,7 @@ export function nearness(a: Place, b: Place): number {
   return shared;
 }
 
-/**
- * `all`, a number of workers, `cloud=gcp,zone=a` (parts that must match), or `worker=w1|w2` (these by their ids). Throws `invalid`.
- */
+/** Target workers: `all`, a count, `cloud=gcp,zone=a` (components to match), or `worker=w1|w2` (ids). */
 export type PlaceSelector =
   | { readonly kind: "all" }
   | { readonly kind: "count"; readonly count: number }
@@ -71,7 +69,7 @@ export function matchesPlace(place: Place, selector: PlaceSelector): boolean {
   });
 }
 
-/** `us-central1` and `gcp/us-central1` name the same region: prices and reports write the second. */
+/** `us-central1` and `gcp/us-central1` name the same region. Prices and reports use the second form. */
 export function isPartOf(place: Place, part: PlacePart, wanted: string): boolean {
   const values = place.split("/");
   const i = placeParts.indexOf(part);

@@ -1,6 +1,6 @@
 /**
  * Rendezvous hashing (Thaler and Ravishankar 1998): every node ranks all workers for a block by the same hash, so all
- * agree on its owner without talking, and a worker that leaves moves only its own blocks.
+ * agree on its owner without communication, and removing a worker moves only its own blocks.
  */
 
 import type { BlockIndex, FileVersionId, WorkerId } from "./ids.ts";

@@ -1,6 +1,7 @@
 /**
- * Schemas are written once: type, check and OpenAPI follow. They are plain JSON Schema with TypeBox's types, checked by its compiler
- * (`typebox/schema`). Their making is here, because TypeBox's own comes with 450 modules, which each process would load at its start.
+ * Schema builders. One schema yields the type, the validator and the OpenAPI description. Schemas are plain JSON Schema
+ * with TypeBox's types, checked by its compiler (`typebox/schema`). The builders are defined here because TypeBox's own
+ * would load 450 modules at every process start.
  */
 
 import type Typebox from "typebox";
@@ -19,7 +20,7 @@ import type {
 import type { Path } from "./path.ts";
 import type { Place } from "./place.ts";
 
-type Making = Pick<
+type Builders = Pick<
   typeof Typebox,
   | "Array"
   | "Boolean"
@@ -40,7 +41,7 @@ type Making = Pick<
 
 type Json = Readonly<Record<string, unknown>>;
 
-/** As `Type` of TypeBox, as far as it is used here. */
+/** The subset of TypeBox's `Type` that Headpond uses. */
 export const Type = {
   Array: (items: Json, options?: Json) => ({ type: "array", items, ...options }),
   Boolean: (options?: Json) => ({ type: "boolean", ...options }),
@@ -71,25 +72,26 @@ export const Type = {
   Union: (anyOf: readonly Json[], options?: Json) => ({ anyOf, ...options }),
   Unknown: (options?: Json) => ({ ...options }),
   Unsafe: (schema: Json) => schema,
-} as unknown as Making;
+} as unknown as Builders;
 
 const optionalMark = "~optional";
 
-/** The schema with something that its compiler or `Object` reads, and that is not part of the JSON. */
+/** Copies a schema and adds a non-enumerable mark, which the compiler or `Object` reads but JSON omits. */
 function withMark(schema: Json, name: string, value: unknown): Json {
   const marked = Object.defineProperties({}, Object.getOwnPropertyDescriptors(schema)) as Json;
   return Object.defineProperty(marked, name, { value });
 }
 
-/** By the type of what stands there (`typeof`), the field that it is. */
+/** Maps the `typeof` of a value at a reserved position to its field. */
 export type HeldPosition = Readonly<Partial<Record<"string" | "number" | "object", string>>>;
 export const heldMark = "~held";
 
 /**
- * For an object whose fields releases have in another order on the wire: nothing is sent at this position any more, and what others send there is read as the field that it
- * is there. Fields before it stay where they are, those behind it move by one.
+ * Reserves a wire position that different releases use for different fields. Nothing is sent there any more, and a
+ * received value is assigned to a field by its type. Earlier fields keep their positions; later ones move by one.
  *
- * `isNamed`: it is sent with the names of its fields, which all releases understand. That takes more time and room, and is for what others cannot do without.
+ * `isNamed`: send the object with field names, which all releases understand. That is slower and larger, so use it only
+ * if other releases need those fields.
  */
 export function withHeldPosition<T extends TSchema>(
   schema: T,
@@ -116,7 +118,7 @@ export const MasterIdSchema = Type.Unsafe<MasterId>(Type.String({ minLength: 1, 
 export const ClusterIdSchema = Type.Unsafe<ClusterId>(Type.String({ minLength: 1, maxLength: 64 }));
 export const FileVersionIdSchema = Type.Unsafe<FileVersionId>(Type.String({ minLength: 3, maxLength: 40 }));
 export const PlaceSchema = Type.Unsafe<Place>(Type.String({ minLength: 7, maxLength: 255 }));
-/** A path as a server answers it. Paths in requests are plain strings: the server parses them. */
+/** A path in a reply. Paths in requests are plain strings that the server parses. */
 export const PathSchema = Type.Unsafe<Path>(Type.String({ minLength: 1, maxLength: 4096 }));
 export const BytesSchema = Type.Unsafe<Uint8Array>({});
 

@@ -1,7 +1,7 @@
 /**
- * A map from whole numbers that are given out in sequence and forgotten soon: requests under way, results not acknowledged. Nearly every
- * key has a slot of its own by its low bits, so nothing is hashed, and what comes and goes leaves no holes that a `Map` has to clean up all the time.
- * Any other keys work, too, if not as fast. The order in which it lists them is no promise.
+ * A map for sequential, short-lived integer keys, such as pending requests. Nearly every key gets its own slot by its
+ * low bits, which avoids hashing and the constant compaction of a `Map`. Other keys work too, more slowly. Iteration
+ * order is unspecified.
  */
 
 const firstSlots = 8;
@@ -11,7 +11,7 @@ export class SequenceMap<Value> {
   #values: (Value | undefined)[] = [];
   #mask = -1;
   #size = 0;
-  /** Those whose slot was taken. */
+  /** Entries whose slot was taken. */
   readonly #others = new Map<number, Value>();
 
   get size(): number {
@@ -28,7 +28,7 @@ export class SequenceMap<Value> {
     return this.get(key) !== undefined;
   }
 
-  /** `undefined` is no value. */
+  /** `value` must not be undefined. */
   set(key: number, value: Value): void {
     if (this.#size > this.#mask >> 1) this.#grow();
     if (!this.has(key)) this.#size++;

@@ -1,4 +1,4 @@
-/** Sizes and durations as people write them (`4MiB`, `300ms`) and as they read them. */
+/** Parses and formats sizes and durations (`4MiB`, `300ms`). */
 
 import { HeadpondError } from "./errors.ts";
 
@@ -19,7 +19,7 @@ const sizeUnits: Readonly<Record<string, number>> = {
   GiB,
   TiB,
   PiB: 1024 * TiB,
-  // As Kubernetes writes them.
+  // Kubernetes notation.
   Ki: KiB,
   Mi: MiB,
   Gi: GiB,
@@ -36,7 +36,7 @@ const durationUnits: Readonly<Record<string, number>> = {
   d: 86400e3,
 };
 
-/** Bare numbers from here on can only be meant as bytes, where a size of a disk, of memory or of a rate is asked for. */
+/** In a size setting, a number without a unit is accepted as bytes from this value on. */
 const bareSizeBytesMin = MiB;
 
 /** `"3TiB"`, `"3tib"`, `"3Ti"` → bytes; a bare number is bytes. Throws `invalid`. */
@@ -53,7 +53,7 @@ export function parseSizeBytes(text: string | number): number {
   return parseQuantity(text, sizeUnits, "size", "e.g. 512MiB or 3TiB");
 }
 
-/** As `parseSizeBytes`, for settings: a small number without a unit is refused, because its unit would be a guess. */
+/** Like `parseSizeBytes`, but refuses a small number without a unit, which is ambiguous. */
 export function parseSizeSetting(text: string | number): number {
   const bytes = parseSizeBytes(text);
   if (bytes === 0 || bytes >= bareSizeBytesMin || !/^[0-9.]+$/.test(String(text).trim())) return bytes;
@@ -85,7 +85,7 @@ function parseQuantity(
   return value;
 }
 
-/** The unit that `3tib` or `300MS` means. In mixed letters the case may be meant: `Mb` are bits. */
+/** Resolves the unit of `3tib` or `300MS`. Mixed case is taken literally, because `Mb` means bits. */
 function uniformUnit(unit: string, units: Readonly<Record<string, number>>): string {
   if (unit.length < 2 || (unit !== unit.toLowerCase() && unit !== unit.toUpperCase())) return unit;
   return Object.keys(units).find((name) => name.toLowerCase() === unit.toLowerCase()) ?? unit;
@@ -103,12 +103,12 @@ export function formatBytes(bytes: number): string {
   return `${unit === 0 || value >= 100 ? Math.round(value) : Math.round(value * 10) / 10} ${names[unit]}`;
 }
 
-/** `83_000` → `"1m 23s"`, `420` → `"420 ms"`. */
 /** `1 file`, `2 files`. */
 export function formatCount(count: number, one: string, many = `${one}s`): string {
   return `${count} ${count === 1 ? one : many}`;
 }
 
+/** `83_000` → `"1m 23s"`, `420` → `"420 ms"`. */
 export function formatDuration(durationMs: number): string {
   if (durationMs < 1000) return `${Math.round(durationMs)} ms`;
   if (durationMs < 60e3) return `${(durationMs / 1000).toFixed(1)} s`;

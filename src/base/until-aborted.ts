@@ -1,10 +1,10 @@
-/** Waiting for something that goes on without us. */
+/** Makes waiting for a promise abortable, without cancelling the work behind it. */
 
-/** Rejects with the reason of the signal that fires first. Several signals cost less here than by `AbortSignal.any`. */
+/** Rejects with the reason of the first signal that fires. Cheaper than `AbortSignal.any`. */
 export async function untilAborted<T>(promise: Promise<T>, ...given: readonly (AbortSignal | undefined)[]): Promise<T> {
   const signals = given.filter((signal) => signal !== undefined);
   if (signals.length === 0) return promise;
-  // What becomes of it is nobody's business then.
+  // The promise is abandoned, so its rejection must not be unhandled.
   if (signals.some(({ aborted }) => aborted)) promise.catch(() => {});
   for (const signal of signals) signal.throwIfAborted();
   const { promise: aborted, reject } = Promise.withResolvers<never>();

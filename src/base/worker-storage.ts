@@ -1,11 +1,11 @@
 /**
- * Mounts without an under store, `workers://`: their files are kept on the disks of workers, as many copies of each as the mount says, and the
- * namespace alone knows what there is. Everybody asks here whether a mount is such a one.
+ * Identifies `workers://` mounts, which have no under store. Their files are stored on workers' disks with the mount's
+ * number of replicas, and only the namespace records which files exist.
  */
 
 export const workersUri = "workers://";
 export const copiesDefault = 2;
-/** Each copy is sent by a worker and waited for by the writer. */
+/** Each replica is sent by a worker while the writer waits. */
 export const copiesMax = 16;
 
 type Mount = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
@@ -14,9 +14,9 @@ export function isWorkerStorage(mount: Pick<Mount, "uri"> | undefined): boolean 
   return mount?.uri.startsWith(workersUri) === true;
 }
 
-/** How many workers must have a file before its writer is answered; 0: the mount has a store. */
+/** Replicas required before a write is acknowledged; 0 if the mount has an under store. */
 export function copiesOf(mount: Mount | undefined): number {
   if (mount === undefined || !isWorkerStorage(mount)) return 0;
-  // It was checked when it was mounted.
+  // Validated at mount time.
   return Number(mount.options["copies"] ?? copiesDefault);
 }

@@ -1,19 +1,19 @@
 /**
- * Who asks, and what they may. Every door finds out who its caller is in its own way (a token, a signature, a certificate), and all of them ask the same
- * question here: has this caller this right on this path? Grants only add: there is nothing that takes a right away further down, so that whoever reads one
- * grant knows that it holds. Pure.
+ * Callers, grants and permission checks. Each gateway authenticates in its own way (token, signature, certificate), and
+ * all check here whether the caller has a right on a path. Grants are additive: nothing revokes a right further down
+ * the tree, so each grant can be understood by itself. Pure.
  */
 
 import { isWithin, type Path, rootPath } from "../path.ts";
 
 /**
- * Each contains those before it: to see and read; to have workers fetch, keep and free bytes, which costs money; to change files; to change mounts, grants
- * and the cluster itself.
+ * Each right includes the earlier ones. `read`: list and read. `load`: have workers fetch, pin and free data, which
+ * costs money. `write`: change files. `admin`: change mounts, grants and the cluster.
  */
 export const rights = ["read", "load", "write", "admin"] as const;
 export type Right = (typeof rights)[number];
 
-/** `everyone` also stands for callers that say nothing about themselves. */
+/** `everyone` includes anonymous callers. */
 export type Grant = {
   /** `alice`, `group:research`, or `everyone`. */
   readonly to: string;
@@ -21,62 +21,62 @@ export type Grant = {
   readonly path: Path;
 };
 
-/** A right on what is at or below a path. */
+/** A right on a path and everything below it. */
 export type Limit = Pick<Grant, "right" | "path">;
 
 export type Caller = {
-  /** For logs, the audit and messages; never a secret. */
+  /** Shown in logs, audit records and errors; never a secret. */
   readonly name: string;
   readonly groups: readonly string[];
-  /** A master or worker of this cluster, by its certificate: it asks for others, or for the cluster's own work. */
+  /** A master or worker of this cluster, acting for its users or for itself. */
   readonly isPart: boolean;
-  /** At most this, however much its name may: a token can be good for less than its owner. Absent: no limit. */
+  /** The token's scope, which can be narrower than its owner's grants. Absent: unrestricted. */
   readonly within?: readonly Limit[];
 };
 
 export const anonymousCaller: Caller = { name: "anonymous", groups: [], isPart: false };
 
-/** What a caller shows at a door that is no master, which asks a master whose it is. Empty: whoever asks the master means himself. */
+/** A credential that a gateway forwards to a master. Empty: identify the sender itself. */
 export type Credential = {
-  /** Somebody came to the door and showed nothing: he is `anonymousCaller`, and never the part of the cluster that asks for him. */
+  /** The gateway's client presented nothing. It is `anonymousCaller`, never the node that forwards for it. */
   readonly isNobody?: boolean;
-  /** Of this cluster (`hp_…`), or a JWT of an issuer that the masters trust. */
+  /** A token of this cluster (`hp_…`), or a JWT of a trusted issuer. */
   readonly token?: string;
   readonly accessKeyId?: string;
 };
 
-/** Who else makes tokens (JWT) that are taken here. */
+/** A trusted external issuer of tokens (JWT). */
 export type TokenIssuer = {
-  /** As it stands in its tokens: `https://login.example`. */
+  /** The `iss` claim of its tokens, e.g. `https://login.example`. */
   readonly issuer: string;
-  /** What this cluster is called in them. */
+  /** The audience that identifies this cluster. */
   readonly audience: string;
-  /** Where its keys are; absent: as it says itself. */
+  /** URL of its keys. Default: from the issuer's discovery document. */
   readonly keys?: string;
-  /** Claim that has the caller's name. */
+  /** The claim that holds the caller's name. */
   readonly name: string;
-  /** Claim that has his groups, if there is one. */
+  /** The claim that holds the caller's groups, if present. */
   readonly groups: string;
-  /** Put before names and groups: so nobody gets the name of somebody else by choosing it there. */
+  /** Prepended to names and groups, so that a name chosen at the issuer cannot impersonate another user. */
   readonly prefix: string;
 };
 
-/** What a master answers; `unauthenticated`: the credential is nobody's, has expired, or was revoked. */
+/** A master's reply to a credential. An unknown, expired or revoked one gets `unauthenticated` instead. */
 export type Identification = {
-  /** False: access is off, and everybody may everything. */
+  /** False: access control is off, and everything is allowed. */
   readonly isOn: boolean;
   readonly caller: Caller;
-  /** Those that are for this caller, the ones for everyone included. */
+  /** The caller's grants, including those for `everyone`. */
   readonly grants: readonly Grant[];
-  /** Of what all may do: grows with each change of it. */
+  /** Version of the access policy; increases with each change. */
   readonly version: number;
   /** When the credential expires, if it does. */
   readonly expiresMs?: number;
-  /** Of an access key, for its signatures. Told to parts of the cluster only. */
+  /** An access key's secret, for verifying signatures. Sent only to cluster nodes. */
   readonly secretAccessKey?: string;
 };
 
-/** How a token begins that a master takes because its hash was put into its own directory. */
+/** Prefix of a token that a master accepts because its hash is in the master's directory. */
 export const recoveryPrefix = "hp_recovery_";
 
 export function contains(right: Right, wanted: Right): boolean {
@@ -98,28 +98,28 @@ export function reachOf(caller: Caller, right: Right, grants: readonly Grant[]):
     .flatMap(({ path }) => limits.map((limit) => deeper(path, limit)).filter((both) => both !== undefined));
 }
 
-/** Whether a listing names the path: the caller may read it, or something below it. */
+/** Whether listings show the path: the caller may read it or something below it. */
 export function maySee(caller: Caller, path: Path, grants: readonly Grant[]): boolean {
   if (caller.isPart || mayDo(caller, "read", path, grants)) return true;
   return grants.some((grant) => {
     if (!isFor(grant, caller)) return false;
-    // What both the grant and the token's own limits reach is below the deeper one of the two.
+    // The intersection of a grant and a token scope is the deeper of the two paths.
     const reached = caller.within?.map((limit) => deeper(grant.path, limit.path)) ?? [grant.path];
     return reached.some((below) => below !== undefined && isWithin(below, path));
   });
 }
 
 export function isFor({ to }: Pick<Grant, "to">, { name, groups }: Pick<Caller, "name" | "groups">): boolean {
-  // A caller's name comes from outside, too: it must not pass for a group.
+  // Caller names are untrusted and must not match a group.
   return to.startsWith("group:") ? groups.includes(to.slice("group:".length)) : to === "everyone" || to === name;
 }
 
-/** Names stand in lists and logs, and a person's is no group's: no spaces, no control characters. */
+/** Names appear in lists and logs, so they have no spaces or control characters, and cannot look like a group. */
 export function isCallerName(name: string): boolean {
   return isWord(name) && name !== "everyone" && name !== anonymousCaller.name && !name.startsWith("group:");
 }
 
-/** Whether something can be given to `to`. */
+/** Whether `to` can receive a grant. */
 export function isGrantee(to: string): boolean {
   return to === "everyone" || isCallerName(to) || (to.startsWith("group:") && isWord(to.slice("group:".length)));
 }

@@ -1,27 +1,27 @@
-/** What is recorded of decisions that matter: who asked for what, from where, by which door, and what came of it. io/audit-log.ts keeps it. */
+/** Audit records: caller, origin address, endpoint, action and outcome. io/audit-log.ts stores them. */
 
 import type { ErrorCode } from "../errors.ts";
 
 export type AuditEntry = {
-  /** A name, as `Caller.name`; never a secret. */
+  /** `Caller.name`; never a secret. */
   readonly caller: string;
-  /** `host:port` of the other end. */
+  /** `host:port` of the client. */
   readonly from: string;
-  /** `master`, `s3`, `hf`, `files`. */
+  /** The endpoint: `master`, `s3`, `hf` or `files`. */
   readonly door: string;
-  /** A method of a master, or of HTTP. */
+  /** An RPC or HTTP method. */
   readonly action: string;
-  /** A path, mostly. */
+  /** Usually a path. */
   readonly target: string;
   readonly outcome: "ok" | ErrorCode;
-  /** Nothing was changed: of the same read by the same caller only the first in a while is recorded. */
+  /** Marks a read. Repeats of a read by the same caller are recorded only once in a while. */
   readonly isRead?: boolean;
 };
 
 export type RecordedEntry = Omit<AuditEntry, "isRead"> & {
   /** ISO 8601, UTC. */
   readonly time: string;
-  /** False: he has no right to it, or has not said who he is. */
+  /** False if the request was denied or unauthenticated. */
   readonly allowed: boolean;
 };
 
@@ -31,10 +31,10 @@ export interface Audit {
 
 export const noAudit: Audit = { record: () => {} };
 
-/** What of the recorded is looked for; all of it if absent. */
+/** Filter for audit records. Absent fields match everything. */
 export type AuditQuery = {
   readonly caller?: string;
-  /** Targets that contain it. */
+  /** A substring of the target. */
   readonly target?: string;
   readonly action?: string;
   readonly refused?: boolean;

@@ -1,13 +1,14 @@
 /**
- * How often each caller may ask: a bucket of tokens for each, filled at the allowed rate, which holds what he may ask at once. Who asks more is told when to come again,
- * and takes nothing from the others. Parts of the cluster are not counted. Pure but for the clock that it is given.
+ * Request rate limits per caller, by token buckets. A caller over its limit is told when to retry and does not affect
+ * others. Cluster nodes are exempt. Pure except for the injected clock.
  */
 
+import { BoundedMap } from "../bounded-map.ts";
 import { HeadpondError } from "../errors.ts";
 
-/** Those who have not asked for the longest time are forgotten first: their buckets are full anyway. */
+/** The least recently active callers are evicted first; their buckets are full anyway. */
 const callersMax = 10_000;
-/** A program that starts asks for much at once. */
+/** Allows the burst of a starting program. */
 const burstMs = 5000;
 
 type Bucket = { left: number; atMs: number };
@@ -15,9 +16,9 @@ type Bucket = { left: number; atMs: number };
 export class CallerRates {
   readonly #perSecond: number;
   readonly #nowMs: () => number;
-  readonly #buckets = new Map<string, Bucket>();
+  readonly #buckets = new BoundedMap<string, Bucket>({ entriesMax: callersMax });
 
-  /** `perSecond`: 0 for no limit. `nowMs`: a clock that only runs forward. */
+  /** `perSecond` 0 means no limit. `nowMs` must be monotonic. */
   constructor(perSecond: number, nowMs: () => number) {
     this.#perSecond = perSecond;
     this.#nowMs = nowMs;
@@ -36,10 +37,7 @@ export class CallerRates {
     const bucket = this.#buckets.get(name) ?? { left: max, atMs: nowMs };
     bucket.left = Math.min(max, bucket.left + ((nowMs - bucket.atMs) / 1000) * perSecond);
     bucket.atMs = nowMs;
-    this.#buckets.delete(name);
     this.#buckets.set(name, bucket);
-    const [oldest] = this.#buckets.keys();
-    if (this.#buckets.size > callersMax && oldest !== undefined) this.#buckets.delete(oldest);
     if (bucket.left >= 1) {
       bucket.left--;
       return;

@@ -1,19 +1,18 @@
-/** Whether strangers reach a cluster that takes everybody for a friend: for those who start it and look after it, who should hear so before somebody else finds out. */
+/** Warns operators when a cluster is reachable from the network without TLS or access control. */
 
 export type Exposure = {
-  /** Something listens elsewhere than on loopback. */
+  /** Some listener is not on loopback. */
   readonly isReachable: boolean;
-  /** Who has no certificate is refused. */
+  /** Clients without a certificate are refused. */
   readonly isTlsRequired: boolean;
-  /** Callers are known, and have rights. */
   readonly isAccessOn: boolean;
 };
 
-/** What to say about it, with the cure; undefined: nothing. */
+/** The warning and its remedy, if any. */
 export function exposureWarning({ isReachable, isTlsRequired, isAccessOn }: Exposure): string | undefined {
   if (!isReachable || isTlsRequired) return undefined;
   if (isAccessOn) {
-    return "TOKENS AND BYTES TRAVEL IN PLAIN TEXT: whoever listens on the network can take both. Turn TLS on (docs/security.md)";
+    return "TOKENS AND BYTES TRAVEL IN PLAIN TEXT: an eavesdropper on the network can read both. Turn TLS on (docs/security.md)";
   }
   return (
     "THIS CLUSTER IS OPEN: everybody who reaches its ports may read, change and delete everything. " +

@@ -1,8 +1,8 @@
-/** How a text begins that is sealed by a key of the masters (io/crypto/seal.ts): for those who only have to tell it from a plain one. */
+/** Recognizes values encrypted with a master key (io/crypto/seal.ts), for code that does not decrypt them. */
 
 export const sealedPrefix = "sealed:1:";
 
-/** The id of the key that sealed a text. */
+/** The id of the key that encrypted a value. */
 export function keyOfSealed(text: string): string | undefined {
   return text.slice(sealedPrefix.length).split(":")[0];
 }
