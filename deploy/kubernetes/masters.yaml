@@ -1,17 +1,17 @@
-# Three masters that replicate the journal by Raft. docs/kubernetes.md says what to change, and what to do when a disk is lost.
+# Three masters with a Raft journal. See docs/operations/kubernetes.md for the values to edit and for replacing a lost disk.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: headpond-masters
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
 data:
-  # Of this cluster alone: put what `uuidgen` prints here before the first apply, and never change it.
+  # Set this to the output of `uuidgen` before the first apply. Never change it or reuse it for another cluster.
   HEADPOND_CLUSTER_ID: ""
   HEADPOND_CLUSTER_NAME: headpond
   HEADPOND_JOURNAL_TYPE: raft
   HEADPOND_JOURNAL_RAFT_MEMBERS: headpond-master-0=headpond-master-0.headpond-masters:7072,headpond-master-1=headpond-master-1.headpond-masters:7072,headpond-master-2=headpond-master-2.headpond-masters:7072
   MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
-  # New ids of masters whose disk was lost, separated by spaces: headpond-master-1=headpond-master-1b
+  # New IDs for masters that lost their disk, separated by spaces: headpond-master-1=headpond-master-1b
   NEW_IDS: ""
 ---
 apiVersion: v1
@@ -38,7 +38,7 @@ metadata:
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
 spec:
   clusterIP: None
-  # Masters find each other before any of them is ready.
+  # Masters must resolve each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
   ports:
@@ -63,7 +63,7 @@ metadata:
 spec:
   serviceName: headpond-masters
   replicas: 3
-  # The cluster begins when all founders have met.
+  # Bootstrap needs all three initial members at once.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
@@ -102,7 +102,7 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 2
-          # A master that opens a large state answers late.
+          # Opening a large state can delay the first response.
           startupProbe:
             httpGet: { path: /healthz, port: http }
             periodSeconds: 5

@@ -1,4 +1,4 @@
-# An inference server that reads a model which the worker on its machine holds as ordinary files. It starts when the model is whole there:
+# An inference server that reads its model from the node's disk. It waits until the model is READY there. Load it with:
 # kubectl exec daemonset/headpond-worker -- headpond load hf://Qwen/Qwen3-32B --to all
 apiVersion: v1
 kind: Pod

@@ -1,5 +1,5 @@
-# An inference server that starts with what others have compiled for its model; the first one compiles, and saves it for the others. Needs a mount
-# at /artifacts (docs/artifacts.md). Engine, GPU and layout are those of the set: change them with the engine.
+# An inference server with shared compile caches. The first pod compiles and saves them; later pods restore them.
+# Needs a mount at /artifacts (docs/guides/compile-caches.md). Keep SET in step with the engine version, GPU and layout.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -8,7 +8,7 @@ spec:
   initContainers:
     - name: restore
       image: headpond
-      # The engine starts without it, too.
+      # A failed restore must not stop the engine from starting.
       command: ["sh", "-c"]
       args: ["headpond artifacts restore hf://Qwen/Qwen3-32B /cache/engine $SET || true"]
       env: &env
@@ -37,7 +37,7 @@ spec:
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }
         - { name: HF_ENDPOINT, value: "http://$(HOST_IP):7083" }
         - { name: HF_HUB_DISABLE_XET, value: "1" }
-        # As `headpond artifacts env /cache/engine` prints them.
+        # From the output of `headpond artifacts env /cache/engine`.
         - { name: VLLM_CACHE_ROOT, value: /cache/engine/vllm }
         - { name: TORCHINDUCTOR_CACHE_DIR, value: /cache/engine/inductor }
         - { name: TRITON_CACHE_DIR, value: /cache/engine/triton }

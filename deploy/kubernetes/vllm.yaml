@@ -1,4 +1,4 @@
-# An inference server that takes its model from the worker on its own machine, by the model's name at the Hub.
+# An inference server that downloads its model by Hub name from the worker on its node.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -12,7 +12,7 @@ spec:
         - name: HOST_IP
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }
         - { name: HF_ENDPOINT, value: "http://$(HOST_IP):7083" }
-        # A client that has seen the Hub itself remembers ways past the mirror.
+        # A client that has listed the real Hub remembers Xet hashes, which the mirror does not serve.
         - { name: HF_HUB_DISABLE_XET, value: "1" }
       ports:
         - { name: http, containerPort: 8000 }

@@ -1,4 +1,4 @@
-# A worker on each machine with GPUs: it keeps models on the machine's NVMe, and serves the pods there.
+# A worker on each GPU node. It caches models on the node's NVMe disk and serves the node's pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,10 +6,10 @@ metadata:
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: worker }
 data:
   HEADPOND_WORKER_MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
-  # Where this cluster is: cloud/region/zone; the machine's name follows.
+  # The cluster's location as cloud/region/zone. The node name is appended.
   PLACE: cloud/region/zone
   HEADPOND_WORKER_DIRS: /nvme/headpond
-  # READY models are ordinary files, below /nvme/headpond/files.
+  # Expose READY models as directories below /nvme/headpond/files.
   HEADPOND_WORKER_FILES: ready
   HEADPOND_MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
   HEADPOND_GATEWAYS_HF: 0.0.0.0:7083
@@ -32,7 +32,7 @@ spec:
       nodeSelector: { nvidia.com/gpu.present: "true" }
       tolerations:
         - { key: nvidia.com/gpu, operator: Exists, effect: NoSchedule }
-      # Other machines and the pods here reach it at the machine's own address and speed.
+      # Peers and local pods connect to the node's address, without the overlay network.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       containers:

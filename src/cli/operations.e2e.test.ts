@@ -1,7 +1,7 @@
 /**
- * The commands of docs/operations.md, in their order. A line `h1$ command` runs on the "machine" h1: a directory of its own with the `headpond.yaml`
- * that the page shows for it, and ports of its own on loopback; `systemctl` starts and stops its master, and so does a command line that
- * runs one. Every other command must end with 0.
+ * Runs the commands of the high availability and backup pages in order, against one cluster. A line `h1$ command` runs
+ * on the emulated machine h1, which has its own directory, loopback ports, and the `headpond.yaml` that the page shows.
+ * `systemctl` and `headpond master` start and stop its master. Every other command must exit with 0.
  */
 
 import assert from "node:assert/strict";
@@ -13,7 +13,9 @@ import { test } from "node:test";
 import type { MasterStatus } from "../base/cluster.ts";
 import { freePortBlock, headpondBin, type StartedRole, startRole } from "./roles/role-process.ts";
 
-const page = new URL("../../docs/operations.md", import.meta.url);
+const pages = ["high-availability.md", "backup-restore.md"].map(
+  (name) => new URL(`../../docs/operations/${name}`, import.meta.url),
+);
 const portsPerMachine = 5;
 const hostPattern = /\b([hn][1-9])\b/;
 
@@ -21,7 +23,7 @@ type Step =
   | { readonly kind: "config"; readonly hosts: readonly string[]; readonly text: string }
   | { readonly kind: "command"; readonly host: string; readonly command: string };
 
-/** Blocks of configuration that say for whom they are, and command lines that say where they run. */
+/** The configuration blocks and command lines that name their machine. */
 function stepsOf(markdown: string): Step[] {
   const steps: Step[] = [];
   for (const [, language, block = ""] of markdown.matchAll(/```(yaml|console)\n([\s\S]*?)```/g)) {
@@ -130,8 +132,8 @@ class Machine {
   }
 }
 
-test("the commands of docs/operations.md do what it says", { timeout: 280_000 }, async () => {
-  const steps = stepsOf(await readFile(page, "utf8"));
+test("the commands of the high availability and backup pages work", { timeout: 280_000 }, async () => {
+  const steps = (await Promise.all(pages.map((page) => readFile(page, "utf8")))).flatMap(stepsOf);
   assert.ok(steps.filter(({ kind }) => kind === "command").length > 30, "there are commands");
   const directory = await mkdtemp(join(tmpdir(), "headpond-operations-"));
   const portBase = await freePortBlock(99);

@@ -1,6 +1,7 @@
 /**
- * The README's own examples: each `$` line of its console blocks runs, in order, in one shell, and must end with 0. In the place of vLLM, which needs a GPU,
- * is a script that gets the model as vLLM does: by the Hub's client, from the directory, or by the Run:ai streamer.
+ * Runs the examples of the README and the quickstart page. Each `$` line of a page's console blocks runs in order, in one
+ * shell, and must exit with 0. vLLM needs a GPU, so a script stands in for it and reads the model as vLLM does: with the
+ * Hub client, from a directory, or with the Run:ai streamer.
  */
 
 import assert from "node:assert/strict";
@@ -8,7 +9,7 @@ import { spawn } from "node:child_process";
 import { access, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { pythonClient } from "../testing/processes/hf-clients.ts";
 import { findS3Clients } from "../testing/processes/s3-clients.ts";
@@ -40,16 +41,27 @@ cmp served models/acme/tiny/model.safetensors
 echo "served $2"
 `;
 
-test("the README's commands do what it says", { timeout: 180_000 }, async (t) => {
-  const readme = await readFile(join(root, "README.md"), "utf8");
-  const commands = [...readme.matchAll(/```console\n([\s\S]*?)```/g)]
+test("the README's commands work", { timeout: 180_000 }, async (t) => {
+  await runExamples("README.md", t);
+});
+
+test("the quickstart page's commands work, and serve the model in each way", { timeout: 180_000 }, async (t) => {
+  const output = await runExamples("docs/quickstart.md", t);
+  const ways = 1 + Number(hub !== undefined) + Number("bin" in streamer);
+  assert.equal(output.match(/^served /gm)?.length, ways, output);
+});
+
+/** Runs a page's commands, which must load a model and copy it out. Returns their output. */
+async function runExamples(page: string, t: TestContext): Promise<string> {
+  const markdown = await readFile(join(root, page), "utf8");
+  const commands = [...markdown.matchAll(/```console\n([\s\S]*?)```/g)]
     .flatMap((block) => (block[1] ?? "").split("\n"))
     .filter((line) => line.startsWith("$ "))
     .map((line) => line.slice(2));
   assert.ok(commands.length > 10, "there are examples");
 
   const directory = await mkdtemp(join(tmpdir(), "headpond-readme-"));
-  // The README's ports (70xx) may be taken here: everything moves to a base that is free.
+  // The documented ports (70xx) may be in use, so move them to a free range.
   const portBase = await freePortBlock(40);
   const here = (command: string): string =>
     command
@@ -103,13 +115,12 @@ test("the README's commands do what it says", { timeout: 180_000 }, async (t) =>
     assert.equal(code, 0, `${output}\n${log}`);
     assert.match(output, /origin \/ unique bytes\s+1\.00/);
     assert.match(output, /READY/);
-    const ways = 1 + Number(hub !== undefined) + Number("bin" in streamer);
-    assert.equal(output.match(/^served /gm)?.length, ways, output);
     await access(join(directory, "copy.safetensors"));
+    return output;
   } finally {
     await rm(directory, { recursive: true, force: true });
   }
-});
+}
 
-/** The process that the README puts into the background says when it is ready. */
+/** Waits for the ready line of the process that the page starts in the background. */
 const waitUntilReady = `for i in $(seq 300); do grep -q '^ready' up.log && break; sleep 0.1; done; grep -q '^ready' up.log`;

@@ -1,6 +1,6 @@
 /**
- * The tables of docs/economics.md: public prices, and what a large model costs in fifteen regions by the planner that plans loads. A test
- * compares them with the page, so that neither goes stale.
+ * Generates the tables of docs/guides/egress-costs.md: list prices, and the load planner's price for a large model in
+ * fifteen regions. A test compares them with the page.
  *
  *   node scripts/run.mjs src/testing/economics.ts     writes them into the page
  */
@@ -18,11 +18,11 @@ import { MiB } from "../base/units.ts";
 import { LoadPlanner } from "../master/jobs/load-planner.ts";
 import { BlockMap } from "../master/workers/block-map.ts";
 
-const page = new URL("../../docs/economics.md", import.meta.url);
+const page = new URL("../../docs/guides/egress-costs.md", import.meta.url);
 const machinesPerRegion = 16;
 const store = "aws/us-east-1" as PriceLocation;
 const gigabytes = [70, 140, 400, 1000];
-/** GPU memory of a machine does not matter here: each has room for the model. */
+/** Large enough for every model in the table. */
 const capacityBytes = 2e12;
 
 const threeClouds = [
@@ -58,7 +58,7 @@ function planOf(regions: readonly string[], sizeBytes: number): LoadPlan {
   return planner.finish();
 }
 
-/** Each region reads the store once, and its machines share: what a cache in each region costs. */
+/** The cost with an independent cache in each region, which reads the store once. */
 function eachRegionOnce(regions: readonly string[], sizeBytes: number): number {
   const prices = new Prices(defaultTable);
   return regions.reduce((sum, to) => sum + (sizeBytes / 1e9) * prices.dollarsPerGb(store, to as PriceLocation), 0);
@@ -75,7 +75,7 @@ function caseTable(): string {
     }),
   );
   return [
-    "| 15 regions | model | each machine reads the bucket | each region reads it once | Headpond's plan |",
+    "| 15 regions | Model | Every node reads the bucket | Every region reads it once | Headpond |",
     "|---|---|---|---|---|",
     ...rows,
   ].join("\n");
@@ -92,7 +92,7 @@ function linkTable(): string {
     clouds.set(key, { bytes: sum.bytes + bytes, dollars: sum.dollars + dollars });
   }
   return [
-    "| links | GB | dollars |",
+    "| Links | GB | Cost |",
     "|---|---|---|",
     ...[...clouds]
       .sort(([a], [b]) => (a < b ? -1 : 1))
@@ -113,10 +113,10 @@ function priceTable(): string {
       .map((part) => part.replace(/https:\S+/, (url) => `[${url.split("/").at(-1)}](${url})`));
     return `| ${cloud} | ${range} | ${note} | [page](${address})${copies.length === 0 ? "" : `, read in ${copies.join("; ")}`} | ${readOn} |`;
   });
-  return ["| cloud | a GB | what counts | source | read on |", "|---|---|---|---|---|", ...rows].join("\n");
+  return ["| Cloud | Price per GB | Applies to | Source | Read on |", "|---|---|---|---|---|", ...rows].join("\n");
 }
 
-/** The page with its tables as they are now: each stands between two comments. */
+/** The page with each table regenerated between its two marker comments. */
 export function withTables(text: string): string {
   const tables = { prices: priceTable(), case: caseTable(), links: linkTable() };
   return Object.entries(tables).reduce(
