@@ -123,7 +123,7 @@ test("an alias stays on the commit of a model that is overwritten in place", asy
   cluster.put(`${one}/model.safetensors`, "fourth weights");
   await client.revision(one);
   const lost = client.aliases.set(`${one}@prod`, one, { commit: third });
-  await assert.rejects(lost, /cannot be had: it was overwritten .* do not have all of its bytes/);
+  await assert.rejects(lost, /is unavailable: it was overwritten .* do not have all of its bytes/);
 });
 
 test("the Hub mirror shows aliases as branches, and knows a version by its commit and its directory, too", async () => {
@@ -147,7 +147,7 @@ test("nothing is changed through an alias, and none is made that leads nowhere o
     [() => client.rename(`${chat}/v1`, `${alias}/v1`), "invalid", /is an alias/],
     [() => client.aliases.set(alias, `${chat}/v3`), "not-found", /v3/],
     [() => client.aliases.set(`${chat}@main`, `${chat}/v1`), "invalid", /main/],
-    [() => client.aliases.set(chat, `${chat}/v1`), "invalid", /is no alias/],
+    [() => client.aliases.set(chat, `${chat}/v1`), "invalid", /is not an alias/],
     [() => client.aliases.set(alias, `${chat}/v1/config.json`), "not-a-directory", /file/],
     [() => client.aliases.set(alias, `${chat}/v2`, { ifVersion: 0 }), "version-mismatch", /switched last by/],
     [() => client.aliases.remove(`${chat}@none`), "not-found", /there is no alias/],

@@ -1,4 +1,4 @@
-/** Budgets of what may move between places: which movements count, in which unit, and until when. */
+/** Egress budgets: their schemas, their periods, and the traffic that counts against them. */
 
 import type { Static } from "typebox";
 import { isWithin, type Path } from "../path.ts";
@@ -11,19 +11,19 @@ import { matchesLocation, type PriceLocation } from "./prices.ts";
 
 export const EgressBudget = Type.Object({
   name: Type.String({ pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" }),
-  /** What lies at or below it counts. */
+  /** Traffic for files at or below this path counts. */
   path: PathSchema,
-  /** Patterns over places, as those of prices: `aws/*`, `*`. */
+  /** Location patterns, as for prices: `aws/*`, `*`. */
   from: Type.String({ maxLength: 200 }),
   to: Type.String({ maxLength: 200 }),
-  /** It begins anew with each, in UTC. */
+  /** The budget resets each period, in UTC. */
   per: oneOf("day", "month"),
   unit: oneOf("dollars", "bytes"),
   /** Bytes or micro-dollars. */
   limit: Count,
-  /** Loads wait when it is spent; else it only tells. */
+  /** Loads wait when a hard budget is spent. A soft budget only notifies. */
   hard: Type.Boolean(),
-  /** What readers do when a hard one is spent: they go on and count all the same, or are refused. */
+  /** When a hard budget is spent, reads either continue (and still count) or are refused. */
   readers: oneOf("continue", "refuse"),
 });
 export type EgressBudget = Static<typeof EgressBudget>;
@@ -32,41 +32,41 @@ export const BudgetStatus = Type.Object({
   ...EgressBudget.properties,
   /** In the unit of the limit. */
   spent: Count,
-  /** What workers may spend and have not told of yet. */
+  /** Reserved for workers and not yet reported as spent. */
   aside: Count,
   state: oneOf("ok", "near", "over"),
-  /** When it began, and when it begins anew. */
+  /** Start and end of the current period. */
   sinceMs: TimeMs,
   untilMs: TimeMs,
 });
 export type BudgetStatus = Static<typeof BudgetStatus>;
 
-/** What a worker would like to have set aside for itself in all, of one budget. */
+/** The total reservation that a worker requests from one budget. */
 export const BudgetDemand = Type.Object({
   budget: Type.String({ maxLength: 63 }),
-  /** Less is of no use; 0: nothing is wanted now. */
+  /** The smallest useful amount; 0 if nothing is needed now. */
   least: Count,
   wanted: Count,
 });
 export type BudgetDemand = Static<typeof BudgetDemand>;
 
-/** What the worker may spend from the report on that came with the demand. */
+/** The amount that the worker may spend after the report that accompanied its request. */
 export const BudgetAllowance = Type.Object({
   budget: Type.String(),
   amount: Count,
-  /** Then it is void. */
+  /** Expiry time. */
   untilMs: TimeMs,
-  /** Why it is less than the least that was asked for. */
+  /** The reason, if `amount` is below the requested minimum. */
   refusal: Type.Optional(Type.String()),
 });
 export type BudgetAllowance = Static<typeof BudgetAllowance>;
 
-/** From this part of the limit on a budget is near its end. */
+/** The fraction of the limit at which a budget becomes `near`. */
 export const nearPart = 0.8;
 
 type Moved = { readonly directory: string; readonly mount: string; readonly from: string; readonly to: string };
 
-/** What nobody knows the directory of counts for every budget below its mount: rather too much than too little. */
+/** Conservative: traffic with an unknown directory counts against every budget that overlaps its mount. */
 export function countsFor({ path, from, to }: EgressBudget, moved: Moved): boolean {
   const { directory, mount } = moved;
   const isBelow =
@@ -98,17 +98,17 @@ export function formatAmount({ unit }: Pick<EgressBudget, "unit">, amount: numbe
   return unit === "bytes" ? formatBytes(amount) : formatDollars(amount / 1e6);
 }
 
-/** `budget eu: $99.50 of $100.00 are spent in 2026-12; ...`. `needed`: by whoever is refused. */
+/** `budget eu: $99.50 of $100.00 are spent in 2026-12; ...`. `needed` is the size of the refused request. */
 export function budgetRefusal(
   budget: EgressBudget,
   { spent, aside, needed }: { readonly spent: number; readonly aside: number; readonly needed: number },
   nowMs: number,
 ): string {
   const { sinceMs, untilMs } = budgetPeriod(budget, nowMs);
-  const set = aside > 0 ? `, and ${formatAmount(budget, aside)} are set aside for reads that run` : "";
+  const set = aside > 0 ? `, and ${formatAmount(budget, aside)} are reserved for running reads` : "";
   return (
     `budget ${budget.name}: ${formatAmount(budget, spent)} of ${formatAmount(budget, budget.limit)} are spent in ` +
-    `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it begins anew at ${new Date(untilMs).toISOString().slice(0, 16)}Z, or goes on ` +
-    `when it is raised (headpond egress budget set ${budget.name} --limit ...)`
+    `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it resets at ${new Date(untilMs).toISOString().slice(0, 16)}Z. To continue ` +
+    `sooner, raise the limit (headpond egress budget set ${budget.name} --limit ...)`
   );
 }

@@ -1,24 +1,24 @@
 /**
- * What clouds publicly ask for bytes that leave them, each with the page that says so and the day on which it was read. Where a
- * price falls with the amount, the first paid step counts. Inbound bytes are free everywhere. docs/economics.md shows this table.
+ * Published egress prices of cloud providers, each with its source and the date it was read. For tiered prices, the
+ * first paid tier applies. Ingress is free everywhere. docs/economics.md shows this table.
  */
 
 type PublicPrice = { readonly from: string; readonly to: string; readonly dollarsPerGb: number };
 
 export type PriceList = {
   readonly cloud: string;
-  /** The maker's own page or price feed. */
+  /** The provider's own page or price feed. */
   readonly page: string;
-  /** The copy of it that was read, where the page itself draws its figures by script. */
+  /** The copy that was read, if the page renders its prices by script. */
   readonly readIn?: string;
   readonly readOn: string;
-  /** What the figures leave out. */
+  /** Conditions and omissions. */
   readonly note: string;
-  /** Of equally specific links the later one counts. */
+  /** Among equally specific links, the later one applies. */
   readonly links: readonly PublicPrice[];
 };
 
-/** Google counts in GiB. */
+/** Google bills per GiB. */
 const perGib = (dollars: number): number => Math.round((dollars / 1.073741824) * 1e4) / 1e4;
 const link = (from: string, to: string, dollarsPerGb: number): PublicPrice => ({ from, to, dollarsPerGb });
 

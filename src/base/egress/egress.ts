@@ -1,17 +1,17 @@
 /**
- * What moved between places, as workers count it and the ledger keeps it. Money is whole micro-dollars, so that sums stay exact; a GB is 10^9 bytes,
- * as clouds bill it.
+ * Schemas for traffic between regions, as workers count it and the ledger stores it. Money is in whole micro-dollars,
+ * so that totals stay exact. A GB is 10^9 bytes, as clouds bill it.
  */
 
 import type { Static } from "typebox";
 import { Count, oneOf, TimeMs, Type } from "../schema.ts";
 
 const amounts = {
-  /** That moved, whether or not somebody got to see them. */
+  /** Bytes transferred, whether or not a client read them. */
   bytes: Count,
-  /** By the price of the time when they moved. */
+  /** At the price in effect during the transfer. */
   microDollars: Count,
-  /** That came onto machines, from wherever: so many would have moved if each machine had its own copy from the store. */
+  /** Bytes delivered to machines from any source: the traffic if each machine had read from the under store. */
   copyBytes: Count,
   copyMicroDollars: Count,
 };
@@ -23,13 +23,13 @@ export type EgressAmounts = {
 };
 export const egressAmountNames = ["bytes", "microDollars", "copyBytes", "copyMicroDollars"] as const;
 
-/** `store`: out of an under store; `region`: from a worker elsewhere; `upload`: into an under store. */
+/** `store`: read from an under store; `region`: from a worker in another region; `upload`: into an under store. */
 export const EgressWay = oneOf("store", "region", "upload");
 export type EgressWay = Static<typeof EgressWay>;
 
 const LocationText = Type.String({ maxLength: 200 });
 const link = {
-  /** The beginning of the hour, by the cluster's time. */
+  /** Start of the hour, in cluster time. */
   hourMs: TimeMs,
   /** Path of the mount. */
   mount: Type.String({ maxLength: 4096 }),
@@ -40,27 +40,27 @@ const link = {
   way: EgressWay,
 };
 
-/** As a worker counts it: by the directory of the files. */
+/** A worker's count for one directory. */
 export const EgressCount = Type.Object({ ...link, directory: Type.String({ maxLength: 4096 }), ...amounts });
 export type EgressCount = Static<typeof EgressCount>;
 
-/** What one meter has counted since its report before. Each is told until the state has it. */
+/** One meter's counts since its previous report. The worker resends a report until it is committed. */
 export const EgressReport = Type.Object({
-  /** Drawn at random when the meter began. */
+  /** Chosen at random when the meter starts. */
   meter: Type.String({ minLength: 1, maxLength: 100 }),
-  /** From 1. */
+  /** Starts at 1. */
   sequence: Count,
   counts: Type.Array(EgressCount, { maxItems: 1000 }),
 });
 export type EgressReport = Static<typeof EgressReport>;
 
-/** What one row of the ledger is about. `other`: there were too many for rows of their own. */
+/** The key of a ledger row. `other` collects the subjects beyond the row limit. */
 export type EgressSubject = {
   readonly mount: string;
   readonly store: string;
-  /** Path of the model; of files that are part of none, their directory. */
+  /** Path of the model, or the directory for files outside any model. */
   readonly model: string;
-  /** The model's commit; empty: it has none. */
+  /** The model's commit, or empty. */
   readonly version: string;
   readonly from: string;
   readonly to: string;
@@ -73,28 +73,28 @@ export const otherSubjects = "other";
 /** A row as it is journaled. */
 export type EgressRow = EgressSubject & EgressAmounts & { readonly hourMs: number };
 
-/** What the ledger can be summed up by. `place`: by pairs of places. */
+/** Dimensions for grouping the ledger. `place` groups by pairs of regions. */
 export const egressGroupings = ["mount", "model", "place", "store", "way", "hour", "day", "month"] as const;
 export const EgressGrouping = oneOf(...egressGroupings);
 export type EgressGrouping = Static<typeof EgressGrouping>;
 
-/** Thousands of machines with a large model each have more bytes than a `Count` counts to: then the last digits are round. */
+/** Fleet-wide totals can exceed the range of `Count`; the last digits are then rounded. */
 const Sum = Type.Number({ minimum: 0 });
 
 export const EgressSums = Type.Object({
-  /** That moved between places, into stores and out of them. */
+  /** Bytes transferred between regions and to or from under stores. */
   bytes: Sum,
   dollars: Type.Number(),
-  /** That came onto machines, from wherever. */
+  /** Bytes delivered to machines from any source. */
   copyBytes: Sum,
-  /** What these would have cost, had each machine taken its copy from the store. */
+  /** The cost if each machine had read its copy from the under store. */
   copyDollars: Type.Number(),
   savedDollars: Type.Number(),
 });
 export type EgressSums = Static<typeof EgressSums>;
 
 export const EgressStatement = Type.Object({
-  /** Whole hours; of old times whole days or months, so it may be more than was asked for. */
+  /** Rounded to hours, and to days or months for old data, so the range may be wider than requested. */
   sinceMs: TimeMs,
   untilMs: TimeMs,
   rows: Type.Array(
@@ -112,7 +112,7 @@ export const EgressStatement = Type.Object({
       ...EgressSums.properties,
     }),
   ),
-  /** Rows that are left off; the total has them. */
+  /** Number of omitted rows. `total` includes them. */
   cutRows: Type.Optional(Count),
   total: EgressSums,
 });

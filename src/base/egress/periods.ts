@@ -1,11 +1,11 @@
-/** Hours, days and months as whole numbers since 1970, in UTC: the ledger's periods, whatever the time zone of who asks. */
+/** Ledger periods: hours, days and months, numbered from 1970 and always in UTC. */
 
 export type PeriodKind = "hour" | "day" | "month";
 
 export const hourMs = 3_600_000;
 export const dayMs = 24 * hourMs;
 
-/** The period that holds a time. */
+/** The period that contains `timeMs`. */
 export function periodAt(kind: PeriodKind, timeMs: number): number {
   if (kind === "hour") return Math.floor(timeMs / hourMs);
   if (kind === "day") return Math.floor(timeMs / dayMs);

@@ -24,12 +24,12 @@ test("a price is taken as people type it", () => {
 
 test("a price that makes no sense is refused with the cause", () => {
   for (const [text, why] of [
-    ["-0.02", /below 0/],
-    ["NaN", /is no price/],
-    ["", /is no price/],
-    ["1e9", /is no price/],
-    ["90", /meant for a TB/],
-    ["0.02 EUR", /is no price/],
+    ["-0.02", /must not be negative/],
+    ["NaN", /is not a valid price/],
+    ["", /is not a valid price/],
+    ["1e9", /is not a valid price/],
+    ["90", /a price per TB/],
+    ["0.02 EUR", /is not a valid price/],
   ] as const) {
     assert.throws(() => parseDollarsPerGb(text), { code: "invalid", message: why }, text);
   }
@@ -49,8 +49,8 @@ test("a region alone is made whole by its cloud's way of naming, or by the place
   assert.equal(parseLocationPattern("westeurope"), "azure/westeurope");
   assert.equal(parseLocationPattern("cellar", ["rack/cellar"]), "rack/cellar");
   assert.equal(parseLocationPattern("rack", ["rack/cellar"]), "rack/*");
-  assert.throws(() => parseLocationPattern("cellar"), { code: "invalid", message: /in which cloud/ });
-  assert.throws(() => parseLocationPattern("a", ["x/a", "y/a"]), { code: "invalid", message: /say which/ });
+  assert.throws(() => parseLocationPattern("cellar"), { code: "invalid", message: /specify the cloud/ });
+  assert.throws(() => parseLocationPattern("a", ["x/a", "y/a"]), { code: "invalid", message: /specify one/ });
 });
 
 test("letter case, spaces, other names of clouds and places down to the host do not matter", () => {

@@ -1,16 +1,16 @@
-/** Places and prices as people type them: `us-east-1`, `AWS / us-east-1`, `$0.02/GB`, `2 cents`, `10Gbit/s`. Pure. */
+/** Parses locations, prices and rates as users type them: `AWS / us-east-1`, `$0.02/GB`, `2 cents`, `10Gbit/s`. */
 
 import { HeadpondError } from "../errors.ts";
 import { parseSizeBytes } from "../units.ts";
 import { internet, type PriceLocation } from "./prices.ts";
 
-/** More a GB than anybody asks: a price for a TB, or in another currency. */
+/** No provider charges more. A higher value is probably per TB or in another currency. */
 export const dollarsPerGbMax = 10;
-/** Less is a typing error: a model would take months. */
+/** A lower rate is a typing error: a model would take months. */
 const bytesPerSecondMin = 1000;
 const locationLengthMax = 400;
 
-/** Names that others use for the clouds of the defaults. */
+/** Alternative names of the clouds in the default prices. */
 const cloudNames: Readonly<Record<string, string>> = {
   amazon: "aws",
   google: "gcp",
@@ -21,26 +21,26 @@ const cloudNames: Readonly<Record<string, string>> = {
   r2: "cloudflare",
 };
 
-/** How clouds name their regions, so that a region alone says whose it is. */
+/** Region naming schemes, used to infer the cloud from a bare region name. */
 const regionNames: readonly (readonly [cloud: string, name: RegExp])[] = [
   ["aws", /^[a-z]{2}(-gov)?-(north|south|east|west|central|northeast|northwest|southeast|southwest)-\d$/],
   ["gcp", /^(us|europe|asia|australia|me|africa|northamerica|southamerica)-[a-z]+\d{1,2}$/],
   ["azure", /^(north|south|east|west|central)[a-z]*(us|europe|asia|india)\d?$/],
 ];
 
-/** `aws/us-east-1`, or `internet`. A place down to the host names its region. Throws `invalid`. */
+/** Parses `aws/us-east-1` or `internet`. A location with zone or host is reduced to its region. Throws `invalid`. */
 export function parseLocation(text: string): PriceLocation {
   const pattern = parseLocationPattern(text);
   if (!/[*|]/.test(pattern) && (pattern === internet || pattern.includes("/"))) return pattern as PriceLocation;
   throw new HeadpondError(
     "invalid",
-    `${JSON.stringify(text.slice(0, 80))} is no place: write cloud/region, e.g. aws/us-east-1, or internet`,
+    `${JSON.stringify(text.slice(0, 80))} is not a location: write cloud/region, e.g. aws/us-east-1, or internet`,
   );
 }
 
 /**
- * A pattern over places as `Prices` takes it. `known`: places that this cluster has, which make `us-east-1` or `cellar` whole. Throws
- * `invalid`.
+ * Parses a location pattern for `Prices`. `known` lists the cluster's regions, which complete bare names such as
+ * `us-east-1` or `cellar`. Throws `invalid`.
  */
 export function parseLocationPattern(text: string, known: readonly string[] = []): string {
   const typed = text
@@ -49,7 +49,7 @@ export function parseLocationPattern(text: string, known: readonly string[] = []
     .replace(/\s*([/|])\s*/g, "$1")
     .replace(/\/+$/, "");
   const refuse = (why: string): HeadpondError =>
-    new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} names no place: ${why}`);
+    new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} is not a location pattern: ${why}`);
   if (typed === "*" || typed === "any" || typed === "all" || typed === "*/*") return "*";
   if (typed === internet) return internet;
   if (typed.length > locationLengthMax || !/^[a-z0-9*][a-z0-9._*|-]*(\/[a-z0-9*][a-z0-9._*|-]*){0,3}$/.test(typed)) {
@@ -58,18 +58,18 @@ export function parseLocationPattern(text: string, known: readonly string[] = []
   const [first = "", region] = typed.split("/");
   if (region !== undefined) return `${cloudNames[first] ?? first}/${region}`;
   const cloud = cloudNames[first] ?? first;
-  const homes = known.filter((spot) => spot.split("/")[1] === first);
-  if (homes.length > 1) throw refuse(`it is in ${homes.join(" and in ")}: say which`);
+  const homes = known.filter((location) => location.split("/")[1] === first);
+  if (homes.length > 1) throw refuse(`it is in ${homes.join(" and in ")}: specify one`);
   if (homes[0] !== undefined) return homes[0];
-  if (known.some((spot) => spot.startsWith(`${cloud}/`)) || Object.values(cloudNames).includes(cloud)) {
+  if (known.some((location) => location.startsWith(`${cloud}/`)) || Object.values(cloudNames).includes(cloud)) {
     return `${cloud}/*`;
   }
   const owner = regionNames.find(([, name]) => name.test(first))?.[0];
-  if (owner === undefined) throw refuse(`say in which cloud it is, e.g. aws/${first}`);
+  if (owner === undefined) throw refuse(`specify the cloud, e.g. aws/${first}`);
   return `${owner}/${first}`;
 }
 
-/** `0.02`, `$0.02/GB`, `2 cents`, `20 USD/TB` → dollars a GB. Throws `invalid`. */
+/** `0.02`, `$0.02/GB`, `2 cents`, `20 USD/TB` → dollars per GB. Throws `invalid`. */
 export function parseDollarsPerGb(text: string): number {
   const shown = JSON.stringify(text.slice(0, 80));
   const match =
@@ -77,8 +77,8 @@ export function parseDollarsPerGb(text: string): number {
       text.trim(),
     );
   if (match === null) {
-    const why = text.trim().startsWith("-") ? "a price is not below 0" : "write e.g. 0.02, $0.02/GB or 2 cents";
-    throw new HeadpondError("invalid", `${shown} is no price: ${why}`);
+    const why = text.trim().startsWith("-") ? "it must not be negative" : "write e.g. 0.02, $0.02/GB or 2 cents";
+    throw new HeadpondError("invalid", `${shown} is not a valid price: ${why}`);
   }
   const [, , number = "", coin = "", unit = "gb"] = match;
   const isCents = /^(¢|c|ct)/i.test(coin);
@@ -92,7 +92,7 @@ export function checkDollarsPerGb(dollars: number): number {
   if (Number.isFinite(dollars) && dollars >= 0 && dollars <= dollarsPerGbMax) return dollars;
   throw new HeadpondError(
     "invalid",
-    `$${dollars}/GB is no price: it is from 0 to ${dollarsPerGbMax}. Clouds ask some cents a GB; is it meant for a TB?`,
+    `$${dollars}/GB is not a valid price: the range is 0 to ${dollarsPerGbMax}. Clouds charge a few cents per GB; is this a price per TB?`,
   );
 }
 
@@ -107,9 +107,13 @@ export function parseRate(text: string): number {
   try {
     return checkRate(parseSizeBytes(text.trim().replace(/\/s$/, "")), text);
   } catch (error) {
-    throw new HeadpondError("invalid", `${JSON.stringify(text.slice(0, 80))} is no rate: write 10Gbit/s or 1.25GB/s`, {
-      cause: error,
-    });
+    throw new HeadpondError(
+      "invalid",
+      `${JSON.stringify(text.slice(0, 80))} is not a rate: write 10Gbit/s or 1.25GB/s`,
+      {
+        cause: error,
+      },
+    );
   }
 }
 
@@ -118,7 +122,7 @@ function checkRate(bytesPerSecond: number, text: string): number {
   throw new HeadpondError("invalid", `${text} is slower than any link: write e.g. 10Gbit/s`);
 }
 
-/** `$0.02`, `$1,234.50`, `$0.0085`: as much as says something. */
+/** `$0.02`, `$1,234.50`, `$0.0085`: up to four decimals below one dollar. */
 export function formatDollars(dollars: number): string {
   const digits = dollars === 0 || dollars >= 1 ? 2 : 4;
   const [whole = "", rest = ""] = dollars.toFixed(digits).split(".");

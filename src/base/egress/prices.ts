@@ -1,17 +1,17 @@
 /**
- * What a gigabyte costs from one place to another, and how fast it goes: the table that chooses where blocks come from,
- * and by which the ledger counts. A GB is 10^9 bytes, as clouds bill it.
+ * Price per GB and bandwidth of the links between regions. The table selects block sources and prices the ledger. A GB
+ * is 10^9 bytes, as clouds bill it.
  */
 
 import type { Brand } from "../ids.ts";
 import { egressDomain, type Place } from "../place.ts";
 import { defaultPrices } from "./default-prices.ts";
 
-/** An egress domain, `aws/us-east-1`: bytes inside are free. Or `internet`, where nobody knows more. */
+/** A region such as `aws/us-east-1`, within which traffic is free, or `internet` for an unknown location. */
 export type PriceLocation = Brand<string, "Spot">;
 
 export const internet = "internet" as PriceLocation;
-/** Disks and networks of one's own: nobody asks for what leaves them. */
+/** The operator's own disks and networks, which have no egress charge. */
 export const ownNetwork = "local/local" as PriceLocation;
 
 export function locationOfPlace(place: Place): PriceLocation {
@@ -19,8 +19,8 @@ export function locationOfPlace(place: Place): PriceLocation {
 }
 
 /**
- * `from` and `to` are patterns over spots: `aws/us-east-1`, `aws/us-*`, `azure/westeurope|northeurope`, `aws/*`, `*`,
- * `internet`. `*` stands for any letters.
+ * `from` and `to` are location patterns: `aws/us-east-1`, `aws/us-*`, `azure/westeurope|northeurope`, `aws/*`, `*`,
+ * `internet`. `*` matches any characters.
  */
 export type LinkPrice = {
   readonly from: string;
@@ -29,22 +29,22 @@ export type LinkPrice = {
   readonly bytesPerSecond?: number;
 };
 
-/** The links that the operator has set. They come before the defaults; version 0 is the defaults alone. */
+/** Links set by the operator. They override the defaults; version 0 is the defaults alone. */
 export type PriceTable = { readonly version: number; readonly links: readonly LinkPrice[] };
 
 export const defaultTable: PriceTable = { version: 0, links: [] };
 
-/** What those hold who hear of prices: the newest table that they know. */
+/** The newest price table known to this process. */
 export type PriceView = { readonly current: Prices };
 
-/** Answers are kept for as many pairs; a cluster has far fewer. */
-const keptPairsMax = 10_000;
+/** Size of the lookup cache. A cluster has far fewer pairs. */
+const cachedPairsMax = 10_000;
 
 type Pair = { readonly dollarsPerGb: number; readonly bytesPerSecond?: number };
 type Link = { readonly from: Pattern; readonly to: Pattern; readonly price: LinkPrice };
 type Pattern = { readonly matches: RegExp; readonly weight: number };
 
-/** The prices of a table. Of the links that fit a pair the most specific counts, own links before defaults. */
+/** Price lookup. The most specific matching link applies, and the operator's links come before the defaults. */
 export class Prices {
   readonly version: number;
   readonly #own: readonly Link[];
@@ -57,49 +57,48 @@ export class Prices {
     this.#defaults = byWeight(defaults);
   }
 
-  /** 0 inside a domain, and 0 where nothing is known. */
+  /** 0 within a region, and 0 if no price is known. */
   dollarsPerGb(from: PriceLocation, to: PriceLocation): number {
     return this.#pair(from, to).dollarsPerGb;
   }
 
-  /** What the link carries, if somebody has said so. */
+  /** The link's bandwidth, if configured. */
   bytesPerSecond(from: PriceLocation, to: PriceLocation): number | undefined {
     return this.#pair(from, to).bytesPerSecond;
   }
 
-  /** The link that sets the price of a pair, for people who ask why. */
+  /** The link that determines the price of a pair, for display. */
   linkOf(from: PriceLocation, to: PriceLocation): LinkPrice | undefined {
     return [...this.#own, ...this.#defaults].find((link) => fits(link, from, to))?.price;
   }
 
   #pair(from: PriceLocation, to: PriceLocation): Pair {
     const key = `${from}>${to}`;
-    const kept = this.#pairs.get(key);
-    if (kept !== undefined) return kept;
+    const cached = this.#pairs.get(key);
+    if (cached !== undefined) return cached;
     const links = [...this.#own, ...this.#defaults].filter((link) => fits(link, from, to));
     const bytesPerSecond = links.find(({ price }) => price.bytesPerSecond !== undefined)?.price.bytesPerSecond;
     const pair = {
       dollarsPerGb: from === to ? 0 : (links[0]?.price.dollarsPerGb ?? 0),
       ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
     };
-    if (this.#pairs.size >= keptPairsMax) this.#pairs.clear();
+    if (this.#pairs.size >= cachedPairsMax) this.#pairs.clear();
     this.#pairs.set(key, pair);
     return pair;
   }
 }
 
-/** Whether a place is among those that a pattern names. */
-export function matchesLocation(pattern: string, spot: PriceLocation): boolean {
-  return patternOf(pattern).matches.test(spot);
+export function matchesLocation(pattern: string, location: PriceLocation): boolean {
+  return patternOf(pattern).matches.test(location);
 }
 
-/** Whole micro-dollars, so that sums stay exact. */
+/** Whole micro-dollars, so that totals stay exact. */
 export function microDollars(bytes: number, dollarsPerGb: number): number {
-  // Dollars a GB are micro-dollars a kB.
+  // Dollars per GB equal micro-dollars per kB.
   return Math.round((bytes / 1000) * dollarsPerGb);
 }
 
-/** The most specific first; of two alike the later one. */
+/** Most specific first; on a tie, the later entry. */
 function byWeight(prices: readonly LinkPrice[]): readonly Link[] {
   return prices
     .map((price) => ({ price, from: patternOf(price.from), to: patternOf(price.to) }))
@@ -111,7 +110,7 @@ function fits(link: Link, from: PriceLocation, to: PriceLocation): boolean {
   return link.from.matches.test(from) && link.to.matches.test(to);
 }
 
-/** A whole name weighs more than a part of one, a cloud more than anything. */
+/** Specificity, from high to low: an exact name, a partial name, a whole cloud, `*`. */
 function patternOf(text: string): Pattern {
   const [cloud = "", regions] = text.split("/", 2);
   const source = [cloud, ...(regions === undefined ? [] : [regions])].map(alternatives).join("/");

@@ -74,7 +74,7 @@ test("whichever of their sources domains take, they never wait in a circle", () 
   }
 });
 
-test("after the first choice come other domains by price, none dearer than the origin, and the origin", () => {
+test("after the first choice come other domains by price, none more expensive than the origin, and the origin", () => {
   const random = new Random(4);
   for (let round = 0; round < 100; round++) {
     const given = randomCase(random, random.between(2, 10));

@@ -1,11 +1,12 @@
 /**
- * Where regions that load together take a block from: the cheapest tree that reaches all of them from the origin. Each
- * worker works it out for itself; the same input gives the same tree, so nobody has to ask anybody.
+ * Routes each block from the origin to all regions that load it, along the cheapest spanning tree. The computation is
+ * deterministic, so every worker finds the same tree without coordination.
  *
- * Among equally cheap trees the origin gives the block fewest times, and the region that passes it on is the one that
- * has had least to do for the blocks that came earlier: all links between regions carry their share.
+ * Ties go to the tree with the fewest origin reads, then to the relay region that carried the least for earlier blocks.
+ * This spreads the load over all cross-region links.
  */
 
+import { BoundedMap } from "../bounded-map.ts";
 import { hashText } from "../rendezvous.ts";
 import { microDollars, type PriceLocation, type Prices } from "./prices.ts";
 
@@ -15,29 +16,29 @@ export type BlockRoute = {
   readonly to: PriceLocation;
   /** Regions that load together; `to` is one of them. The order does not matter. */
   readonly domains: readonly PriceLocation[];
-  /** Where the under store is. */
+  /** Location of the under store. */
   readonly origin: PriceLocation;
-  /** Shares go round by this number. For files of one block take something that differs from file to file. */
+  /** Selects the tree. For single-block files, pass a number that differs from file to file. */
   readonly block: number;
   readonly prices: Prices;
 };
 
-/** After as many blocks the trees repeat: divisible by most numbers of regions. */
+/** The trees repeat after this many blocks. Divisible by most region counts. */
 const treesMax = 240;
-/** So many say how much each link carries, and are worked out in one go: a master that plans loads has others to answer. */
+/** Trees sampled to estimate each link's share. Small, because the master computes them synchronously. */
 const treesSampled = 60;
-/** Sets of regions whose trees are kept for one table of prices. */
-const keptSetsMax = 32;
+/** Sets of regions whose trees are cached per price table. */
+const cachedSetsMax = 32;
 
 /**
- * Where the domain takes a block from, the best first; ends with `origin`. First choices are the tree. The others are
- * cheaper than the origin or as cheap, and whichever of its sources each domain takes, they never wait in a circle.
+ * A region's sources for a block, best first and ending with `origin`. The first choices form the tree. Fallbacks cost
+ * no more than the origin, and no combination of choices makes regions wait in a cycle.
  */
 export function sourcesOfBlock({ to, domains, origin, block, prices }: BlockRoute): readonly BlockSource[] {
   return treesOf(domains.includes(to) ? domains : [...domains, to], origin, prices).sources(block, to);
 }
 
-/** From where the domain takes how much of a large file, as parts of 1: the first choices of all its blocks. */
+/** The fraction of a large file that a region gets from each source, counting first choices only. */
 export function sharesOfSources({
   to,
   domains,
@@ -52,64 +53,62 @@ export function sharesOfSources({
   return shares;
 }
 
-const kept = new WeakMap<Prices, Map<string, Trees>>();
+const treeCache = new WeakMap<Prices, BoundedMap<string, Trees>>();
 
 function treesOf(domains: readonly PriceLocation[], origin: PriceLocation, prices: Prices): Trees {
-  const sets = kept.get(prices) ?? new Map<string, Trees>();
-  kept.set(prices, sets);
+  const sets = treeCache.get(prices) ?? new BoundedMap<string, Trees>({ entriesMax: cachedSetsMax });
+  treeCache.set(prices, sets);
   const key = `${origin} ${domains.join(" ")}`;
   const known = sets.get(key);
   if (known !== undefined) return known;
-  const oldest = sets.keys().next();
-  if (sets.size >= keptSetsMax && oldest.done !== true) sets.delete(oldest.value);
   const trees = new Trees([...new Set(domains)].sort(), origin, prices);
   sets.set(key, trees);
   return trees;
 }
 
 type Tree = {
-  /** By the number of the domain, from 1; 0 is the origin. */
+  /** Indexed by region number, from 1. Node 0 is the origin. */
   readonly parents: Int32Array;
-  /** Each domain's place in a row where all come after those from which they take. */
-  readonly turns: readonly number[];
+  /** Each region's position in a topological order: after all of its sources. */
+  readonly positions: readonly number[];
 };
 
-/** The trees of one set of domains, each worked out when a block first asks for it. */
+/** The trees of one set of regions, computed on first use. */
 class Trees {
   readonly #domains: readonly PriceLocation[];
-  /** Micro-dollars a GB, at `from * nodes + to`. */
+  /** Micro-dollars per GB, at `from * nodes + to`. */
   readonly #costs: Float64Array;
-  /** How long a block takes over the link, relative. */
+  /** Relative transfer time of a block on each link. */
   readonly #efforts: Float64Array;
   readonly #trees: Tree[] = [];
-  /** What each domain has had to do for all trees so far. */
+  /** Each region's accumulated transfer time over all trees so far. */
   readonly #loads: number[];
   readonly #sources = new Map<number, readonly BlockSource[]>();
 
   constructor(domains: readonly PriceLocation[], origin: PriceLocation, prices: Prices) {
     this.#domains = domains;
-    const spots = [origin, ...domains];
-    const links = spots.flatMap((from) => spots.map((to) => ({ from, to })));
+    const locations = [origin, ...domains];
+    const links = locations.flatMap((from) => locations.map((to) => ({ from, to })));
     this.#costs = Float64Array.from(links, ({ from, to }) => microDollars(1e9, prices.dollarsPerGb(from, to)));
     this.#efforts = Float64Array.from(links, ({ from, to }) => usualBytesPerSecond / rateOf(prices, from, to));
-    this.#loads = spots.map(() => 0);
+    this.#loads = locations.map(() => 0);
   }
 
   sources(block: number, to: PriceLocation): readonly BlockSource[] {
-    const turn = Math.abs(Math.trunc(block)) % treesMax;
+    const index = Math.abs(Math.trunc(block)) % treesMax;
     const node = this.#domains.indexOf(to) + 1;
-    const key = turn * (this.#domains.length + 1) + node;
+    const key = index * (this.#domains.length + 1) + node;
     let sources = this.#sources.get(key);
     if (sources === undefined) {
-      sources = this.#sourcesIn(this.#tree(turn), node);
+      sources = this.#sourcesIn(this.#tree(index), node);
       this.#sources.set(key, sources);
     }
     return sources;
   }
 
-  #tree(turn: number): Tree {
-    while (this.#trees.length <= turn) this.#trees.push(this.#nextTree());
-    return this.#trees[turn] as Tree;
+  #tree(index: number): Tree {
+    while (this.#trees.length <= index) this.#trees.push(this.#nextTree());
+    return this.#trees[index] as Tree;
   }
 
   #nextTree(): Tree {
@@ -126,10 +125,10 @@ class Trees {
       this.#loads[to] = (this.#loads[to] ?? 0) + effort;
       this.#loads[from] = (this.#loads[from] ?? 0) + effort;
     }
-    return { parents, turns: turnsOf(parents, ranks) };
+    return { parents, positions: positionsOf(parents, ranks) };
   }
 
-  /** The price decides; then how often the origin is paid; then who has had least to do. */
+  /** Orders links by price, then by paid origin reads, then by the sender's accumulated load. */
   #weights(ranks: readonly number[]): Float64Array {
     const size = ranks.length;
     const paidOrigin = size * size;
@@ -140,20 +139,20 @@ class Trees {
     });
   }
 
-  #sourcesIn({ parents, turns }: Tree, to: number): readonly BlockSource[] {
+  #sourcesIn({ parents, positions }: Tree, to: number): readonly BlockSource[] {
     const parent = parents[to] ?? 0;
     if (parent === 0) return ["origin"];
     const cost = (from: number): number => this.#costs[from * parents.length + to] ?? 0;
-    const turn = (node: number): number => turns[node] ?? 0;
-    const others = turns.flatMap((_, from) =>
-      from > 0 && from !== parent && turn(from) < turn(to) && cost(from) <= cost(0) ? [from] : [],
+    const position = (node: number): number => positions[node] ?? 0;
+    const others = positions.flatMap((_, from) =>
+      from > 0 && from !== parent && position(from) < position(to) && cost(from) <= cost(0) ? [from] : [],
     );
-    others.sort((a, b) => cost(a) - cost(b) || turn(a) - turn(b));
+    others.sort((a, b) => cost(a) - cost(b) || position(a) - position(b));
     return [...[parent, ...others].map((from) => this.#domains[from - 1] as PriceLocation), "origin"];
   }
 }
 
-/** Of links whose rate nobody has set: 10 Gbit/s. */
+/** Default for links without a configured rate: 10 Gbit/s. */
 const usualBytesPerSecond = 1.25e9;
 
 function rateOf(prices: Prices, from: PriceLocation, to: PriceLocation): number {
@@ -161,25 +160,25 @@ function rateOf(prices: Prices, from: PriceLocation, to: PriceLocation): number 
   return rate > 0 ? rate : usualBytesPerSecond;
 }
 
-/** Nearest to the origin first; of those as near, who has had least to do. */
-function turnsOf(parents: Int32Array, ranks: readonly number[]): readonly number[] {
+/** Orders by depth in the tree, then by accumulated load. */
+function positionsOf(parents: Int32Array, ranks: readonly number[]): readonly number[] {
   const depth = (node: number): number => (node === 0 ? 0 : 1 + depth(parents[node] ?? 0));
   const depths = ranks.map((_, node) => depth(node));
   const order = ranks.map((_, node) => node);
   order.sort((a, b) => (depths[a] ?? 0) - (depths[b] ?? 0) || (ranks[a] ?? 0) - (ranks[b] ?? 0));
-  const turns = ranks.map(() => 0);
-  for (const [turn, node] of order.entries()) turns[node] = turn;
-  return turns;
+  const positions = ranks.map(() => 0);
+  for (const [position, node] of order.entries()) positions[node] = position;
+  return positions;
 }
 
 /**
- * The cheapest tree from node 0 to all others over directed links (Chu and Liu 1965, Edmonds 1967): the parent of each.
- * `costs` holds the cost of the link at `from * size + to`. Each node takes its cheapest link. Nodes that then wait in a
- * circle become one, and a link into it costs what it adds.
+ * Minimum spanning arborescence from node 0 (Chu and Liu 1965, Edmonds 1967); returns each node's parent. `costs` is
+ * indexed by `from * size + to`. Each node takes its cheapest incoming link. A cycle is contracted into one node, and a
+ * link into it costs only what it adds.
  */
 function cheapestTree(costs: Float64Array, size: number): Int32Array {
   const { parents, paid } = cheapestLinks(costs, size);
-  const { groups, count } = groupCircles(parents);
+  const { groups, count } = groupCycles(parents);
   if (count === size) return parents;
   const smaller = new Float64Array(count * count).fill(Number.POSITIVE_INFINITY);
   const links = new Int32Array(count * count);
@@ -217,8 +216,8 @@ function cheapestLinks(costs: Float64Array, size: number): { parents: Int32Array
   return { parents, paid };
 }
 
-/** The nodes of a circle share a group; all others have one of their own, and node 0 has group 0. */
-function groupCircles(parents: Int32Array): { groups: Int32Array; count: number } {
+/** The nodes of a cycle share a group. Every other node has its own, and node 0 has group 0. */
+function groupCycles(parents: Int32Array): { groups: Int32Array; count: number } {
   const groups = new Int32Array(parents.length).fill(-1);
   const seenFrom = new Int32Array(parents.length).fill(-1);
   let count = 0;

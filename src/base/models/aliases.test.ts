@@ -8,7 +8,7 @@ import { hubRootDefault } from "./model-roots.ts";
 test("a model is named by its path, or as at the Hub", () => {
   for (const text of ["acme/chat", "/models/acme/chat", " acme/chat/ ", "/models//acme/chat"])
     assert.equal(parseModelPath(text, hubRootDefault), "/models/acme/chat");
-  assert.throws(() => parseModelPath(" ", hubRootDefault), /names no model/);
+  assert.throws(() => parseModelPath(" ", hubRootDefault), /model name is empty/);
 });
 
 test("an alias is a model, @ and a name that no revision has already", () => {

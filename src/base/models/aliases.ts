@@ -1,6 +1,6 @@
 /**
- * Aliases: names that lead to one version of a model, and to another one when somebody, or a policy, says so. `/models/acme/chat@prod` is a
- * path like any other, also with names behind it. A version is a path, and where the path was overwritten a commit of it.
+ * Aliases: names for one version of a model, which a user or a policy can switch. `/models/acme/chat@prod` works like
+ * any other path, including the paths below it. A version is a path, plus a commit if the path gets overwritten.
  */
 
 import type { Static } from "typebox";
@@ -8,10 +8,10 @@ import { HeadpondError } from "../errors.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, parsePath, relativePath } from "../path.ts";
 import { Count, PathSchema, TimeMs, Type } from "../schema.ts";
 
-/** Where an alias leads. */
+/** The target of an alias. */
 export const ModelVersion = Type.Object({
   path: PathSchema,
-  /** Of what is, or was, at the path. Where versions lie side by side the path alone counts, and this is what it held when it was said. */
+  /** For side-by-side versions only the path counts, and this records its commit at the time of the switch. */
   commit: Type.Optional(Type.String({ maxLength: 64 })),
 });
 export type ModelVersion = Static<typeof ModelVersion>;
@@ -21,7 +21,7 @@ export const AliasSwitch = Type.Object({
   timeMs: TimeMs,
   /** A person, a program, or `policy NAME`. */
   by: Type.String(),
-  /** Absent: it was made. */
+  /** Absent when the alias was created. */
   from: Type.Optional(ModelVersion),
   to: ModelVersion,
 });
@@ -31,11 +31,11 @@ export const Alias = Type.Object({
   /** `/models/acme/chat@prod`. */
   path: PathSchema,
   target: ModelVersion,
-  /** Raised by every switch. */
+  /** Incremented by every switch. */
   version: Count,
-  /** Where it goes as soon as that is READY, and who has said so. */
+  /** The pending target, which takes effect once it is READY, and its requester. */
   next: Type.Optional(Type.Object({ ...ModelVersion.properties, by: Type.String() })),
-  /** Somebody has switched it himself while this was the newest version: policies leave it alone until there is a newer one. */
+  /** The newest version at the time of a manual switch. Policies leave the alias alone until a newer one appears. */
   heldAt: Type.Optional(ModelVersion),
   /** The newest last. */
   history: Type.Array(AliasSwitch),
@@ -43,42 +43,45 @@ export const Alias = Type.Object({
 export type Alias = Static<typeof Alias>;
 
 const namePattern = /^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$/;
-/** What Hub clients ask for when nobody has said anything. */
+/** Default revisions of Hub clients. */
 const takenNames: ReadonlySet<string> = new Set(["main", "HEAD"]);
 
-/** `path` as people write it: absolute, or the name of a model as at the Hub. Throws `invalid`. */
+/** Parses an absolute path or a Hub model name. Throws `invalid`. */
 export function parseModelPath(text: string, hubRoot: Path): Path {
   const trimmed = text.trim();
-  if (trimmed === "") throw new HeadpondError("invalid", "an empty name names no model: write e.g. acme/chat");
+  if (trimmed === "") throw new HeadpondError("invalid", "the model name is empty: write e.g. acme/chat");
   return parsePath(trimmed.startsWith("/") ? trimmed : `${hubRoot}/${trimmed}`);
 }
 
-/** The model of `acme/chat@prod`, and the alias's own name. Throws `invalid`. */
+/** Splits `acme/chat@prod` into the model and the alias name. Throws `invalid`. */
 export function splitAlias(path: Path): { readonly series: Path; readonly name: string } {
   const last = baseName(path);
   const at = last.lastIndexOf("@");
   const name = last.slice(at + 1);
   if (at < 1) {
-    throw new HeadpondError("invalid", `${path} is no alias: write the model, @ and a name, e.g. acme/chat@prod`);
+    throw new HeadpondError("invalid", `${path} is not an alias: write the model, @ and a name, e.g. acme/chat@prod`);
   }
   if (!namePattern.test(name) || /^[0-9a-f]{40}$/.test(name)) {
     throw new HeadpondError(
       "invalid",
-      `${JSON.stringify(name)} cannot be an alias: take up to 63 letters, digits, . _ -`,
+      `${JSON.stringify(name)} cannot be an alias: use up to 63 letters, digits, . _ -`,
     );
   }
   if (takenNames.has(name)) {
-    throw new HeadpondError("invalid", `${name} is what the directory holds now: take another name, e.g. prod`);
+    throw new HeadpondError(
+      "invalid",
+      `${name} is reserved for the directory's current contents: use another name, e.g. prod`,
+    );
   }
   return { series: joinPath(parentPath(path) ?? ("/" as Path), last.slice(0, at)), name };
 }
 
-/** Whether a path may go through an alias: most are told apart by this alone. */
+/** A fast check that rules out most paths. */
 export function mayHaveAlias(path: string): boolean {
   return path.includes("@");
 }
 
-/** `path`, which is at or below `from`, as it is called from `to`. */
+/** Rebases `path`, which is at or below `from`, onto `to`. */
 export function movedPath(path: Path, from: Path, to: Path): Path {
   return path === from || !isWithin(path, from) ? to : joinPath(to, relativePath(path, from));
 }
@@ -88,7 +91,7 @@ export function isSameVersion(a: ModelVersion | undefined, b: ModelVersion | und
   return a.path === b.path && (a.path !== series || a.commit === b.commit);
 }
 
-/** Where an alias led before it came to where it is: who goes back twice goes back further, and not forth again. Undefined: it was made there. */
+/** The rollback target, if any. Repeated rollbacks go further back instead of toggling. */
 export function versionBefore({
   path,
   target,

@@ -1,20 +1,19 @@
 /**
- * What belongs to a model. Beside its files a directory holds what tools have left there: a clone has `.git` with a second copy of all
- * weights, and maybe a token in its configuration; `hf download` keeps notes and halves of files. Nobody who asks for the model wants
- * these. Loads, revisions, the READY state, the Hub mirror and eviction all go by this one rule; a path that somebody names himself is
- * served all the same.
+ * Separates a model's files from leftovers of tools. A clone has `.git`, with a second copy of the weights and possibly
+ * a token; `hf download` leaves metadata and partial files. Loads, revisions, READY, the Hub mirror and eviction all
+ * use this rule. An excluded path is still served when a client requests it explicitly.
  */
 
 import { isWeightsName } from "../cluster.ts";
 
-/** Directories, and files that stand for one: anywhere in a tree. */
+/** Excluded at any depth, as directories or files. */
 const toolNames: ReadonlySet<string> = new Set([
   // Version control. A worktree and a submodule have a file of that name.
   ".git",
   ".hg",
   ".svn",
   ".jj",
-  // Downloads: locks and notes of Hub clients, hfd, ModelScope.
+  // Locks and metadata of Hub clients, hfd and ModelScope.
   ".locks",
   ".no_exist",
   ".huggingface",
@@ -24,7 +23,7 @@ const toolNames: ReadonlySet<string> = new Set([
   ".mv",
   "._____temp",
 ]);
-/** What shares its directory with things of the model. */
+/** Tool data whose parent directory may also contain model files. */
 const toolPaths = /(?:^|\/)(?:\.cache\/huggingface|\.dvc\/(?:cache|tmp)|blobs\/[0-9a-f]{40}(?:[0-9a-f]{24})?)(?:\/|$)/;
 const unfinishedEndings: ReadonlySet<string> = new Set([
   "incomplete",
@@ -33,14 +32,14 @@ const unfinishedEndings: ReadonlySet<string> = new Set([
   "partial",
   "crdownload",
 ]);
-/** These mean something else behind other names: `poetry.lock`. */
+/** Excluded only as a suffix of a weights or JSON file name, so `poetry.lock` stays. */
 const endingsBesideFiles: ReadonlySet<string> = new Set(["lock", "part", "tmp", "temp", "download"]);
-/** `.model.safetensors.Xy12Zz`, as rsync writes. */
+/** Temporary files of rsync: `.model.safetensors.Xy12Zz`. */
 const rsyncName = /^\.(.+)\.[A-Za-z0-9]{6}$/;
 
-/** `path`: relative to the directory that was asked for, or absolute. */
+/** `path` is absolute, or relative to the requested directory. */
 export function belongsToModel(path: string): boolean {
-  // Most paths have neither, and trees are large.
+  // Fast path for large trees: most paths contain none of these.
   if (path.startsWith(".") || path.includes("/.") || path.includes("blobs/")) {
     if (toolPaths.test(path) || path.split("/").some((name) => toolNames.has(name))) return false;
   }

@@ -1,12 +1,12 @@
 /**
- * Which directories are models. Below the root of the Hub's names that is the repository `org/name`, with all that lies in it: weights may
- * be in its folders only, as those of diffusers are. Where it has nothing but directories of versions (version-names.ts), each of those is a
- * model. So is each snapshot in a cache of Hub clients. Elsewhere it is the topmost directory that
- * holds weights itself. The root of the namespace is none: a stray file there would make all others part of it.
+ * Determines which directories are models. Below the Hub root, a model is the repository `org/name` with all of its
+ * contents, since weights may be only in subfolders (as in diffusers). If a repository contains only version
+ * directories (version-names.ts), each is a model, as is each snapshot in a Hub client cache. Elsewhere a model is the
+ * topmost directory that directly contains weights, except `/`: a stray file there would absorb all others.
  *
- * All versions of one model are a series: they lie side by side, or follow each other at one path.
+ * A series is all versions of one model, either side by side or overwriting each other at one path.
  *
- * Masters say by it what is READY where, workers evict and show files by it: both have to draw the same line.
+ * Masters (for READY) and workers (for eviction and exports) must use this same rule.
  */
 
 import { isWeightsName } from "../cluster.ts";
@@ -14,16 +14,16 @@ import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } fro
 import { belongsToModel } from "./model-files.ts";
 import { isVersionName } from "./version-names.ts";
 
-/** Directory whose `org/name` children are the Hub's models, where no setting names another one. */
+/** Default directory whose `org/name` children are Hub models. */
 export const hubRootDefault = "/models" as Path;
 
-/** A commit as caches of Hub clients keep it, and as `hf://` shows it: `REPOSITORY/snapshots/COMMIT`. */
+/** A commit in a Hub client cache or an `hf://` mount: `REPOSITORY/snapshots/COMMIT`. */
 const snapshotPattern = /^(\/.+?)\/snapshots\/([0-9a-f]{40}(?:[0-9a-f]{24})?)(?=\/|$)/;
 
-/** What lies beside versions and belongs to none. */
+/** Files that may lie beside version directories without belonging to any. */
 const notePattern = /^(?:\.|readme|licen[cs]e|notice|changelog)|\.(?:md|txt)$/i;
 
-/** Of the directories in which these files lie. */
+/** The model roots among the directories of these files. */
 export function modelRoots(files: readonly Path[], hubRoot: Path = hubRootDefault): ReadonlySet<Path> {
   const holding = new Set<Path>();
   for (const path of files) {
@@ -32,7 +32,7 @@ export function modelRoots(files: readonly Path[], hubRoot: Path = hubRootDefaul
       holding.add(path.slice(0, slash) as Path);
   }
   const roots = new Set<Path>();
-  /** By repository: what directly in it has weights somewhere. */
+  /** Per repository: its direct children that contain weights at any depth. */
   const parts = new Map<Path, Set<Path>>();
   for (const directory of holding) {
     if (above(directory, holding) !== undefined) continue;
@@ -46,31 +46,31 @@ export function modelRoots(files: readonly Path[], hubRoot: Path = hubRootDefaul
     if (others === undefined) parts.set(repository, new Set([part]));
     else others.add(part);
   }
-  const shelves = shelvesAmong(parts, files);
+  const versioned = versionedAmong(parts, files);
   for (const [repository, versions] of parts) {
-    if (!shelves.has(repository)) roots.add(repository);
+    if (!versioned.has(repository)) roots.add(repository);
     else for (const version of versions) roots.add(version);
   }
   return roots;
 }
 
-/** Repositories that are nothing but a place for versions. */
-function shelvesAmong(parts: ReadonlyMap<Path, ReadonlySet<Path>>, files: readonly Path[]): ReadonlySet<Path> {
-  const shelves = new Set<Path>();
+/** Repositories that contain only version directories. */
+function versionedAmong(parts: ReadonlyMap<Path, ReadonlySet<Path>>, files: readonly Path[]): ReadonlySet<Path> {
+  const versioned = new Set<Path>();
   for (const [repository, each] of parts) {
-    if ([...each].every((part) => isVersionName(baseName(part)))) shelves.add(repository);
+    if ([...each].every((part) => isVersionName(baseName(part)))) versioned.add(repository);
   }
-  if (shelves.size === 0) return shelves;
+  if (versioned.size === 0) return versioned;
   for (const path of files) {
     const directory = parentPath(path);
-    // A file that all of them need makes them parts of one model.
-    const isNeeded = directory !== undefined && shelves.has(directory) && !notePattern.test(baseName(path));
-    if (isNeeded && belongsToModel(path)) shelves.delete(directory);
+    // A shared file makes the directories parts of one model.
+    const isNeeded = directory !== undefined && versioned.has(directory) && !notePattern.test(baseName(path));
+    if (isNeeded && belongsToModel(path)) versioned.delete(directory);
   }
-  return shelves;
+  return versioned;
 }
 
-/** The directory that all versions of a model have in common: its own, if they follow each other there. */
+/** The directory common to all versions of a model: the root itself if versions overwrite each other. */
 export function seriesOf(root: Path, hubRoot: Path = hubRootDefault): Path {
   const snapshot = snapshotPattern.exec(root);
   if (snapshot !== null) return snapshot[1] as Path;
@@ -80,14 +80,14 @@ export function seriesOf(root: Path, hubRoot: Path = hubRootDefault): Path {
   return isRepository ? root : parent;
 }
 
-/** The root of the model that a file belongs to; undefined: it is part of no model. */
+/** The root of the model that contains a file, if any. */
 export function modelOf(path: Path, roots: ReadonlySet<Path>): Path | undefined {
   return belongsToModel(path) ? above(path, roots) : undefined;
 }
 
 /**
- * The name that clients of the Hub call a model by, with the version if it lies beside others, and the Hub's own commit where that is known;
- * undefined: it has no such name.
+ * The model's name for Hub clients, including its version directory, and its Hub commit if known. Undefined if it has
+ * no such name.
  */
 export function repositoryName(
   root: Path,
@@ -106,7 +106,7 @@ export function repositoryName(
   return length <= 2 || (length === 3 && isVersionName(baseName(root))) ? { name } : undefined;
 }
 
-/** The repository that a directory lies in, if it is known by its place. */
+/** The repository that contains a directory, if the path identifies one. */
 export function repositoryOf(directory: Path, hubRoot: Path = hubRootDefault): Path | undefined {
   const snapshot = snapshotPattern.exec(directory)?.[0];
   if (snapshot !== undefined) return snapshot as Path;

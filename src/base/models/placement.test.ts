@@ -27,7 +27,7 @@ test("copies go where it says, also in each region by itself", () => {
   assert.deepEqual(spread("cloud=azure"), []);
 });
 
-test("what says no places is refused", () => {
+test("what is not a valid placement is refused", () => {
   for (const text of ["", " ", "0", "-1", "country=de", "region=", "region=a|", "region:two", "2,3", "everywhere"])
     assert.throws(
       () => parseSpread(text),

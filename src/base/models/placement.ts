@@ -1,7 +1,7 @@
 /**
- * Where whole copies of a model shall be: `all`, `3`, `cloud=aws,region=us-east-1`, `region:2` (two in each region), or several of these:
- * `cloud=aws,region:2`. `|` separates values: `region=us-east-1|us-west-2`. Unlike a place selector (place.ts) it holds for workers that come later,
- * too.
+ * Placement rules for complete copies of a model: `all`, `3`, `cloud=aws,region=us-east-1`, `region:2` (two per
+ * region), or a combination such as `cloud=aws,region:2`. `|` separates values: `region=us-east-1|us-west-2`. Unlike a
+ * place selector (place.ts), a rule also applies to workers that join later.
  */
 
 import { HeadpondError } from "../errors.ts";
@@ -10,13 +10,13 @@ import { isPartOf, type Place, type PlacePart, placeParts as parts } from "../pl
 
 export type Spread = {
   readonly wanted: ReadonlyMap<PlacePart | "worker", readonly string[]>;
-  /** The count is for each of these by itself. */
+  /** The count applies separately to each cloud, region, zone or host. */
   readonly each: PlacePart | undefined;
   /** Undefined: every worker. */
   readonly count: number | undefined;
 };
 
-/** A set of workers, so many of which shall have it. */
+/** A set of workers and the number of copies required among them. */
 export type Area = { readonly name: string; readonly workers: ReadonlySet<WorkerId>; readonly copies: number };
 
 const countMax = 100_000;
@@ -29,7 +29,7 @@ export function parseSpread(text: string): Spread {
   const refuse = (why: string): HeadpondError =>
     new HeadpondError(
       "invalid",
-      `${JSON.stringify(text)} says no places: ${why}. Write all, a number, cloud=aws, region:2 (in each), or several with commas`,
+      `${JSON.stringify(text)} is not a valid placement: ${why}. Write all, a number, cloud=aws, region:2 (in each), or several with commas`,
     );
   for (const term of text.split(",").map((each_) => each_.trim())) {
     if (term === "" && text.trim() === "") throw refuse("it is empty");
@@ -52,7 +52,7 @@ export function parseSpread(text: string): Spread {
   return { wanted, each, count };
 }
 
-/** Of these workers. None: nobody is where it wants copies. */
+/** Groups the matching workers into areas. Empty if no worker matches. */
 export function areasOf(
   { wanted, each, count }: Spread,
   workers: Iterable<{ readonly id: WorkerId; readonly place: Place }>,

@@ -1,46 +1,48 @@
 /**
- * Policies: what shall become of the models that a pattern names, without a person or a script. Where several patterns match a model, the one
- * that says more about where decides alone (path-pattern.ts); of equal ones the policy whose name comes first.
+ * Schemas for policies, which load, retain and free the models that match a pattern. If several patterns match a model,
+ * only the most specific applies (path-pattern.ts). Ties go to the policy whose name sorts first.
  */
 
 import type { Static } from "typebox";
 import { Count, oneOf, PathSchema, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
 
 export const policyNamePattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$";
-/** Who has begun to read a version finds its other files for as long. */
+/** Grace period in which a client that has started reading a version can still read its other files. */
 export const freeAfterMsDefault = 600_000;
-/** Versions of one model that can be held. */
+/** Maximum retained versions per model. */
 export const keepMax = 100;
 
 export const Policy = Type.Object({
   /** Absolute patterns (path-pattern.ts). */
   match: Type.Array(Type.String({ minLength: 1, maxLength: 4096, pattern: "^/" }), { minItems: 1, maxItems: 100 }),
-  /** Where the newest version is brought when it is published (placement.ts). Absent: nothing is brought anywhere. */
+  /** Placement of each newly published version (placement.ts). If absent, nothing is loaded. */
   to: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
-  /** So many of the last versions that were READY stay, against eviction, too. Absent: one. */
+  /** The number of most recent READY versions to retain and protect from eviction. Default: 1. */
   keep: Type.Optional(Type.Integer({ minimum: 1, maximum: keepMax })),
-  /** False: what has been brought may be evicted like anything else, and is not brought again. */
+  /** If false, loaded versions can be evicted and are not reloaded. */
   pin: Type.Optional(Type.Boolean()),
-  /** What is not kept any more is freed so long after the newest version was READY and no alias led there. Absent: it goes when its room is needed. */
+  /**
+   * Delay before a replaced version is freed, once the newest is READY and no alias points to the old one. If absent,
+   * the old version stays until it is evicted.
+   */
   freeAfterMs: Type.Optional(Count),
-  /** Where both do not fit, the version before is given up first. */
+  /** Free the previous version first if both do not fit. */
   makeRoom: Type.Optional(Type.Boolean()),
-  /** Bytes of a version are freed so long after it was published. */
+  /** Free a version this long after it was published. */
   ttlMs: Type.Optional(Count),
-  /** Of its loads: 0 (least) to 9. */
+  /** Load priority, from 0 (lowest) to 9. */
   priority: Type.Optional(Type.Integer({ minimum: 0, maximum: 9 })),
-  /** The name of an alias of each model that goes to its newest version when that is READY everywhere. */
+  /** An alias of each model that switches to the newest version once that is READY on all targets. */
   alias: Type.Optional(Type.String({ maxLength: 63 })),
-  /** A version is published when a file of this name is in it. */
+  /** A version counts as published only when it contains a file of this name. */
   marker: Type.Optional(Type.String({ minLength: 1, maxLength: 255 })),
 });
 export type Policy = Static<typeof Policy>;
 
-/** As the state keeps it. */
 export const StoredPolicy = Type.Object({
   name: Type.String({ pattern: policyNamePattern }),
   ...Policy.properties,
-  /** Raised by every change. */
+  /** Incremented by every change. */
   version: Count,
   changedMs: TimeMs,
   changedBy: Type.String(),
@@ -49,55 +51,55 @@ export type StoredPolicy = Static<typeof StoredPolicy>;
 
 export const PolicyStatus = Type.Object({
   ...StoredPolicy.properties,
-  /** Models that it decides on. */
+  /** Number of models that the policy governs. */
   models: Count,
-  /** Policies that say as much about where, and something else; loads that do not fit; and the like. */
+  /** For example, equally specific policies and loads that do not fit. */
   problems: Type.Array(Type.String()),
 });
 export type PolicyStatus = Static<typeof PolicyStatus>;
 
 /**
- * `waiting`: not all of it is there, or it still changes; `loading`: it is being brought to its places; `ready`: it is at all of them; `kept`: an
- * older one that stays; `replaced`: an older one that nobody holds on to.
+ * `waiting`: incomplete or still changing; `loading`: being loaded onto its targets; `ready`: on all targets; `kept`:
+ * an older version that is retained; `replaced`: an older version that is not.
  */
 export const VersionState = oneOf("waiting", "loading", "ready", "kept", "replaced");
 export type VersionState = Static<typeof VersionState>;
 
-/** One version of a model, as far as it matters to policies and aliases. */
+/** One version of a model, as policies and aliases see it. */
 export const VersionStatus = Type.Object({
-  /** What all versions of the model have in common. */
+  /** The path common to all versions of the model. */
   model: PathSchema,
   path: PathSchema,
   commit: Type.String(),
   bytes: Count,
   state: VersionState,
-  /** False: it was overwritten, and its bytes are in caches only. */
+  /** False if the version was overwritten and exists only in caches. */
   isInStore: Type.Boolean(),
   publishedMs: Type.Optional(TimeMs),
   readyMs: Type.Optional(TimeMs),
-  /** Workers that have all of it. */
+  /** Workers with a complete copy. */
   readyOn: Type.Array(WorkerIdSchema),
   aliases: Type.Array(Type.String()),
   policy: Type.Optional(Type.String()),
-  /** Why it is in this state, when that is not plain. */
+  /** An explanation of the state, if one is needed. */
   reason: Type.Optional(Type.String()),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 
-/** What a policy would do now with one version. */
+/** A policy's next action for one version. */
 export const PlannedStep = Type.Object({
   kind: oneOf("load", "free", "hold", "wait"),
   model: PathSchema,
   path: PathSchema,
   commit: Type.String(),
   policy: Type.String(),
-  /** Those that it is brought to, freed from, or held on. */
+  /** The workers that would load, free or retain the version. */
   workers: Type.Array(WorkerIdSchema),
-  /** Of a `load`: to be moved to all of them; of others: what they hold. */
+  /** For `load`, the total bytes to transfer; otherwise the total bytes cached. */
   bytes: Count,
-  /** Of a `load`: to be read from the under store. */
+  /** For `load`: bytes to read from the under store. */
   originBytes: Type.Optional(Count),
-  /** Of a `load`: what moving them costs, where prices are known. */
+  /** For `load`: the transfer cost, if prices are known. */
   dollars: Type.Optional(Type.Number()),
   reason: Type.Optional(Type.String()),
 });
@@ -105,12 +107,12 @@ export type PlannedStep = Static<typeof PlannedStep>;
 
 export const PolicyPlan = Type.Object({
   steps: Type.Array(PlannedStep),
-  /** Models that each policy decides on. */
+  /** Number of models that each policy governs. */
   models: Type.Record(Type.String(), Count),
   loadBytes: Count,
   freeBytes: Count,
   dollars: Type.Optional(Type.Number()),
-  /** What does not fit, contradicts itself or matches nothing. */
+  /** Loads that do not fit, conflicting policies, and patterns without a match. */
   problems: Type.Array(Type.String()),
 });
 export type PolicyPlan = Static<typeof PolicyPlan>;

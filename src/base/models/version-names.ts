@@ -1,14 +1,14 @@
 /**
- * Names of directories that hold versions of one model side by side: `v12`, `1.2.0`, `2026-12-22`, `step-4000`. Sizes and formats look
- * much the same and are none: `7B` beside `13B`, `fp8` beside `bf16`.
+ * Recognizes and orders the names of version directories: `v12`, `1.2.0`, `2026-12-22`, `step-4000`. Sizes and formats
+ * such as `7B` or `fp8` look similar but are not versions.
  */
 
-/** What may stand in such a name beside numbers. */
+/** Words allowed in a version name besides numbers. */
 const words: ReadonlySet<string> = new Set([
   ...["v", "ver", "version", "r", "rev", "revision", "rel", "release", "build", "run", "snapshot"],
   ...["step", "steps", "global", "iter", "iteration", "epoch", "ckpt", "checkpoint"],
   ...["rc", "alpha", "beta", "pre", "final", "fix", "hotfix", "patch"],
-  // Of times: 2026-12-22T10-00-00Z.
+  // In timestamps: 2026-12-22T10-00-00Z.
   ...["t", "z", "utc"],
 ]);
 /** `v2-rc1` comes before `v2`. */
@@ -20,12 +20,12 @@ export function isVersionName(name: string): boolean {
   return (
     parts.some(isNumber) &&
     parts.every((part) => isNumber(part) || words.has(part) || /^[-_.+:]$/.test(part)) &&
-    // A separator leads somewhere.
+    // No trailing separator.
     /[a-z0-9]$/i.test(name)
   );
 }
 
-/** The older one first: numbers by their value, all else by its letters. */
+/** Oldest first. Compares numbers by value and other parts alphabetically. */
 export function compareVersionNames(a: string, b: string): number {
   const as = partsOf(a).filter(isWord);
   const bs = partsOf(b).filter(isWord);
@@ -53,7 +53,7 @@ function isWord(part: string): boolean {
   return /^[a-z0-9]/.test(part);
 }
 
-/** Of any length. */
+/** Compares digit strings of any length. */
 function compareNumbers(a: string, b: string): number {
   const [left, right] = [a.replace(/^0+/, ""), b.replace(/^0+/, "")];
   return left.length - right.length || compareText(left, right);

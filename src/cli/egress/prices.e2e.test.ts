@@ -23,7 +23,7 @@ test("prices are set as people type them, shown as they count, and taken back", 
     assert.match(publicPrice.stdout, /aws\/us-east-1 +gcp\/us-central1 +\$0\.09 +public price/);
     assert.match(typo.stderr, /no worker and no under store .* in aws\/us-esat-1; do you mean aws\/us-east-1\?/);
     assert.equal(nonsense.code, 2);
-    assert.match(nonsense.stderr, /is it meant for a TB\?/);
+    assert.match(nonsense.stderr, /is this a price per TB\?/);
     const set = await run("set", "US-East-1", "gcp", "2 cents", "--rate", "10Gbit/s", "--json");
     assert.deepEqual(JSON.parse(set.stdout), {
       from: "aws/us-east-1",

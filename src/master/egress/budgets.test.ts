@@ -40,9 +40,9 @@ test("what thousands of workers had set aside in a month that is over goes bit b
   });
   const demands = [{ budget: "eu", least: 100, wanted: 100 }];
   const settle = (meter?: string): number => {
-    const { aside, keep } = budgets.settle(meter === undefined ? [] : [{ meter, counts: [], demands }]);
+    const { aside, commit } = budgets.settle(meter === undefined ? [] : [{ meter, counts: [], demands }]);
     if (aside.length > 0) record(aside);
-    keep();
+    commit();
     return aside.length;
   };
   // The last of those that still have something of the month before.
@@ -67,7 +67,7 @@ test("a report that comes while the state is being closed is refused, and nothin
     budgets: {
       settle: closed,
       forget: () => {},
-      get dealingsMax() {
+      get updatesMax() {
         return closed();
       },
     },

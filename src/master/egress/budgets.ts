@@ -1,8 +1,9 @@
 /**
- * What is spent of each budget, and what workers may spend of it. Of a hard one a worker reads nothing that was not set aside for it before: that is journaled
- * with its reports, and counts as spent until the worker has told what became of it. So neither a crash of a worker nor one of a leader lets more through.
+ * Tracks spending against egress budgets and grants allowances to workers. Under a hard budget a worker reads only what
+ * was reserved for it (`aside`). Reservations are journaled with the reports and count as spent until the worker
+ * reports their use, so neither a worker crash nor a leader crash can exceed the budget.
  *
- * All changes come from the recorder, one after the other. What is known here is made of the ledger when it is first needed, and after each doubt.
+ * The recorder makes all changes, serially. The cache here is built from the ledger on first use and after any failure.
  */
 
 import {
@@ -24,12 +25,12 @@ import { egressAsideMax, type SetAside } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Notices } from "../state/notices.ts";
 
-/** Names of the settings that hold them. */
+/** Key prefix of the settings that store budgets. */
 export const budgetPrefix = "budget/";
 export const budgetsMax = 200;
-/** At the turn of a month that is something of each worker and budget: it goes bit by bit. */
+/** When a period ends, there is a stale reservation per worker and budget. They are removed in batches. */
 const outdatedAtOnce = 2000;
-/** So long after a worker was refused, its loads count as waiting: it asks again before. */
+/** Loads are shown as waiting for this long after a refusal. The worker retries sooner. */
 const waitingMs = 20_000;
 
 export type EgressBudgetsDependencies = {
@@ -40,7 +41,7 @@ export type EgressBudgetsDependencies = {
   readonly logger: Logger;
 };
 
-/** Of one budget in one period. */
+/** Spending of one budget in one period. */
 type Spending = {
   readonly budget: EgressBudget;
   readonly sinceMs: number;
@@ -49,28 +50,28 @@ type Spending = {
 };
 type Refusal = { readonly atMs: number; readonly message: string; readonly path: Path };
 
-/** What a meter has told, and what it wants. */
-export type Dealing = {
+/** A meter's reported usage and requested allowances. */
+export type MeterUsage = {
   readonly meter: string;
-  /** Of a report that is not in the ledger yet. */
+  /** From a report that is not in the ledger yet. */
   readonly counts: readonly EgressCount[];
   readonly demands: readonly BudgetDemand[];
 };
 
-/** What follows from some dealings: to be journaled, then to be kept. */
+/** The result of a batch of updates. Journal `aside` first, then call `commit`. */
 export type Settlement = {
   readonly aside: readonly SetAside[];
   readonly allowances: ReadonlyMap<string, readonly BudgetAllowance[]>;
-  readonly keep: () => void;
+  readonly commit: () => void;
 };
 
 export class EgressBudgets {
   readonly #deps: EgressBudgetsDependencies;
   readonly #known = new Map<string, Spending>();
-  /** What was set aside in periods that are over, or of budgets that there are no more: to be taken out of the state. */
+  /** Reservations of past periods or removed budgets, to be deleted from the state. */
   #outdated: readonly SetAside[] = [];
   readonly #refusals = new Map<string, Refusal>();
-  readonly #told = new Map<string, BudgetStatus["state"]>();
+  readonly #notified = new Map<string, BudgetStatus["state"]>();
 
   constructor(dependencies: EgressBudgetsDependencies) {
     this.#deps = dependencies;
@@ -89,7 +90,7 @@ export class EgressBudgets {
     });
   }
 
-  /** Why loads of this path wait, if so. */
+  /** The reason why loads of this path are waiting, if they are. */
   waitsFor(path: Path): string | undefined {
     const sinceMs = this.#deps.clock.monotonicMs() - waitingMs;
     for (const [name, refusal] of this.#refusals) {
@@ -99,34 +100,34 @@ export class EgressBudgets {
     return undefined;
   }
 
-  /** What was journaled may be more, or less, than is known here: it is read anew. */
+  /** Drops the cache, because it may differ from the journal. */
   forget(): void {
     this.#known.clear();
     this.#outdated = [];
   }
 
-  /** So many dealings at once set no more aside than one command takes. */
-  get dealingsMax(): number {
+  /** The largest batch whose reservations fit into one command. */
+  get updatesMax(): number {
     const { length } = this.all().filter(({ hard }) => hard);
     return Math.max(1, Math.floor((egressAsideMax - outdatedAtOnce) / Math.max(1, length)));
   }
 
-  settle(dealings: readonly Dealing[]): Settlement {
+  settle(updates: readonly MeterUsage[]): Settlement {
     const nowMs = this.#deps.nowMs();
     const next: Spending[] = [];
     const aside: SetAside[] = [];
-    const allowances = new Map<string, BudgetAllowance[]>(dealings.map(({ meter }) => [meter, []]));
+    const allowances = new Map<string, BudgetAllowance[]>(updates.map(({ meter }) => [meter, []]));
     for (const before of this.#spendings(nowMs)) {
       const { budget } = before;
       const after = { ...before, aside: new Map(before.aside) };
       next.push(after);
-      for (const { meter, counts } of dealings) {
+      for (const { meter, counts } of updates) {
         const spent = spentIn(budget, counts, before.sinceMs);
         after.spent += spent;
         const own = after.aside.get(meter);
         if (own !== undefined) after.aside.set(meter, Math.max(0, own - spent));
       }
-      for (const { meter, demands } of budget.hard ? dealings : []) {
+      for (const { meter, demands } of budget.hard ? updates : []) {
         const demand = demands.find(({ budget: name }) => name === budget.name);
         if (demand !== undefined) allowances.get(meter)?.push(this.#allow(after, meter, demand, nowMs));
       }
@@ -138,20 +139,20 @@ export class EgressBudgets {
     }
     const asideOf = new Map(next.map(({ budget, aside: own }) => [budget.name, own]));
     const outdated = new Set(this.#outdated.slice(0, outdatedAtOnce));
-    // Where the same worker has something of the present period, that has taken its place.
+    // A reservation of the same worker in the current period has already replaced it.
     for (const old of outdated) if (asideOf.get(old.budget)?.has(old.meter) !== true) aside.push(old);
-    const keep = (): void => {
+    const commit = (): void => {
       this.#outdated = this.#outdated.filter((old) => !outdated.has(old));
       this.#known.clear();
       for (const spending of next) {
         this.#known.set(spending.budget.name, spending);
-        this.#tell(spending);
+        this.#notifyState(spending);
       }
     };
-    return { aside, allowances, keep };
+    return { aside, allowances, commit };
   }
 
-  /** Changes `spending.aside`. Near its end a budget is given in small parts, so that it is not spread over workers that need none of it. */
+  /** Updates `spending.aside`. Grants shrink as a budget runs out, so idle workers do not tie up the remainder. */
   #allow(spending: Spending, meter: string, { least, wanted }: BudgetDemand, nowMs: number): BudgetAllowance {
     const { budget, spent, aside } = spending;
     const own = aside.get(meter) ?? 0;
@@ -161,7 +162,7 @@ export class EgressBudgets {
     const part = Math.floor((budget.limit - spent) / (2 * sharers));
     const target = Math.max(Math.min(wanted, part), least);
     const possible = own + Math.max(0, Math.min(target - own, free));
-    // Who wants less gives back. Who is refused keeps what he has, and takes nothing that would be of no use to him.
+    // A smaller request returns the surplus. A refused worker keeps its reservation and gets no partial grant.
     const amount = wanted < own ? wanted : possible >= least ? possible : own;
     aside.set(meter, amount);
     const { untilMs } = budgetPeriod(budget, nowMs);
@@ -169,7 +170,7 @@ export class EgressBudgets {
     if (amount >= least) return allowance;
     const refusal = budgetRefusal(budget, { spent, aside: all, needed: least }, nowMs);
     this.#refusals.set(budget.name, { atMs: this.#deps.clock.monotonicMs(), message: refusal, path: budget.path });
-    this.#note(budget, spent, "over", spending.sinceMs);
+    this.#notify(budget, spent, "over", spending.sinceMs);
     return { ...allowance, refusal };
   }
 
@@ -179,7 +180,7 @@ export class EgressBudgets {
     return isSame && known.sinceMs === budgetPeriod(budget, nowMs).sinceMs ? known : undefined;
   }
 
-  /** Of all budgets; of those that are not known by one look at the ledger. */
+  /** Spending of all budgets. Uncached ones are computed in one scan of the ledger. */
   #spendings(nowMs: number): Spending[] {
     const budgets = this.all();
     const current = budgets.map((budget) => this.#current(budget, nowMs));
@@ -208,16 +209,16 @@ export class EgressBudgets {
     return spendings;
   }
 
-  #tell({ budget, spent, sinceMs }: Spending): void {
-    this.#note(budget, spent, stateOf(budget, spent), sinceMs);
+  #notifyState({ budget, spent, sinceMs }: Spending): void {
+    this.#notify(budget, spent, stateOf(budget, spent), sinceMs);
   }
 
-  /** Once for each period and state. */
-  #note(budget: EgressBudget, spent: number, state: BudgetStatus["state"], sinceMs: number): void {
+  /** Notifies once per period and state. */
+  #notify(budget: EgressBudget, spent: number, state: BudgetStatus["state"], sinceMs: number): void {
     const key = `${budget.name} ${budget.limit} ${sinceMs}`;
-    const told = this.#told.get(key);
-    if (state === "ok" || told === state || told === "over") return;
-    this.#told.set(key, state);
+    const notified = this.#notified.get(key);
+    if (state === "ok" || notified === state || notified === "over") return;
+    this.#notified.set(key, state);
     const { notices, logger } = this.#deps;
     const { name, limit, unit } = budget;
     const amounts =

@@ -181,7 +181,7 @@ test("a hard budget is set aside before it is spent, and says who waits for it w
     const refused = (await demand("m2", 200_000)).allowances?.[0];
     assert.match(
       refused?.refusal ?? "",
-      /budget eu: \$0\.90 of \$1\.00 are spent in \d{4}-\d\d, the next read may take \$[0-9.]+; it begins anew at/,
+      /budget eu: \$0\.90 of \$1\.00 are spent in \d{4}-\d\d, the next read may take \$[0-9.]+; it resets at/,
     );
     assert.match((await master.client.call(methods.job, { id: job.id })).reason ?? "", /^budget eu: /);
     await master.restart();
@@ -204,7 +204,7 @@ test("a budget that makes no sense is refused with what to do", () =>
       [{ limit: 0 }, "invalid", /a limit is more than 0/],
       [{ path: "/nowhere" }, "not-found", /nothing is at \/nowhere/],
       [{ path: "/m/acme/tiny/part" }, "invalid", /is a part of the model \/m\/acme\/tiny/],
-      [{ from: "a b" }, "invalid", /names no place/],
+      [{ from: "a b" }, "invalid", /is not a location pattern/],
     ] as const;
     for (const [fields, code, message] of cases) {
       const budget = { ...hard, ...fields } as typeof hard;

@@ -1,13 +1,13 @@
-/** The table of prices as this master's state has it. */
+/** Cached view of the price table in this master's state. */
 
 import { defaultTable, Prices, type PriceTable, type PriceView } from "../../base/egress/prices.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
-/** Under this name the state keeps it. */
+/** Key of the setting that stores the table. */
 export const pricesSetting = "prices";
-/** Thousands of workers ask for news all the time: so long one look at the state is good for all of them. */
-const lookMs = 250;
+/** Thousands of workers poll for updates, so one read of the state is reused for this long. */
+const cacheMs = 250;
 
 export class PriceStore implements PriceView {
   readonly #namespace: Pick<Namespace, "documents">;
@@ -15,7 +15,7 @@ export class PriceStore implements PriceView {
   #table: PriceTable = defaultTable;
   #prices = new Prices(defaultTable);
   #text: string | undefined;
-  #lookedMs = Number.NEGATIVE_INFINITY;
+  #readMs = Number.NEGATIVE_INFINITY;
 
   constructor(dependencies: {
     readonly namespace: Pick<Namespace, "documents">;
@@ -26,26 +26,26 @@ export class PriceStore implements PriceView {
   }
 
   get current(): Prices {
-    this.#look();
+    this.#refresh();
     return this.#prices;
   }
 
-  /** As it is now. */
+  /** Bypasses the cache. */
   table(): PriceTable {
-    this.#lookedMs = Number.NEGATIVE_INFINITY;
-    this.#look();
+    this.#readMs = Number.NEGATIVE_INFINITY;
+    this.#refresh();
     return this.#table;
   }
 
-  /** For a worker that has heard of `version`; undefined: nothing is new to it. */
+  /** The update for a worker that has `version`; undefined if the worker is up to date. */
   newsFor(version: number | undefined): PriceTable | undefined {
     return version === undefined || version === this.current.version ? undefined : this.#table;
   }
 
-  #look(): void {
+  #refresh(): void {
     const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#lookedMs < lookMs) return;
-    this.#lookedMs = nowMs;
+    if (nowMs - this.#readMs < cacheMs) return;
+    this.#readMs = nowMs;
     const text = this.#namespace.documents.setting(pricesSetting);
     if (text === this.#text) return;
     this.#text = text;

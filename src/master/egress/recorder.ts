@@ -1,6 +1,7 @@
 /**
- * Takes what workers have counted into the ledger. Reports that come within a moment are summed up and journaled together, so the log grows with what there is
- * to tell and not with the fleet. Whether a report is new is decided by the state machine: this one only knows before.
+ * Records workers' egress reports in the ledger. Reports that arrive close together are merged into one command, so the
+ * journal grows with the traffic, not with the fleet. The state machine decides whether a report is a duplicate; the
+ * check here only filters early.
  */
 
 import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
@@ -19,12 +20,12 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { EgressBudgets, Settlement } from "./budgets.ts";
 
-/** Reports of so long go together. */
-const gatherMs = 200;
+/** Batching window. */
+const batchWindowMs = 200;
 const waitingMax = 20_000;
-/** Each worker reports less often the more there are: a leader hears of some hundred reports a second. */
+/** The report interval grows with the fleet, so the leader receives a few hundred reports per second. */
 const nextMsPerWorker = 2.5;
-/** A report may have been taken in by a command of which this master did not hear the end. */
+/** A command with an unknown outcome may already have recorded a report. */
 const attemptsMax = 3;
 
 export type ModelName = { readonly model: string; readonly version: string };
@@ -34,14 +35,14 @@ export type EgressRecorderDependencies = {
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   /** The model that the files of a directory belong to. */
   readonly modelOf: (directory: Path) => Promise<ModelName>;
-  readonly budgets: Pick<EgressBudgets, "settle" | "forget" | "dealingsMax">;
+  readonly budgets: Pick<EgressBudgets, "settle" | "forget" | "updatesMax">;
   readonly workerCount: () => number;
   readonly clock: Clock;
-  /** Told of rows that are in the ledger now. */
+  /** Called with rows after they are committed. */
   readonly onRecorded?: (rows: readonly EgressRow[]) => void;
 };
 
-/** What a worker tells and asks for. */
+/** A worker's report and its budget requests. */
 export type MeterUpdate = {
   readonly meter: string;
   readonly report?: EgressReport | undefined;
@@ -53,7 +54,7 @@ export type RecorderReply = {
   readonly allowances?: BudgetAllowance[];
 };
 type Waiting = {
-  readonly news: MeterUpdate;
+  readonly update: MeterUpdate;
   readonly resolve: (allowances: readonly BudgetAllowance[]) => void;
   readonly reject: (error: unknown) => void;
 };
@@ -67,14 +68,14 @@ export class EgressRecorder {
     this.#deps = dependencies;
   }
 
-  /** Resolves when it is in the ledger. Rejects as `Proposer.propose`, or with `overloaded`. */
-  async take(news: MeterUpdate): Promise<RecorderReply> {
+  /** Resolves when the update is committed. Rejects like `Proposer.propose`, or with `overloaded`. */
+  async take(update: MeterUpdate): Promise<RecorderReply> {
     const { proposer, workerCount } = this.#deps;
     if (this.#waiting.length >= waitingMax) {
-      throw new HeadpondError("overloaded", `${waitingMax} reports of workers wait for the ledger already`);
+      throw new HeadpondError("overloaded", `${waitingMax} egress reports are already queued: retry later`);
     }
     const allowances = await new Promise<readonly BudgetAllowance[]>((resolve, reject) => {
-      this.#waiting.push({ news, resolve, reject });
+      this.#waiting.push({ update, resolve, reject });
       if (!this.#isRunning) void this.#run();
     });
     return {
@@ -88,12 +89,12 @@ export class EgressRecorder {
   async #run(): Promise<void> {
     this.#isRunning = true;
     while (this.#waiting.length > 0) {
-      await this.#deps.clock.sleep(gatherMs);
+      await this.#deps.clock.sleep(batchWindowMs);
       let batch = this.#waiting;
       try {
         batch = this.#take();
-        const allowances = await this.#record(batch.map(({ news }) => news));
-        for (const { news, resolve } of batch) resolve(allowances.get(news.meter) ?? []);
+        const allowances = await this.#record(batch.map(({ update }) => update));
+        for (const { update, resolve } of batch) resolve(allowances.get(update.meter) ?? []);
       } catch (error) {
         this.#deps.budgets.forget();
         for (const { reject } of batch) reject(error);
@@ -103,13 +104,13 @@ export class EgressRecorder {
     this.#isRunning = false;
   }
 
-  /** As many as surely fit into one command; one at least. */
+  /** Takes as many updates as certainly fit into one command, and at least one. */
   #take(): Waiting[] {
-    const countMax = Math.min(egressReportsMax, this.#deps.budgets.dealingsMax);
+    const countMax = Math.min(egressReportsMax, this.#deps.budgets.updatesMax);
     let rows = 0;
     let count = 0;
-    for (const { news } of this.#waiting) {
-      rows += news.report?.counts.length ?? 0;
+    for (const { update } of this.#waiting) {
+      rows += update.report?.counts.length ?? 0;
       if (count > 0 && (rows > egressRowsMax || count >= countMax)) break;
       count++;
     }
@@ -120,19 +121,23 @@ export class EgressRecorder {
     const { namespace, proposer, budgets, onRecorded } = this.#deps;
     for (let attempt = 1; ; attempt++) {
       const { ledger } = namespace;
-      // One that was told again while it waited is here twice.
-      const news = new Map(all.map((each) => [each.meter, each]));
-      const reports = [...news.values()].flatMap(({ report }) =>
+      // An update that was resent while queued appears twice.
+      const byMeter = new Map(all.map((each) => [each.meter, each]));
+      const reports = [...byMeter.values()].flatMap(({ report }) =>
         report === undefined || report.sequence <= ledger.reported(report.meter) ? [] : [report],
       );
       const rows = await this.#sum(reports.flatMap(({ counts }) => counts));
       const countsOf = new Map(reports.map(({ meter, counts }) => [meter, counts]));
-      const { aside, allowances, keep } = budgets.settle(
-        Array.from(news.values(), ({ meter, demands = [] }) => ({ meter, demands, counts: countsOf.get(meter) ?? [] })),
+      const { aside, allowances, commit } = budgets.settle(
+        Array.from(byMeter.values(), ({ meter, demands = [] }) => ({
+          meter,
+          demands,
+          counts: countsOf.get(meter) ?? [],
+        })),
       );
       if (reports.length === 0 && aside.length === 0) return allowances;
-      const told = reports.map(({ meter, sequence }) => [meter, sequence] as const);
-      const fields = { reports: told, rows, ...(aside.length === 0 ? {} : { aside }) };
+      const sequences = reports.map(({ meter, sequence }) => [meter, sequence] as const);
+      const fields = { reports: sequences, rows, ...(aside.length === 0 ? {} : { aside }) };
       try {
         await proposer.propose({ kind: "record-egress", timeMs: proposer.nowMs(), ...fields });
       } catch (error) {
@@ -140,7 +145,7 @@ export class EgressRecorder {
         budgets.forget();
         continue;
       }
-      keep();
+      commit();
       onRecorded?.(rows);
       return allowances;
     }

@@ -1,4 +1,4 @@
-/** Sums the ledger up for people: by what they ask for, over the time that they ask for. */
+/** Aggregates the egress ledger by the requested groupings over the requested time range. */
 
 import {
   type EgressAmounts,
@@ -14,16 +14,16 @@ import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import type { LedgerRow } from "../../namespace/ledger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
-export type EgressQuestion = {
+export type EgressQuery = {
   readonly by: readonly EgressGrouping[];
   readonly sinceMs: number;
-  /** Before this. */
+  /** Exclusive. */
   readonly untilMs: number;
   readonly path: Path;
 };
 
 export const statementRowsMax = 10_000;
-/** Periods in which nothing moved are shown, too, as long as there are not more. */
+/** Periods without traffic are listed too, unless the range has more periods than this. */
 const emptyPeriodsMax = 100;
 
 type Sums = { -readonly [K in keyof EgressAmounts]: number } & { uploadMicroDollars: number };
@@ -31,13 +31,13 @@ type Group = { readonly names: Omit<EgressStatement["rows"][number], keyof Egres
 
 export function egressStatement(
   { ledger }: Pick<Namespace, "ledger">,
-  { by, sinceMs, untilMs, path }: EgressQuestion,
+  { by, sinceMs, untilMs, path }: EgressQuery,
 ): EgressStatement {
   const groups = new Map<string, Group>();
   const total = noSums();
   const [first] = by;
   const unit = isPeriod(first) ? first : undefined;
-  /** Of what the ledger has; whole periods may reach beyond what was asked for. */
+  /** The range actually covered. Whole periods may extend beyond the requested range. */
   let [fromMs, toMs] = [sinceMs, untilMs];
   for (const row of ledger.between(sinceMs, untilMs)) {
     if (!isAbout(row, path)) continue;
@@ -69,7 +69,7 @@ function endOf({ kind, startMs }: LedgerRow): number {
   return periodStartMs(kind, periodAt(kind, startMs) + 1);
 }
 
-/** Rows called `other` are about something below their mount: nobody knows what. */
+/** An `other` row is only known to belong somewhere below its mount. */
 function isAbout({ model, mount }: EgressSubject, path: Path): boolean {
   if (path === rootPath) return true;
   return isWithin((model === otherSubjects ? mount : model) as Path, path);
@@ -104,7 +104,7 @@ function addEmpty(groups: Map<string, Group>, unit: PeriodKind, sinceMs: number,
   const taken = new Set([...groups.values()].map(({ names }) => names.period));
   for (let period = first; period < end; period++) {
     const startMs = periodStartMs(unit, period);
-    // Of old times there is a whole day or month instead.
+    // Old data is compacted into whole days or months.
     if (
       (["hour", "day", "month"] as const).some((kind) =>
         taken.has(periodName(kind, periodStartMs(kind, periodAt(kind, startMs)))),
@@ -116,7 +116,7 @@ function addEmpty(groups: Map<string, Group>, unit: PeriodKind, sinceMs: number,
   }
 }
 
-/** In the order of time if that was asked for first, else the dearest first. */
+/** Chronological if the first grouping is a period; otherwise most expensive first. */
 function compare(a: Group, b: Group, unit: PeriodKind | undefined): number {
   const byTime = unit === undefined ? 0 : (a.names.startMs ?? 0) - (b.names.startMs ?? 0);
   return (
@@ -143,7 +143,7 @@ function shown(sums: Sums): EgressSums {
     dollars: microDollars / 1e6,
     copyBytes,
     copyDollars: copyMicroDollars / 1e6,
-    // Uploads would cost the same.
+    // Uploads cost the same with or without the cache.
     savedDollars: (copyMicroDollars - (microDollars - uploadMicroDollars)) / 1e6,
   };
 }

@@ -1,4 +1,7 @@
-/** What has come into the ledger since this master began, for Prometheus: a bounded number of sums, whatever users mount and however many places there are. */
+/**
+ * Egress recorded since this master started, for Prometheus. The number of series is bounded, regardless of the number
+ * of mounts and regions.
+ */
 
 import { type EgressRow, otherSubjects } from "../../base/egress/egress.ts";
 

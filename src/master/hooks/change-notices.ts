@@ -1,4 +1,4 @@
-/** What a sender tells: which places of which stores have changed; and which paths these are here. */
+/** Change notices from webhook senders, and their mapping from under store locations to namespace paths. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { isWithin, joinPath, type Path, parsePath } from "../../base/path.ts";
@@ -6,17 +6,17 @@ import type { MountRow } from "../../namespace/registry.ts";
 import { type StoreLook, storeLooksMax } from "../../rpc/hook-schemas.ts";
 import { keyInMount, type ToldPlace } from "../../under-store/change-notice.ts";
 
-/** `isTree`: all below it may have changed. */
-export type ToldChange =
+/** `isTree`: everything below it may have changed. */
+export type Change =
   | { readonly place: ToldPlace; readonly isTree?: boolean }
-  /** Of who knows this cluster: a path, or one below that of the hook. */
+  /** From a sender that knows this cluster: an absolute path, or one relative to the webhook's path. */
   | { readonly path: string };
 
-export type ToldMessage = {
-  /** The same for each attempt to deliver it; absent: its sender gives none. */
+export type ChangeMessage = {
+  /** Stable across delivery attempts. Absent if the sender provides none. */
   readonly id?: string;
-  readonly changes: readonly ToldChange[];
-  /** What the sender wants to read in the answer. */
+  readonly changes: readonly Change[];
+  /** The response body that the sender expects. */
   readonly reply?: Readonly<Record<string, unknown>>;
 };
 
@@ -25,15 +25,18 @@ export type KnownMounts = {
   readonly mountOf: (path: Path) => MountRow | undefined;
 };
 
-/** Each once; nothing outside of `within`, nothing that no mount shows. A bucket that several mounts show is looked at in all of them. */
-export function looksFor(changes: readonly ToldChange[], within: Path, known: KnownMounts): readonly StoreLook[] {
+/** The distinct mounted paths to refresh at or below `within`. A bucket is refreshed in every mount that exposes it. */
+export function pathsToRefresh(changes: readonly Change[], within: Path, known: KnownMounts): readonly StoreLook[] {
   const looks = new Map<Path, StoreLook>();
   const mounts = known.mounts();
   const add = (path: Path, isTree: boolean): void => {
     if (!isWithin(path, within)) return;
     looks.set(path, { path, isTree: isTree || looks.get(path)?.isTree === true });
     if (looks.size > storeLooksMax) {
-      throw new HeadpondError("invalid", `more than ${storeLooksMax} changes in one message: tell them one by one`);
+      throw new HeadpondError(
+        "invalid",
+        `more than ${storeLooksMax} changes in one message: split it into smaller messages`,
+      );
     }
   };
   for (const change of changes) {
@@ -48,7 +51,7 @@ export function looksFor(changes: readonly ToldChange[], within: Path, known: Kn
     for (const mount of mounts) {
       const path = pathIn(mount, change.place);
       if (path === undefined || known.mountOf(path)?.id !== mount.id) continue;
-      // What such a mount shows changes as a whole.
+      // A mount with a versioned root changes as a whole.
       if (mount.root === undefined) add(path, change.isTree === true || path === mount.path);
       else add(mount.path, true);
     }
@@ -56,7 +59,7 @@ export function looksFor(changes: readonly ToldChange[], within: Path, known: Kn
   return [...looks.values()];
 }
 
-/** Undefined: the mount does not show it, or no path can express it. */
+/** Undefined if the mount does not expose the key, or the key is not a valid path. */
 function pathIn(mount: MountRow, place: ToldPlace): Path | undefined {
   const key = keyInMount(mount, place);
   if (key === undefined) return undefined;

@@ -5,7 +5,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Delivery } from "./delivery.ts";
 import { MadeUpWorld, signingSecret } from "./hooks.test-support.ts";
-import { type Outbox, type OutboxMessage, outboxMessageOf, type Told } from "./outbox.ts";
+import { type DeliveryState, type Outbox, type OutboxMessage, outboxMessageOf } from "./outbox.ts";
 
 const hour = 3600_000;
 
@@ -14,19 +14,19 @@ function deliver() {
   const clock = new ManualClock();
   const world = new MadeUpWorld();
   const kept = new Map<string, OutboxMessage>();
-  let told: Told | undefined;
-  const mails = {
-    mail: () => [...kept.values()],
-    told: () => told,
+  let told: DeliveryState | undefined;
+  const outbox = {
+    messages: () => [...kept.values()],
+    deliveryState: () => told,
     add: async (_hook: string, mail: OutboxMessage) => void kept.set(mail.id, mail),
     remove: async (_hook: string, { id }: OutboxMessage) => void kept.delete(id),
-    setTold: async (_hook: string, now: Told | undefined) => void (told = now),
+    setDeliveryState: async (_hook: string, now: DeliveryState | undefined) => void (told = now),
   } as unknown as Outbox;
   const delivery = new Delivery({
     name: "alerts",
     hook: { direction: "out", sealed: "", shownUrl: "", on: ["ready"], format: "json" },
     receiver: () => ({ url: "https://example.org/", secret: signingSecret }),
-    mails,
+    outbox,
     outside: world,
     clusterMs: () => clock.wallMs(),
     nowMs: () => clock.wallMs(),
@@ -52,7 +52,7 @@ test("a receiver that is away for long is tried for a day, ever less often, and 
   assert.ok(inFirstHour > 12 && inFirstHour < 40, `${inFirstHour} attempts`);
   assert.equal(kept.size, 1);
   await clock.advance(24 * hour);
-  assert.deepEqual([kept.size, delivery.waiting, delivery.told?.givenUp], [0, 0, 1]);
+  assert.deepEqual([kept.size, delivery.waiting, delivery.state?.givenUp], [0, 0, 1]);
 });
 
 test("one message that is never taken does not hold up those behind it", async () => {
@@ -80,5 +80,5 @@ test("of more than a thousand waiting messages the oldest are given up", async (
   const { world, kept, delivery, add } = deliver();
   world.answer = () => new Promise(() => {});
   for (let n = 0; n < 1005; n++) await add(String(n));
-  assert.deepEqual([kept.size, delivery.waiting, delivery.told?.givenUp], [1000, 1000, 5]);
+  assert.deepEqual([kept.size, delivery.waiting, delivery.state?.givenUp], [1000, 1000, 5]);
 });

@@ -1,6 +1,6 @@
 /**
- * Brings its messages to one receiver, one after the other, in the order in which they happened; one that was not taken goes behind the others, and after each failure the receiver is left alone for
- * a while that doubles. A message is tried for a day. Whoever answers 410 gets nothing more.
+ * Delivers messages to one receiver, serially and in event order. A rejected message moves to the end of the queue, and
+ * each failure doubles the backoff. A message is retried for a day. A 410 response stops all delivery.
  */
 
 import { backoffMs } from "../../base/backoff.ts";
@@ -11,26 +11,25 @@ import { webhookHeaders } from "../../io/http/webhook-signature.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { OutgoingHook, Receiver } from "./hook-store.ts";
 import type { Outside } from "./outbound-client.ts";
-import { type Outbox, type OutboxMessage, outboxMessagesMax, type Told } from "./outbox.ts";
+import { type DeliveryState, type Outbox, type OutboxMessage, outboxMessagesMax } from "./outbox.ts";
 
-/** How long a message is tried. */
-const triedMs = 24 * 3600_000;
+const retryForMs = 24 * 3600_000;
 const [pauseMinMs, pauseMaxMs] = [1000, 5 * 60_000];
 /** As Standard Webhooks advises. */
-const answerMs = 15_000;
-const answerBytesMax = 64 * 1024;
-/** What a new leader may be told again, and how much of it is remembered. */
+const timeoutMs = 15_000;
+const responseBytesMax = 64 * 1024;
+/** Time window and entry limit for suppressing events that a new leader repeats. */
 export const repeatedMs = 10 * 60_000;
 const recentMax = 100;
 
 export type DeliveryDependencies = {
   readonly name: string;
   readonly hook: OutgoingHook;
-  /** Throws while its secret cannot be opened. */
+  /** Throws if the secret cannot be decrypted. */
   readonly receiver: () => Receiver;
-  readonly mails: Outbox;
+  readonly outbox: Outbox;
   readonly outside: Outside;
-  /** The cluster's time, and that of most machines: receivers compare signatures with theirs. */
+  /** Cluster time dates events. `nowMs`, the time of most machines, dates signatures, which receivers check. */
   readonly clusterMs: () => number;
   readonly nowMs: () => number;
   readonly count: (outcome: "ok" | "failed" | "given-up") => void;
@@ -40,50 +39,50 @@ export type DeliveryDependencies = {
   readonly signal: AbortSignal;
 };
 
-type Answer = { readonly status: number | undefined; readonly text: string; readonly retryAfterMs: number };
+type Attempt = { readonly status: number | undefined; readonly text: string; readonly retryAfterMs: number };
 
 export class Delivery {
   readonly #deps: DeliveryDependencies;
   #queue: OutboxMessage[];
-  #told: Told | undefined;
+  #state: DeliveryState | undefined;
   #failures = 0;
   #running: Promise<void> | undefined;
 
   constructor(dependencies: DeliveryDependencies) {
     this.#deps = dependencies;
-    const { mails, name } = dependencies;
-    this.#queue = mails.mail(name);
-    this.#told = mails.told(name);
+    const { outbox, name } = dependencies;
+    this.#queue = outbox.messages(name);
+    this.#state = outbox.deliveryState(name);
     this.#go();
   }
 
-  get told(): Told | undefined {
-    return this.#told;
+  get state(): DeliveryState | undefined {
+    return this.#state;
   }
 
   get waiting(): number {
     return this.#queue.length;
   }
 
-  /** Journals it first, and resolves then. */
-  async add(mail: OutboxMessage): Promise<void> {
-    const { mails, name } = this.#deps;
-    if (this.#told?.state === "gone") return;
-    await mails.add(name, mail);
-    this.#queue.push(mail);
+  /** Resolves when the message is journaled. */
+  async add(message: OutboxMessage): Promise<void> {
+    const { outbox, name } = this.#deps;
+    if (this.#state?.state === "gone") return;
+    await outbox.add(name, message);
+    this.#queue.push(message);
     if (this.#queue.length > outboxMessagesMax)
-      await this.#giveUp(this.#queue.shift() as OutboxMessage, "too many messages wait");
+      await this.#giveUp(this.#queue.shift() as OutboxMessage, "too many queued messages");
     this.#go();
   }
 
-  /** Resolves when nothing is sent any more: after the signal has fired. */
+  /** Resolves when sending has stopped, after the signal is aborted. */
   async stopped(): Promise<void> {
     await this.#running;
   }
 
-  /** One attempt, whatever became of the others. */
-  send(mail: OutboxMessage): Promise<Answer> {
-    return this.#post(mail);
+  /** One attempt that bypasses the queue. */
+  send(message: OutboxMessage): Promise<Attempt> {
+    return this.#post(message);
   }
 
   #go(): void {
@@ -104,49 +103,49 @@ export class Delivery {
         await clock.sleep(Math.max(pauseMs, backoffMs(this.#failures++, pauseMinMs, pauseMaxMs, random)), signal);
       } catch (error) {
         if (signal.aborted) return;
-        logger.warn("a message to a webhook could not be journaled, it is tried again", { hook: name, error });
+        logger.warn("could not journal a webhook delivery; will retry", { hook: name, error });
         await clock.sleep(pauseMinMs, signal).catch(() => {});
       }
     }
   }
 
-  /** Undefined: go on. Else how long the receiver wants to be left alone, at least. */
-  async #next(mail: OutboxMessage): Promise<number | undefined> {
+  /** Returns the receiver's minimum delay before the next attempt, or undefined to continue at once. */
+  async #next(message: OutboxMessage): Promise<number | undefined> {
     const { clusterMs, name, logger, count } = this.#deps;
-    const answer = await this.#post(mail);
+    const answer = await this.#post(message);
     this.#deps.signal.throwIfAborted();
     if (answer.status === 410) {
-      logger.warn("the receiver of a webhook wants no more messages", { hook: name });
+      logger.warn("webhook receiver returned 410; delivery stopped", { hook: name });
       for (const each of [...this.#queue]) await this.#drop(each);
-      await this.#note("gone", answer);
+      await this.#record("gone", answer);
       return undefined;
     }
     if (answer.status !== undefined && answer.status >= 200 && answer.status < 300) {
       count("ok");
       this.#failures = 0;
-      await this.#note("taken", answer, mail);
-      await this.#drop(mail);
+      await this.#record("taken", answer, message);
+      await this.#drop(message);
       return undefined;
     }
     count("failed");
-    if (clusterMs() - mail.timeMs > triedMs) {
-      await this.#giveUp(mail, answer.text);
+    if (clusterMs() - message.timeMs > retryForMs) {
+      await this.#giveUp(message, answer.text);
       return answer.retryAfterMs;
     }
-    this.#queue = [...this.#queue.filter((each) => each !== mail), mail];
-    logger.info("a webhook was not taken, it is tried again", { hook: name, id: mail.id, answer: answer.text });
-    // Not each failure of a row is worth an entry in the log.
-    if (this.#told?.state === "failed") this.#told = this.#noted("failed", answer);
-    else await this.#note("failed", answer);
+    this.#queue = [...this.#queue.filter((each) => each !== message), message];
+    logger.info("webhook delivery failed; will retry", { hook: name, id: message.id, answer: answer.text });
+    // Journal only the first of consecutive failures.
+    if (this.#state?.state === "failed") this.#state = this.#stateAfter("failed", answer);
+    else await this.#record("failed", answer);
     return answer.retryAfterMs;
   }
 
-  async #post(mail: OutboxMessage): Promise<Answer> {
+  async #post(message: OutboxMessage): Promise<Attempt> {
     const { outside, receiver, hook, nowMs, signal } = this.#deps;
     const none = { status: undefined, retryAfterMs: 0 };
     try {
       const { url, secret } = receiver();
-      const { type, timeMs, data, text, id } = mail;
+      const { type, timeMs, data, text, id } = message;
       const content = hook.format === "text" ? { text } : { type, timestamp: new Date(timeMs).toISOString(), data };
       const body = Buffer.from(JSON.stringify(content));
       const timestampSeconds = Math.floor(nowMs() / 1000);
@@ -155,44 +154,45 @@ export class Delivery {
         "user-agent": "headpond",
         ...webhookHeaders(secret, { id, timestampSeconds, body }),
       };
-      const until = AbortSignal.any([signal, AbortSignal.timeout(answerMs)]);
+      const until = AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]);
       const response = await outside.request({ method: "POST", url, headers, body, signal: until });
       const { status } = response;
-      // The connection is kept for the next one.
-      await response.text(answerBytesMax).catch(() => response.destroy());
+      // Read the body so that the connection can be reused.
+      await response.text(responseBytesMax).catch(() => response.destroy());
       const seconds = Number(response.headers["retry-after"] ?? 0);
       return { status, text: `status ${status}`, retryAfterMs: seconds > 0 ? Math.min(seconds * 1000, pauseMaxMs) : 0 };
     } catch (thrown) {
-      if (signal.aborted) throw new HeadpondError("cancelled", "this master leads no more", { cause: thrown });
+      if (signal.aborted)
+        throw new HeadpondError("cancelled", "this master is no longer the leader", { cause: thrown });
       return { ...none, text: toHeadpondError(thrown).message.slice(0, 300) };
     }
   }
 
-  async #giveUp(mail: OutboxMessage, answer: string): Promise<void> {
+  async #giveUp(message: OutboxMessage, answer: string): Promise<void> {
     const { count, logger, name } = this.#deps;
     count("given-up");
-    logger.warn("a message to a webhook is given up", { hook: name, id: mail.id, type: mail.type, answer });
-    const before = this.#told ?? this.#noted("failed", { text: answer });
-    this.#told = { ...before, givenUp: before.givenUp + 1 };
-    await this.#deps.mails.setTold(name, this.#told);
-    await this.#drop(mail);
+    logger.warn("dropped an undeliverable webhook message", { hook: name, id: message.id, type: message.type, answer });
+    const before = this.#state ?? this.#stateAfter("failed", { text: answer });
+    this.#state = { ...before, givenUp: before.givenUp + 1 };
+    await this.#deps.outbox.setDeliveryState(name, this.#state);
+    await this.#drop(message);
   }
 
-  async #drop(mail: OutboxMessage): Promise<void> {
-    await this.#deps.mails.remove(this.#deps.name, mail);
-    this.#queue = this.#queue.filter((each) => each !== mail);
+  async #drop(message: OutboxMessage): Promise<void> {
+    await this.#deps.outbox.remove(this.#deps.name, message);
+    this.#queue = this.#queue.filter((each) => each !== message);
   }
 
-  async #note(state: Told["state"], answer: Pick<Answer, "text">, mail?: OutboxMessage): Promise<void> {
-    this.#told = this.#noted(state, answer, mail);
-    await this.#deps.mails.setTold(this.#deps.name, this.#told);
+  async #record(state: DeliveryState["state"], answer: Pick<Attempt, "text">, message?: OutboxMessage): Promise<void> {
+    this.#state = this.#stateAfter(state, answer, message);
+    await this.#deps.outbox.setDeliveryState(this.#deps.name, this.#state);
   }
 
-  #noted(state: Told["state"], { text }: Pick<Answer, "text">, mail?: OutboxMessage): Told {
+  #stateAfter(state: DeliveryState["state"], { text }: Pick<Attempt, "text">, message?: OutboxMessage): DeliveryState {
     const atMs = this.#deps.clusterMs();
-    const { givenUp = 0, recent = [] } = this.#told ?? {};
-    const kept = recent.filter(([, timeMs]) => atMs - timeMs < repeatedMs);
-    const about = mail === undefined ? [] : [[mail.about, mail.timeMs] as const];
-    return { state, atMs, answer: text, givenUp, recent: [...kept, ...about].slice(-recentMax) };
+    const { givenUp = 0, recent = [] } = this.#state ?? {};
+    const fresh = recent.filter(([, timeMs]) => atMs - timeMs < repeatedMs);
+    const about = message === undefined ? [] : [[message.about, message.timeMs] as const];
+    return { state, atMs, answer: text, givenUp, recent: [...fresh, ...about].slice(-recentMax) };
   }
 }

@@ -1,8 +1,8 @@
-/** JSON of others, which may be anything. */
+/** Accessors for untrusted JSON. */
 
 export type Fields = Readonly<Record<string, unknown>>;
 
-/** Of something that is no object: none. */
+/** Empty if `value` is not an object. */
 export function fields(value: unknown): Fields {
   return typeof value === "object" && value !== null ? (value as Fields) : {};
 }

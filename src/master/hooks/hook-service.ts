@@ -1,4 +1,4 @@
-/** Webhooks over RPC: to list, make, remove and try them; and what other masters hear of stores. */
+/** RPC handlers that list, add, remove and test webhooks, and that run refreshes forwarded by standbys. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -14,11 +14,11 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 export type HookServiceDependencies = {
-  readonly book: HookStore;
+  readonly store: HookStore;
   readonly leadership: Leadership;
   readonly outgoing: OutgoingHooks;
   readonly looks: StoreRefresh;
-  /** Throws `invalid` for what is no pattern. */
+  /** Throws `invalid` for a malformed pattern. */
   readonly checkPattern: (text: string) => void;
 };
 
@@ -30,14 +30,14 @@ export class HookService {
   }
 
   list(): Reply<"hooks"> {
-    return { hooks: [...this.#deps.book.all()].map(([name, hook]) => this.#status(name, hook)) };
+    return { hooks: [...this.#deps.store.all()].map(([name, hook]) => this.#status(name, hook)) };
   }
 
-  /** The same one again changes nothing: a request may come twice. */
+  /** Idempotent for an identical webhook, because a request may be retried. */
   async set(request: Request<"setHook">): Promise<Reply<"setHook">> {
-    const { book, leadership, outgoing } = this.#deps;
+    const { store, leadership, outgoing } = this.#deps;
     const { name } = request;
-    const before = book.get(name);
+    const before = store.get(name);
     const hook = request.hook === undefined ? undefined : this.#hook(name, request.hook);
     const value = hook === undefined ? null : JSON.stringify(hook);
     if (before !== undefined && hook !== undefined) {
@@ -45,10 +45,10 @@ export class HookService {
       throw new HeadpondError("already-exists", `there is a webhook ${name}: remove it first (headpond hooks rm)`);
     }
     if (before === undefined && hook === undefined) throw notThere(name);
-    if (hook !== undefined && book.all().size >= hooksMax) {
+    if (hook !== undefined && store.all().size >= hooksMax) {
       throw new HeadpondError("overloaded", `there are ${hooksMax} webhooks already`);
     }
-    // Where a master died while one of this name was removed, messages to that one may be left.
+    // A master that crashed while removing a webhook of this name may have left messages behind.
     if (hook?.direction === "out") await outgoing.end(name);
     const { proposer } = leadership;
     await proposer.proposeWhenUnderstood({
@@ -62,16 +62,16 @@ export class HookService {
   }
 
   async test({ name }: Request<"testHook">): Promise<Reply<"testHook">> {
-    const { book, outgoing, leadership } = this.#deps;
-    const hook = book.get(name);
+    const { store, outgoing, leadership } = this.#deps;
+    const hook = store.get(name);
     if (hook === undefined) throw notThere(name);
     if (hook.direction === "out") return outgoing.test(name, hook);
     const mounts = leadership.mountsWithin(hook.path);
     if (mounts.length === 0) return { ok: false, message: `no under store is mounted at or below ${hook.path}` };
     await this.#deps.looks.look(mounts.map(({ path }) => ({ path, isTree: false })));
     const stores = mounts.map(({ mount }) => mount.uri).join(", ");
-    const heard = this.#deps.looks.heardMs(name) !== undefined ? "" : ", from which nothing has come yet";
-    return { ok: true, message: `looks at ${stores}${heard}` };
+    const idleNote = this.#deps.looks.lastEventMs(name) !== undefined ? "" : ", from which nothing has come yet";
+    return { ok: true, message: `looks at ${stores}${idleNote}` };
   }
 
   async lookAtStores({ hook, looks }: Request<"lookAtStores">): Promise<Reply<"lookAtStores">> {
@@ -79,44 +79,44 @@ export class HookService {
     return {};
   }
 
-  /** What it says, however it was sealed. */
+  /** The webhook with its secret decrypted, for comparison. */
   #opened(name: string, hook: Hook): string {
     const { sealed } = hook;
-    return JSON.stringify(sealed === undefined ? hook : { ...hook, sealed: this.#deps.book.open(name, { sealed }) });
+    return JSON.stringify(sealed === undefined ? hook : { ...hook, sealed: this.#deps.store.open(name, { sealed }) });
   }
 
   #hook(name: string, made: NewHook): Hook {
-    const { book, checkPattern } = this.#deps;
-    if (made.direction === "in") return incomingHook(name, made, book);
+    const { store, checkPattern } = this.#deps;
+    if (made.direction === "in") return incomingHook(name, made, store);
     const { url, secret, on, match, format = "json" } = made;
     if (match !== undefined) checkPattern(match);
     const shown = shownUrl(url);
-    const sealed = book.seal(name, JSON.stringify({ url, secret }));
+    const sealed = store.seal(name, JSON.stringify({ url, secret }));
     return { direction: "out", sealed, shownUrl: shown, on, ...(match === undefined ? {} : { match }), format };
   }
 
   #status(name: string, hook: Hook): HookStatus {
     if (hook.direction === "in") {
       const { kind, path, direction } = hook;
-      const lastMs = this.#deps.looks.heardMs(name);
+      const lastMs = this.#deps.looks.lastEventMs(name);
       const last = lastMs === undefined ? {} : { lastMs, last: "ok" };
       return { name, direction, state: lastMs === undefined ? "idle" : "ok", kind, path, ...last };
     }
     const { direction, shownUrl: url, on, match, format } = hook;
     const delivery = this.#deps.outgoing.delivery(name);
-    const told = delivery?.told;
+    const last = delivery?.state;
     const states = { taken: "ok", failed: "failing", gone: "gone" } as const;
     return {
       name,
       direction,
-      state: told === undefined ? "idle" : states[told.state],
+      state: last === undefined ? "idle" : states[last.state],
       url,
       on: [...on],
       ...(match === undefined ? {} : { match }),
       format,
       waiting: delivery?.waiting ?? 0,
-      givenUp: told?.givenUp ?? 0,
-      ...(told === undefined ? {} : { lastMs: told.atMs, last: told.answer }),
+      givenUp: last?.givenUp ?? 0,
+      ...(last === undefined ? {} : { lastMs: last.atMs, last: last.answer }),
     };
   }
 }
@@ -124,23 +124,23 @@ export class HookService {
 function incomingHook(
   name: string,
   { path: text, kind, hash, secret, account }: Extract<NewHook, { direction: "in" }>,
-  book: HookStore,
+  store: HookStore,
 ): IncomingHook {
   const path: Path = parsePath(text);
-  // Only who signs needs the secret itself on both sides.
+  // Only a sender that signs needs the master to store the secret itself.
   if ((hash === undefined) === (secret === undefined) || (secret !== undefined && kind !== "generic")) {
     const wanted = kind === "generic" ? "either the hash of its secret or the secret" : "the hash of its secret";
-    throw new HeadpondError("invalid", `webhook ${name}: one of kind ${kind} is made with ${wanted}`);
+    throw new HeadpondError("invalid", `webhook ${name}: kind ${kind} requires ${wanted}`);
   }
   if (account !== undefined && kind !== "gcs") {
-    throw new HeadpondError("invalid", `webhook ${name}: only Google signs by an account`);
+    throw new HeadpondError("invalid", `webhook ${name}: an account is valid only for kind gcs`);
   }
   return {
     direction: "in",
     path,
     kind,
     ...(hash === undefined ? {} : { hash }),
-    ...(secret === undefined ? {} : { sealed: book.seal(name, secret) }),
+    ...(secret === undefined ? {} : { sealed: store.seal(name, secret) }),
     ...(account === undefined ? {} : { account }),
   };
 }

@@ -1,6 +1,6 @@
 /**
- * Webhooks as the journal keeps them: a setting `hook/NAME` for each. Of a secret that its sender shows only the hash is kept; one that signs, and the address of a receiver, which
- * may hold a secret as well, are kept sealed by the masters' key (io/crypto/seal.ts).
+ * Stores each webhook as a setting `hook/NAME`. For a secret that the sender presents, only the hash is stored. Signing
+ * secrets and receiver URLs, which may contain a secret, are encrypted with the masters' key (io/crypto/seal.ts).
  */
 
 import { keyOfSealed } from "../../base/auth/sealed.ts";
@@ -15,7 +15,7 @@ export type IncomingHook = {
   readonly direction: "in";
   readonly path: Path;
   readonly kind: HookKind;
-  /** SHA-256 of the secret, hexadecimal; or the secret, sealed. */
+  /** Either the secret's SHA-256 in hexadecimal, or the encrypted secret. */
   readonly hash?: string;
   readonly sealed?: string;
   readonly account?: string;
@@ -23,7 +23,7 @@ export type IncomingHook = {
 
 export type OutgoingHook = {
   readonly direction: "out";
-  /** `Receiver`, as JSON. */
+  /** `Receiver` as encrypted JSON. */
   readonly sealed: string;
   readonly shownUrl: string;
   readonly on: readonly Notice["kind"][];
@@ -62,12 +62,12 @@ export class HookStore {
     return new Map(rows.map(({ key, value }) => [key.slice(hookPrefix.length), JSON.parse(value) as Hook]));
   }
 
-  /** Throws `unsupported` while the masters have no key, with what to do. */
+  /** Throws `unsupported` if the masters have no key. */
   seal(name: string, secret: string): string {
     return this.#keys.seal(secret, contextOf(name));
   }
 
-  /** Throws `unsupported` when the key is not here. */
+  /** Throws `unsupported` if this master lacks the key. */
   open(name: string, { sealed }: { readonly sealed: string }): string {
     return this.#keys.open(sealed, contextOf(name));
   }
@@ -76,7 +76,9 @@ export class HookStore {
     return JSON.parse(this.open(name, hook)) as Receiver;
   }
 
-  /** Those with a sealed secret: by which key, and what is to be kept in their place to have it sealed by the present one. */
+  /**
+   * Webhooks with an encrypted secret: the key id, and a function that re-encrypts the setting with the current key.
+   */
   sealed(): readonly SealedHook[] {
     return [...this.all()].flatMap(([name, hook]) => {
       const { sealed } = hook;
@@ -91,14 +93,14 @@ function contextOf(name: string): string {
   return `webhook ${name}`;
 }
 
-/** Only where it goes: what follows is often a secret. Throws `invalid`. */
+/** Returns only the URL's origin, because the rest is often a secret. Throws `invalid`. */
 export function shownUrl(text: string): string {
   const url = URL.parse(text);
   if (url === null || !/^https?:$/.test(url.protocol) || url.hostname === "") {
-    throw new HeadpondError("invalid", "the receiver's address is no URL: write https://host/path");
+    throw new HeadpondError("invalid", "the receiver's address is not an HTTP URL: write https://host/path");
   }
   if (url.username !== "" || url.password !== "") {
-    throw new HeadpondError("invalid", `${url.origin}: the URL must have no user and no password in it`);
+    throw new HeadpondError("invalid", `${url.origin}: the URL must not contain a user or password`);
   }
   return url.pathname === "/" && url.search === "" ? url.origin : `${url.origin}/…`;
 }

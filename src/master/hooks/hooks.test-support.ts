@@ -1,4 +1,4 @@
-/** A master with an S3 mount that is in memory, its webhooks, and a world outside of it that a test makes up. */
+/** Test fixture: a master with an in-memory S3 mount, its webhooks, and a fake for outbound HTTP. */
 
 import { newSecretKey, SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -18,7 +18,7 @@ export type Reply = {
   readonly body?: string;
 };
 
-/** Remembers what is sent, and answers as it is told. */
+/** Records requests and replies with `answer`. */
 export class MadeUpWorld implements Outside {
   readonly sent: Sent[] = [];
   answer: (request: Sent) => Reply | Promise<Reply> = () => ({ status: 200 });

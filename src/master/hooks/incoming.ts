@@ -1,13 +1,14 @@
 /**
- * `POST /hooks/NAME` at any master: a store says what has changed, and it is looked at. The answer comes after the look, so a sender that hears of a failure, or of nothing, tells it again;
- * no message is kept here. One that was told before is not looked at again.
+ * Serves `POST /hooks/NAME` on any master: an under store reports changes, and the leader refreshes those paths. The
+ * response follows the refresh, so the sender retries after a failure or timeout. No message is stored here, and
+ * duplicates are not processed again.
  *
- * | answer | |
+ * | status | meaning |
  * |---|---|
- * | 200 | looked at, or known |
- * | 400, 413, 415 | no such message: of who has shown the secret |
- * | 401 | whatever comes without it |
- * | 429, 503 | come again, as `Retry-After` says |
+ * | 200 | refreshed, or a duplicate |
+ * | 400, 413, 415 | malformed message from an authenticated sender |
+ * | 401 | missing or wrong secret |
+ * | 429, 503 | retry after `Retry-After` |
  */
 
 import { type Audit, isRefusal } from "../../base/auth/audit.ts";
@@ -17,7 +18,7 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { looksFor } from "./change-notices.ts";
+import { pathsToRefresh } from "./change-notices.ts";
 import type { HookStore } from "./hook-store.ts";
 import { type LeaderRefresh, notNow } from "./leader-refresh.ts";
 import { SeenMessages } from "./seen-messages.ts";
@@ -26,21 +27,21 @@ import { isSigned, type Proof, proveBySecret, proveBySignature, shownSecrets } f
 
 export const hooksPath = "/hooks/";
 
-/** A batch of Event Grid has 1 MB at most, a message of SNS 256 KB. */
+/** An Event Grid batch is at most 1 MB, an SNS message 256 KB. */
 const bodyBytesMax = 1024 * 1024;
-/** Of who has yet to prove, by a signature of the body, that he may send any. */
+/** Limit for a body that must be read before its signature can authenticate the sender. */
 const unprovenBytesMax = 64 * 1024;
-/** EventBridge waits for five seconds, versitygw for three: who hears nothing would tell it again. */
-const patienceMs = 2500;
+/** Respond before senders time out and resend: EventBridge after five seconds, versitygw after three. */
+const refreshTimeoutMs = 2500;
 const requestsPerSecond = 200;
 const refusalsPerSecond = 10;
 
 export type IncomingDependencies = SenderDependencies & {
-  readonly book: HookStore;
+  readonly store: HookStore;
   readonly leadership: Leadership;
   readonly looks: LeaderRefresh;
   readonly audit: Audit;
-  /** Whether refusals are recorded. */
+  /** Whether refusals go to the audit log. */
   readonly isAudited: () => boolean;
   readonly metrics: Metrics;
 };
@@ -60,11 +61,10 @@ export class IncomingHooks {
     this.#refusals = new CallerRates(refusalsPerSecond, () => clock.monotonicMs());
     this.#seen = new SeenMessages(clock);
     this.#senders = new Senders(dependencies);
-    const count = metrics.counter(
-      "headpond_hook_messages_total",
-      "Messages of stores that came by webhooks, by what was answered",
-      ["hook", "outcome"],
-    );
+    const count = metrics.counter("headpond_hook_messages_total", "Incoming webhook messages, by outcome", [
+      "hook",
+      "outcome",
+    ]);
     this.#count = (hook, outcome) => count(1, { hook, outcome });
   }
 
@@ -72,26 +72,26 @@ export class IncomingHooks {
     const name = request.path.slice(hooksPath.length);
     const origin = request.method === "OPTIONS" ? request.headers["webhook-request-origin"] : undefined;
     if (request.method !== "POST" && origin === undefined) {
-      const error = new HeadpondError("unsupported", "webhooks are called by POST");
+      const error = new HeadpondError("unsupported", "webhooks accept only POST");
       return response.error(error, 405, { allow: "POST" });
     }
     const read = bodyOf(request);
     let proven = false;
     try {
-      const proof = await this.#prove(name, request, read);
+      const proof = await this.#authenticate(name, request, read);
       proven = true;
       this.#take(this.#rates, name, `webhook ${name} is called more than ${requestsPerSecond} times a second`);
-      // https://github.com/cloudevents/spec/blob/main/cloudevents/http-webhook.md, 4: the sender asks whether it may send.
+      // Validation handshake: https://github.com/cloudevents/spec/blob/main/cloudevents/http-webhook.md, section 4.
       if (origin !== undefined) {
         const allowed = { "webhook-allowed-origin": origin, "webhook-allowed-rate": "*", allow: "POST" };
         return response.empty(200, allowed);
       }
-      const answer = await this.#answer(name, request, proof, read);
+      const reply = await this.#handle(name, request, proof, read);
       this.#count(name, "ok");
-      response.json(200, answer);
+      response.json(200, reply);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      // Of a name that nobody has there is no series.
+      // Unauthenticated names must not create metric series.
       this.#count(proven ? name : "", error.code);
       if (isRefusal(error.code) && this.#deps.isAudited()) {
         const entry = { door: "hooks", action: "tell", target: name.slice(0, 64), outcome: error.code };
@@ -102,43 +102,43 @@ export class IncomingHooks {
     }
   }
 
-  async #answer(name: string, request: HttpRequest, proof: Proof, read: ReadBody): Promise<unknown> {
+  async #handle(name: string, request: HttpRequest, proof: Proof, read: ReadBody): Promise<unknown> {
     const { leadership, looks, clock } = this.#deps;
     checkType(request);
     const token = /^bearer\s+(ey\S+)$/i.exec(request.headers["authorization"] ?? "")?.[1];
     const message = await this.#senders.read(proof.hook, parseBody(await read(bodyBytesMax)), token);
     const id = proof.id ?? message.id;
     if (id !== undefined && this.#seen.has(name, id)) return { known: true };
-    const found = looksFor(message.changes, proof.hook.path, {
+    const found = pathsToRefresh(message.changes, proof.hook.path, {
       mounts: () => leadership.mounts(),
       mountOf: (path) => leadership.mountOf(path),
     });
-    const patience = new AbortController();
+    const timeout = new AbortController();
     try {
-      const late = clock.sleep(patienceMs, patience.signal).then(() => {
-        throw new HeadpondError("timeout", `the look takes longer than ${patienceMs} ms, and goes on`);
+      const late = clock.sleep(refreshTimeoutMs, timeout.signal).then(() => {
+        throw new HeadpondError("timeout", `the refresh is still running after ${refreshTimeoutMs} ms`);
       });
-      await Promise.race([looks.look(name, found, patienceMs), late]);
+      await Promise.race([looks.look(name, found, refreshTimeoutMs), late]);
     } catch (error) {
-      // Whatever it is, it is not the sender's fault.
+      // No error here is the sender's fault.
       throw notNow(toHeadpondError(error));
     } finally {
-      patience.abort();
+      timeout.abort();
     }
     if (id !== undefined) this.#seen.add(name, id);
     return message.reply ?? { looks: found.length };
   }
 
-  /** Rejects with `unauthenticated`. Who is refused is refused by the newest state: the webhook may just have been made. */
-  async #prove(name: string, request: HttpRequest, read: ReadBody): Promise<Proof> {
-    const { book, leadership, nowMs } = this.#deps;
+  /** Rejects with `unauthenticated`, but only after checking the latest state: the webhook may be new. */
+  async #authenticate(name: string, request: HttpRequest, read: ReadBody): Promise<Proof> {
+    const { store, leadership, nowMs } = this.#deps;
     const { headers, query } = request;
     const shown = shownSecrets(headers, query);
     const body = isSigned(headers) ? await read(unprovenBytesMax) : undefined;
     const prove = (): Proof | undefined => {
-      const proof = proveBySecret(book, name, shown);
+      const proof = proveBySecret(store, name, shown);
       if (proof !== undefined || body === undefined) return proof;
-      return proveBySignature(book, name, { headers, body, nowMs: nowMs() });
+      return proveBySignature(store, name, { headers, body, nowMs: nowMs() });
     };
     const proof = prove();
     if (proof !== undefined) return proof;
@@ -162,7 +162,7 @@ export class IncomingHooks {
     try {
       rates.take({ name, isPart: false });
     } catch (error) {
-      throw new HeadpondError("overloaded", `${what}: come again later`, {
+      throw new HeadpondError("overloaded", `${what}: retry later`, {
         details: toHeadpondError(error).details ?? {},
       });
     }
@@ -171,7 +171,7 @@ export class IncomingHooks {
 
 type ReadBody = (bytesMax: number) => Promise<Buffer>;
 
-/** Once, however often it is asked for. */
+/** Reads the body at most once. */
 function bodyOf(request: HttpRequest): ReadBody {
   let body: Buffer | undefined;
   return async (bytesMax) => {
@@ -191,18 +191,19 @@ function bodyOf(request: HttpRequest): ReadBody {
 }
 
 function tooLarge(bytesMax: number): HeadpondError {
-  return new HeadpondError("invalid", `the body has more than ${bytesMax} bytes: tell fewer changes at once`, {
+  return new HeadpondError("invalid", `the body has more than ${bytesMax} bytes: send fewer changes per message`, {
     details: { status: 413 },
   });
 }
 
-/** SNS says `text/plain` of its JSON. */
+/** SNS labels its JSON `text/plain`. */
 function checkType({ headers }: HttpRequest): void {
   const refuse = (message: string): never => {
     throw new HeadpondError("invalid", message, { details: { status: 415 } });
   };
   const coding = headers["content-encoding"] ?? "identity";
-  if (coding.toLowerCase() !== "identity") refuse(`the body comes as ${coding.slice(0, 32)}: send it uncompressed`);
+  if (coding.toLowerCase() !== "identity")
+    refuse(`the body is encoded as ${coding.slice(0, 32)}: send it uncompressed`);
   const type = headers["content-type"] ?? "application/json";
   if (!/^(?:text\/plain|application\/(?:[\w.-]+\+)?json)\s*(?:;|$)/i.test(type)) {
     refuse(`the content type is ${JSON.stringify(type.slice(0, 64))}, not application/json`);
@@ -215,6 +216,6 @@ function parseBody(body: Uint8Array): unknown {
   try {
     return JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(body)) as unknown;
   } catch (error) {
-    throw new HeadpondError("invalid", "the body is not JSON in UTF-8, or not all of it", { cause: error });
+    throw new HeadpondError("invalid", "the body is not JSON in UTF-8, or is truncated", { cause: error });
   }
 }

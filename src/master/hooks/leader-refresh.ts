@@ -1,5 +1,6 @@
 /**
- * Has the leader look at under stores, from any master: a sender knows one address, and not all of them come again after a refusal. A standby asks the leader over RPC, and answers what that answers.
+ * Runs an under store refresh on the leader, from any master. A sender knows only one address and may not retry, so a
+ * standby forwards the request over RPC and returns the leader's response.
  */
 
 import { parseAddress } from "../../base/address.ts";
@@ -14,25 +15,25 @@ import { masterService } from "../../rpc/master-service.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { StoreRefresh } from "./store-refresh.ts";
 
-export type LeaderLooksDependencies = {
+export type LeaderRefreshDependencies = {
   readonly leadership: Pick<Leadership, "leads" | "journal" | "requireLeader">;
   readonly looks: StoreRefresh;
   readonly network: Network;
-  /** How this master introduces itself to the leader. */
+  /** This master's identity in the RPC handshake. */
   readonly self: PeerInfo;
   readonly clock: Clock;
   readonly logger: Logger;
 };
 
 export class LeaderRefresh {
-  readonly #deps: LeaderLooksDependencies;
+  readonly #deps: LeaderRefreshDependencies;
   #leader: { readonly address: string; readonly client: RpcClient } | undefined;
 
-  constructor(dependencies: LeaderLooksDependencies) {
+  constructor(dependencies: LeaderRefreshDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Resolves when all was looked at. Rejects with `not-leader`, `overloaded` or `unavailable` when nobody can look now. */
+  /** Resolves after the refresh. Rejects with `not-leader`, `overloaded` or `unavailable` if it cannot run now. */
   async look(hook: string, looks: readonly StoreLook[], timeoutMs: number): Promise<void> {
     const { leadership } = this.#deps;
     if (leadership.leads) return this.#deps.looks.look(looks, hook);
@@ -64,9 +65,9 @@ export class LeaderRefresh {
   }
 }
 
-/** What a sender hears that has to come again: most do after a 503 only. */
+/** The error that makes a sender retry. Most retry only after a 503. */
 export function notNow(reason: HeadpondError): HeadpondError {
-  return new HeadpondError("unavailable", `this cannot be looked at now, tell it again: ${reason.message}`, {
+  return new HeadpondError("unavailable", `cannot refresh now, retry later: ${reason.message}`, {
     cause: reason,
     details: { retryAfterMs: 5000 },
   });

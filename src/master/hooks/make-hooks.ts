@@ -1,4 +1,4 @@
-/** Webhooks as a master has them, put together: a leader sends notices and looks at what stores tell; any master hears these, and answers for all. */
+/** Assembles a master's webhooks. Any master accepts incoming ones; the leader refreshes paths and sends events. */
 
 import type { Audit } from "../../base/auth/audit.ts";
 import type { Path } from "../../base/path.ts";
@@ -48,30 +48,30 @@ export function makeHooks(given: HooksDependencies) {
   const documents = () => namespace.documents;
   const nowMs = (): number => clocks.nowMs();
   const pattern = (text: string): PathPattern => PathPattern.parse(text, hubRoot);
-  const book = new HookStore({ documents, keys: secretKeys });
+  const store = new HookStore({ documents, keys: secretKeys });
   const looks = new StoreRefresh(given);
   const outgoing = new OutgoingHooks({
     ...given,
-    book,
-    mails: new Outbox({ documents, proposer }),
+    store,
+    outbox: new Outbox({ documents, proposer }),
     matches: (text, path) => pattern(text).matches(path),
     clusterMs: () => proposer.nowMs(),
     nowMs,
   });
   given.notices.listen((notice) => outgoing.tell(notice));
-  const leaderLooks = new LeaderRefresh({ ...given, looks });
+  const leaderRefresh = new LeaderRefresh({ ...given, looks });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {
-    book,
-    service: new HookService({ book, leadership, outgoing, looks, checkPattern }),
-    incoming: new IncomingHooks({ ...given, book, leadership, looks: leaderLooks, nowMs, isAudited }),
-    /** Of a leader. */
+    book: store,
+    service: new HookService({ store, leadership, outgoing, looks, checkPattern }),
+    incoming: new IncomingHooks({ ...given, store, leadership, looks: leaderRefresh, nowMs, isAudited }),
+    /** Called when this master becomes leader. */
     start: () => outgoing.start(),
     stop: async () => {
       looks.close();
       await outgoing.stop();
     },
-    close: () => leaderLooks.close(),
+    close: () => leaderRefresh.close(),
   };
 }

@@ -1,4 +1,4 @@
-/** The way of webhooks to the world: an HTTP client whose guard keeps it away from addresses that only this machine should ask. */
+/** The HTTP client for outbound webhook requests. Its guard blocks addresses reserved for this machine's own use. */
 
 import type { HttpClientRequest } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";

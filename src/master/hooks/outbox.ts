@@ -1,6 +1,6 @@
 /**
- * Messages to receivers as the journal keeps them until they are taken: a setting `hook-mail/NAME/ID` for each, so that the next leader goes on with them under the same ids; and `hook-told/NAME`,
- * what came of the last one. Ids are in the order of time.
+ * Journaled outbox of undelivered webhook messages. Each is a setting `hook-mail/NAME/ID`, so a new leader resumes
+ * delivery with the same ids. `hook-told/NAME` stores the result of the last attempt. Ids sort by time.
  */
 
 import { formatBytes } from "../../base/units.ts";
@@ -11,26 +11,26 @@ import type { Proposer } from "../state/proposer.ts";
 export type OutboxMessage = {
   readonly id: string;
   readonly type: string;
-  /** When it happened, by the cluster's time. */
+  /** Cluster time of the event. */
   readonly timeMs: number;
   readonly data: Readonly<Record<string, unknown>>;
-  /** For people. */
+  /** Human-readable summary. */
   readonly text: string;
-  /** The same for what was told twice, e.g. by two leaders. */
+  /** Deduplication key: equal for an event that is reported twice, e.g. by two leaders. */
   readonly about: string;
 };
 
-export type Told = {
-  /** `taken`: the last one was. */
+export type DeliveryState = {
+  /** `taken`: the last message was accepted. */
   readonly state: "taken" | "failed" | "gone";
   readonly atMs: number;
   readonly answer: string;
   readonly givenUp: number;
-  /** What the last ones were about, with the times when they happened. */
+  /** Deduplication keys and event times of recent messages. */
   readonly recent: readonly (readonly [about: string, timeMs: number])[];
 };
 
-/** Of one receiver. What is beyond is not delivered, the oldest first. */
+/** Per receiver. Beyond this limit, the oldest messages are dropped. */
 export const outboxMessagesMax = 1000;
 
 export class Outbox {
@@ -43,27 +43,27 @@ export class Outbox {
   }
 
   /** The oldest first. */
-  mail(hook: string): OutboxMessage[] {
+  messages(hook: string): OutboxMessage[] {
     return this.#documents()
       .settings(`hook-mail/${hook}/`, outboxMessagesMax + 1)
       .map(({ value }) => JSON.parse(value) as OutboxMessage);
   }
 
-  told(hook: string): Told | undefined {
+  deliveryState(hook: string): DeliveryState | undefined {
     const text = this.#documents().setting(`hook-told/${hook}`);
-    return text === undefined ? undefined : (JSON.parse(text) as Told);
+    return text === undefined ? undefined : (JSON.parse(text) as DeliveryState);
   }
 
-  add(hook: string, mail: OutboxMessage): Promise<void> {
-    return this.#set(`hook-mail/${hook}/${mail.id}`, JSON.stringify(mail));
+  add(hook: string, message: OutboxMessage): Promise<void> {
+    return this.#set(`hook-mail/${hook}/${message.id}`, JSON.stringify(message));
   }
 
   remove(hook: string, { id }: Pick<OutboxMessage, "id">): Promise<void> {
     return this.#set(`hook-mail/${hook}/${id}`, null);
   }
 
-  setTold(hook: string, told: Told | undefined): Promise<void> {
-    return this.#set(`hook-told/${hook}`, told === undefined ? null : JSON.stringify(told));
+  setDeliveryState(hook: string, deliveryState: DeliveryState | undefined): Promise<void> {
+    return this.#set(`hook-told/${hook}`, deliveryState === undefined ? null : JSON.stringify(deliveryState));
   }
 
   async #set(key: string, value: string | null): Promise<void> {
@@ -71,7 +71,7 @@ export class Outbox {
   }
 }
 
-/** `timeMs`: by the cluster's time. */
+/** `timeMs` is cluster time. */
 export function outboxMessageOf(notice: Notice, timeMs: number): OutboxMessage {
   const random = Buffer.from(crypto.getRandomValues(new Uint8Array(9))).toString("base64url");
   const id = `msg_${timeMs.toString(36).padStart(9, "0")}${random}`;

@@ -1,9 +1,10 @@
 /**
- * Tells receivers what has happened, while this master leads. What it was told is journaled before it is sent, so another leader goes on with it: each message arrives at least once, always under the same id.
- * Each receiver has a delivery of its own, so none waits for another.
+ * Sends events to webhook receivers while this master leads. Messages are journaled before they are sent, so each
+ * arrives at least once, with a stable id, across leader changes. Each receiver has its own queue.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -17,9 +18,9 @@ import type { Outside } from "./outbound-client.ts";
 import { type Outbox, outboxMessageOf } from "./outbox.ts";
 
 export type OutgoingDependencies = {
-  readonly book: HookStore;
-  readonly mails: Outbox;
-  /** Undefined: nothing can be sent from here. */
+  readonly store: HookStore;
+  readonly outbox: Outbox;
+  /** Undefined if this master cannot make outbound requests. */
   readonly outside: Outside | undefined;
   readonly matches: (pattern: string, path: Path) => boolean;
   readonly clusterMs: () => number;
@@ -34,104 +35,103 @@ export class OutgoingHooks {
   readonly #deliveries = new Map<string, { readonly delivery: Delivery; readonly stopping: AbortController }>();
   readonly #count: (hook: string, outcome: string) => void;
   #leading: AbortController | undefined;
-  /** What receivers were told when another master led: it may be told here again, once. */
-  readonly #toldBefore = new Set<string>();
-  /** Notices are journaled one after the other. */
-  #adding: Promise<void> = Promise.resolve();
+  /** Events that an earlier leader already queued. One repeat of each is suppressed. */
+  readonly #queuedBefore = new Set<string>();
+  /** Notices are journaled in order. */
+  readonly #adding = new Mutex();
 
   constructor(dependencies: OutgoingDependencies) {
     this.#deps = dependencies;
     const count = dependencies.metrics.counter(
       "headpond_hook_deliveries_total",
-      "Attempts to deliver a message to the receiver of a webhook, by what came of them",
+      "Attempts to deliver a message to the receiver of a webhook, by outcome",
       ["hook", "outcome"],
     );
     this.#count = (hook, outcome) => count(1, { hook, outcome });
     dependencies.metrics.gaugeVector(
       "headpond_hook_messages_waiting",
-      "Messages that the receiver of a webhook has not taken yet",
+      "Messages queued for the receiver of a webhook",
       ["hook"],
       () => [...this.#deliveries].map(([hook, { delivery }]) => ({ labels: { hook }, value: delivery.waiting })),
     );
   }
 
   start(): void {
-    const { book, mails, clusterMs } = this.#deps;
+    const { store, outbox, clusterMs } = this.#deps;
     this.#leading = new AbortController();
-    this.#toldBefore.clear();
+    this.#queuedBefore.clear();
     const sinceMs = clusterMs() - repeatedMs;
-    for (const [name, hook] of book.all()) {
+    for (const [name, hook] of store.all()) {
       if (hook.direction !== "out") continue;
-      const told = [
-        ...(mails.told(name)?.recent ?? []),
-        ...mails.mail(name).map(({ about, timeMs }) => [about, timeMs] as const),
+      const queued = [
+        ...(outbox.deliveryState(name)?.recent ?? []),
+        ...outbox.messages(name).map(({ about, timeMs }) => [about, timeMs] as const),
       ];
-      for (const [about, timeMs] of told) if (timeMs > sinceMs) this.#toldBefore.add(`${name} ${about}`);
+      for (const [about, timeMs] of queued) if (timeMs > sinceMs) this.#queuedBefore.add(`${name} ${about}`);
       this.#deliveryTo(name, hook);
     }
   }
 
   async stop(): Promise<void> {
-    this.#leading?.abort(new HeadpondError("cancelled", "this master leads no more"));
+    this.#leading?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#leading = undefined;
-    await this.#adding;
+    await this.#adding.drained();
     await Promise.all([...this.#deliveries.values()].map(({ delivery }) => delivery.stopped()));
     this.#deliveries.clear();
   }
 
-  /** Resolves when it is journaled for all who want to hear of it. Never rejects. */
+  /** Resolves when the notice is journaled for all subscribed webhooks. Never rejects. */
   tell(notice: Notice): Promise<void> {
     const signal = this.#leading?.signal;
     if (signal === undefined) return Promise.resolve();
-    this.#adding = this.#adding
-      .then(() => this.#add(notice))
+    return this.#adding
+      .run(() => this.#add(notice))
       .catch((thrown: unknown) => {
         const error = toHeadpondError(thrown);
-        if (!signal.aborted) this.#deps.logger.warn("a notice could not be kept for webhooks", { notice, error });
+        if (!signal.aborted) this.#deps.logger.warn("could not journal an event for webhooks", { notice, error });
       });
-    return this.#adding;
   }
 
-  /** Nothing is sent there any more, and nothing is left of what was to be. */
+  /** Stops delivery to a receiver and deletes its queued messages. */
   async end(name: string): Promise<void> {
-    const { mails } = this.#deps;
+    const { outbox } = this.#deps;
     const known = this.#deliveries.get(name);
     this.#deliveries.delete(name);
     known?.stopping.abort(new HeadpondError("cancelled", `webhook ${name} was removed`));
     await known?.delivery.stopped();
-    for (const mail of mails.mail(name)) await mails.remove(name, mail);
-    if (mails.told(name) !== undefined) await mails.setTold(name, undefined);
+    for (const message of outbox.messages(name)) await outbox.remove(name, message);
+    if (outbox.deliveryState(name) !== undefined) await outbox.setDeliveryState(name, undefined);
   }
 
-  delivery(name: string): Pick<Delivery, "told" | "waiting"> | undefined {
+  delivery(name: string): Pick<Delivery, "state" | "waiting"> | undefined {
     return this.#deliveries.get(name)?.delivery;
   }
 
-  /** Sends a message that nothing depends on. */
+  /** Sends a test message, bypassing the outbox. */
   async test(name: string, hook: OutgoingHook): Promise<HookTest> {
     const delivery = this.#deliveryTo(name, hook);
-    if (delivery === undefined) throw new HeadpondError("unavailable", "this master sends nothing");
+    if (delivery === undefined) throw new HeadpondError("unavailable", "this master cannot send webhooks");
     const { id } = outboxMessageOf({ kind: "published", path: "/" as Path, commit: "" }, this.#deps.clusterMs());
     const text = `webhook ${name} works`;
-    const mail = { id, type: "hook.test", timeMs: this.#deps.clusterMs(), data: { hook: name }, text, about: "" };
-    const answer = await delivery.send(mail);
-    const ok = answer.status !== undefined && answer.status >= 200 && answer.status < 300;
-    return { ok, message: `${hook.shownUrl}: ${answer.text}` };
+    const message = { id, type: "hook.test", timeMs: this.#deps.clusterMs(), data: { hook: name }, text, about: "" };
+    const result = await delivery.send(message);
+    const ok = result.status !== undefined && result.status >= 200 && result.status < 300;
+    return { ok, message: `${hook.shownUrl}: ${result.text}` };
   }
 
   async #add(notice: Notice): Promise<void> {
-    const { book, matches, clusterMs } = this.#deps;
-    const mail = outboxMessageOf(notice, clusterMs());
-    for (const [name, hook] of book.all()) {
+    const { store, matches, clusterMs } = this.#deps;
+    const message = outboxMessageOf(notice, clusterMs());
+    for (const [name, hook] of store.all()) {
       if (hook.direction !== "out" || !hook.on.includes(notice.kind)) continue;
       if (hook.match !== undefined && !("path" in notice && matches(hook.match, notice.path))) continue;
-      if (this.#toldBefore.delete(`${name} ${mail.about}`)) continue;
-      await this.#deliveryTo(name, hook)?.add(mail);
+      if (this.#queuedBefore.delete(`${name} ${message.about}`)) continue;
+      await this.#deliveryTo(name, hook)?.add(message);
     }
   }
 
   #deliveryTo(name: string, hook: OutgoingHook): Delivery | undefined {
-    const { outside, book, mails, clusterMs, nowMs, clock, logger } = this.#deps;
+    const { outside, store, outbox, clusterMs, nowMs, clock, logger } = this.#deps;
     const leading = this.#leading?.signal;
     if (outside === undefined || leading === undefined) return undefined;
     const known = this.#deliveries.get(name);
@@ -140,8 +140,8 @@ export class OutgoingHooks {
     const delivery = new Delivery({
       name,
       hook,
-      receiver: () => book.receiver(name, hook),
-      mails,
+      receiver: () => store.receiver(name, hook),
+      outbox,
       outside,
       clusterMs,
       nowMs,

@@ -1,10 +1,10 @@
-/** The kinds of senders: how the messages of each are read, and by what some of them are signed besides. */
+/** Selects the parser for each kind of webhook sender, and verifies the provider's signature where there is one. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import { readAzureEvents } from "./azure-events.ts";
-import type { ToldMessage } from "./change-notices.ts";
+import type { ChangeMessage } from "./change-notices.ts";
 import { fields } from "./fields.ts";
 import { readGoogleEvents } from "./google-events.ts";
 import type { IncomingHook } from "./hook-store.ts";
@@ -19,7 +19,7 @@ export type SenderDependencies = {
   readonly clock: Clock;
 };
 
-/** What Pub/Sub is told to put into its tokens, so that those for others are worth nothing here. */
+/** The audience required in Pub/Sub tokens, so that tokens issued for other services are rejected. */
 export const googleAudience = "headpond";
 
 export class Senders {
@@ -42,8 +42,8 @@ export class Senders {
     this.#google = new TokenIssuers({ issuers: [issuer], http: outside, clock });
   }
 
-  /** `token`: what the request shows besides the secret. Throws `invalid` for what is no message of this kind, or not signed as it must be. */
-  async read({ kind, account }: IncomingHook, body: unknown, token: string | undefined): Promise<ToldMessage> {
+  /** `token` is a bearer token sent besides the secret. Throws `invalid` for a malformed or badly signed message. */
+  async read({ kind, account }: IncomingHook, body: unknown, token: string | undefined): Promise<ChangeMessage> {
     switch (kind) {
       case "s3": {
         if (fields(body)["SigningCertURL"] === undefined) return readS3Events(body);
@@ -70,10 +70,10 @@ export class Senders {
     };
     if (token === undefined) refuse("turn authentication on for the push subscription");
     if (this.#google === undefined)
-      throw new HeadpondError("unavailable", "this master cannot ask Google for its keys");
+      throw new HeadpondError("unavailable", "this master cannot fetch Google's signing keys");
     try {
       const owner = this.#google.known(token ?? "") ?? (await this.#google.check(token ?? ""));
-      if (owner.name !== account) refuse(`it is by ${owner.name}`);
+      if (owner.name !== account) refuse(`it is signed by ${owner.name}`);
     } catch (error) {
       if (isHeadpondError(error, "unauthenticated")) refuse(error.message);
       throw error;
@@ -85,14 +85,14 @@ function parse(text: string): unknown {
   try {
     return JSON.parse(text) as unknown;
   } catch (error) {
-    throw new HeadpondError("invalid", "the topic was told something that is no JSON: give S3 one of its own", {
+    throw new HeadpondError("invalid", "the SNS message is not JSON: use a separate topic for S3 events", {
       cause: error,
     });
   }
 }
 
-/** `{ "paths": ["acme/tiny"] }`: of whoever publishes and knows this cluster. */
-function readGeneric(body: unknown): ToldMessage {
+/** Parses `{ "paths": ["acme/tiny"] }`, sent by a publisher that knows this cluster. */
+function readGeneric(body: unknown): ChangeMessage {
   const { paths } = fields(body);
   if (!Array.isArray(paths) || !paths.every((path) => typeof path === "string" && path !== "")) {
     throw new HeadpondError("invalid", 'the body does not say what has changed: write {"paths": ["org/name"]}');

@@ -1,42 +1,45 @@
 /**
- * Messages of Amazon SNS, which brings those of S3: each is signed, by a certificate that it names (https://docs.aws.amazon.com/sns/latest/dg/sns-verify-signature-of-message.html). Certificates are
- * fetched from SNS itself only. The first message of a subscription asks to be answered, and is (https://docs.aws.amazon.com/sns/latest/dg/SendMessageToHttp.prepare.html).
+ * Verifies Amazon SNS messages, which carry S3 events. Each names the certificate that signed it
+ * (https://docs.aws.amazon.com/sns/latest/dg/sns-verify-signature-of-message.html), and certificates are fetched only
+ * from SNS hosts. Subscriptions are confirmed automatically
+ * (https://docs.aws.amazon.com/sns/latest/dg/SendMessageToHttp.prepare.html).
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { SigningCertificate } from "../../io/crypto/signing-certificate.ts";
 import { type Fields, text } from "./fields.ts";
 import type { Outside } from "./outbound-client.ts";
 
-/** `text`: what its topic was told; absent: it was about the subscription. */
+/** `text` is the published message; absent for messages about the subscription. */
 export type SnsMessage = { readonly id: string; readonly text?: string };
 
 const hostPattern = /^sns\.[a-z0-9-]{3,}\.amazonaws\.com(?:\.cn)?$/;
-/** SNS tries for an hour at most (https://docs.aws.amazon.com/sns/latest/dg/sns-message-delivery-retries.html). */
+/** SNS retries for at most an hour (https://docs.aws.amazon.com/sns/latest/dg/sns-message-delivery-retries.html). */
 const ageMsMax = 65 * 60_000;
 const certificatesMax = 16;
-const answerBytesMax = 64 * 1024;
-const answerMs = 5000;
+const responseBytesMax = 64 * 1024;
+const timeoutMs = 5000;
 
 export class SnsMessages {
   readonly #outside: Outside | undefined;
   readonly #nowMs: () => number;
-  readonly #certificates = new Map<string, Promise<SigningCertificate>>();
+  readonly #certificates = new BoundedMap<string, Promise<SigningCertificate>>({ entriesMax: certificatesMax });
 
   constructor(parts: { readonly outside: Outside | undefined; readonly nowMs: () => number }) {
     this.#outside = parts.outside;
     this.#nowMs = parts.nowMs;
   }
 
-  /** Throws `invalid` for one that SNS has not signed, or not lately; `unavailable` when SNS cannot be asked. */
+  /** Throws `invalid` for a bad signature or an old message, and `unavailable` if SNS cannot be reached. */
   async open(message: Fields): Promise<SnsMessage> {
-    const { MessageId: id, Timestamp: time, Type: type, Message: told, SubscribeURL: subscribe } = message;
+    const { MessageId: id, Timestamp: time, Type: type, Message: payload, SubscribeURL: subscribe } = message;
     await this.#check(message);
     const ageMs = this.#nowMs() - Date.parse(String(time));
     if (!(Math.abs(ageMs) <= ageMsMax)) {
-      throw new HeadpondError("invalid", `the message is of ${String(time).slice(0, 40)}: SNS sends none that old`);
+      throw new HeadpondError("invalid", `the message is dated ${String(time).slice(0, 40)}: SNS sends none that old`);
     }
-    if (type === "Notification") return { id: String(id), text: String(told) };
+    if (type === "Notification") return { id: String(id), text: String(payload) };
     if (type === "SubscriptionConfirmation") await this.#get(addressOf(subscribe));
     return { id: String(id) };
   }
@@ -56,35 +59,31 @@ export class SnsMessages {
       certificate = this.#get(url).then((pem) => new SigningCertificate(pem));
       this.#certificates.set(url, certificate);
       certificate.catch(() => this.#certificates.delete(url));
-      for (const oldest of this.#certificates.keys()) {
-        if (this.#certificates.size <= certificatesMax) break;
-        this.#certificates.delete(oldest);
-      }
     }
     return certificate;
   }
 
   async #get(url: string): Promise<string> {
-    if (this.#outside === undefined) throw new HeadpondError("unavailable", "this master cannot ask SNS");
+    if (this.#outside === undefined) throw new HeadpondError("unavailable", "this master cannot contact SNS");
     try {
-      const response = await this.#outside.request({ method: "GET", url, signal: AbortSignal.timeout(answerMs) });
-      const body = await response.text(answerBytesMax);
+      const response = await this.#outside.request({ method: "GET", url, signal: AbortSignal.timeout(timeoutMs) });
+      const body = await response.text(responseBytesMax);
       if (response.status === 200) return body;
       throw new HeadpondError("unavailable", `status ${response.status}`);
     } catch (error) {
       const { host } = new URL(url);
-      throw new HeadpondError("unavailable", `${host} does not answer as it should: ${toHeadpondError(error).message}`);
+      throw new HeadpondError("unavailable", `request to ${host} failed: ${toHeadpondError(error).message}`);
     }
   }
 }
 
-/** Throws `invalid` for what is not an address of SNS: anybody could have written it. */
+/** Throws `invalid` unless this untrusted value is an SNS URL. */
 function addressOf(value: unknown): string {
   const url = URL.parse(String(value));
   const isOfSns =
     url?.protocol === "https:" && url.port === "" && url.username === "" && hostPattern.test(url.hostname);
   if (url !== null && isOfSns) return url.href;
-  throw new HeadpondError("invalid", "the message names an address that is not one of SNS");
+  throw new HeadpondError("invalid", "the message names an address that does not belong to SNS");
 }
 
 function signedText(message: Fields): string {

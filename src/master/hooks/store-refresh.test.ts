@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { type StoreLooksDependencies, StoreRefresh } from "./store-refresh.ts";
+import { StoreRefresh, type StoreRefreshDependencies } from "./store-refresh.ts";
 
 /** A leader whose store answers when `answer` resolves. */
 function looksOver(answer: () => Promise<void>) {
@@ -25,7 +25,7 @@ function looksOver(answer: () => Promise<void>) {
         yield { done: true };
       },
     },
-  } as unknown as StoreLooksDependencies["leadership"];
+  } as unknown as StoreRefreshDependencies["leadership"];
   const looks = new StoreRefresh({ leadership, clock, logger: silentLogger });
   const many = (from: number, count: number) =>
     Array.from({ length: count }, (_, n) => looks.look([{ path: `/m/d/${from + n}`, isTree: false }]));
@@ -60,7 +60,7 @@ test("a directory of which something is told all the time is looked at a few tim
   assert.ok(asked.length < 100, `${asked.length} looks in 10 s`);
 });
 
-test("who waits hears of a failure at once, and the look is tried again for him", async () => {
+test("the caller gets a failure at once, and the refresh is retried in the background", async () => {
   let failures = 2;
   const { clock, asked, looks } = looksOver(async () => {
     if (failures-- > 0) throw new HeadpondError("under-store", "away");

@@ -1,8 +1,10 @@
 /**
- * Looks at those places of under stores of which somebody says that they have changed, and at nothing else. What comes while a directory is looked at waits together for the next
- * look at it; a few names are asked for one by one, many by one listing. So a thousand events for a directory make a few looks.
+ * Refreshes only those under store paths that a webhook reported as changed. Events that arrive while a directory is
+ * being refreshed are batched into its next round. A few names are looked up individually and many by one listing, so a
+ * thousand events for a directory cause only a few requests.
  *
- * Who waits hears when the look that began after his word has ended, or why it failed. What fails for a while is tried again a few times all the same: not every sender comes again.
+ * A caller gets the result of the first round that starts after its call. Transient failures are also retried in the
+ * background, because not every sender redelivers.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -14,21 +16,21 @@ import type { StoreLook } from "../../rpc/hook-schemas.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
 export type StoreLookLimits = {
-  /** Directories and trees that wait for their look. */
+  /** Directories and trees queued for a refresh. */
   readonly waitingMax: number;
-  /** More names in one directory are found by listing it. */
+  /** A directory with more changed names than this is listed instead. */
   readonly singlesMax: number;
   readonly attemptsMax: number;
-  /** Before the second attempt; it doubles. */
+  /** Delay before the second attempt; doubles after each. */
   readonly retryMs: number;
 };
 
 const defaultLimits: StoreLookLimits = { waitingMax: 10_000, singlesMax: 8, attemptsMax: 6, retryMs: 5000 };
-/** A directory that took long to list is left alone for as long, but for no longer than this. */
+/** After a listing, the next one waits as long as that listing took, up to this limit. */
 const restMsMax = 10_000;
-/** So often in a second a place is looked at as soon as it is told; from then on what comes is gathered for a while. */
-const promptLooks = 5;
-const gatherMs = 200;
+/** Immediate refreshes per path and second. Further events are batched for `batchWindowMs`. */
+const immediatePerSecond = 5;
+const batchWindowMs = 200;
 
 type Round = {
   readonly at: Path;
@@ -38,7 +40,7 @@ type Round = {
   readonly done: PromiseWithResolvers<void>;
 };
 
-export type StoreLooksDependencies = {
+export type StoreRefreshDependencies = {
   readonly leadership: Pick<Leadership, "sync" | "namespace" | "mountOf" | "proposer">;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -46,36 +48,36 @@ export type StoreLooksDependencies = {
 };
 
 export class StoreRefresh {
-  readonly #deps: StoreLooksDependencies;
+  readonly #deps: StoreRefreshDependencies;
   readonly #limits: StoreLookLimits;
-  /** By what is looked at. */
+  /** Keyed by kind and path. */
   readonly #waiting = new Map<string, Round>();
   readonly #running = new Set<string>();
-  /** How often each place was looked at in this second, as far as it was. */
-  readonly #lately = new Map<string, number>();
+  /** Refreshes of each path in the current second. */
+  readonly #recent = new Map<string, number>();
   #secondMs = 0;
-  readonly #heardMs = new Map<string, number>();
+  readonly #lastEventMs = new Map<string, number>();
   #leading = new AbortController();
   #count = 0;
 
-  constructor(dependencies: StoreLooksDependencies) {
+  constructor(dependencies: StoreRefreshDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...defaultLimits, ...dependencies.limits };
   }
 
-  /** Looks that were begun, in all: at one name, one directory, or one tree. */
+  /** Total lookups and listings started. */
   get count(): number {
     return this.#count;
   }
 
-  /** When a webhook was heard of last, by the cluster's time; since this master leads. */
-  heardMs(hook: string): number | undefined {
-    return this.#heardMs.get(hook);
+  /** Cluster time of the webhook's last event under this leader. */
+  lastEventMs(hook: string): number | undefined {
+    return this.#lastEventMs.get(hook);
   }
 
-  /** `hook`: who says so. Throws `overloaded` when too much waits; rejects with what the store says. */
+  /** `hook` names the sender. Throws `overloaded` if the queue is full; rejects with the under store's error. */
   async look(looks: readonly StoreLook[], hook?: string): Promise<void> {
-    if (hook !== undefined) this.#heardMs.set(hook, this.#deps.leadership.proposer.nowMs());
+    if (hook !== undefined) this.#lastEventMs.set(hook, this.#deps.leadership.proposer.nowMs());
     const rounds = new Set<Round>();
     for (const look of looks) {
       const path = parsePath(look.path);
@@ -85,14 +87,14 @@ export class StoreRefresh {
     await Promise.all([...rounds].map(({ done }) => done.promise));
   }
 
-  /** This master leads no more, or is closing. */
+  /** Called when this master loses leadership or closes. */
   close(): void {
-    const reason = new HeadpondError("unavailable", "this master leads no more: tell the others");
+    const reason = new HeadpondError("unavailable", "this master is no longer the leader: retry at another master");
     this.#leading.abort(reason);
     this.#leading = new AbortController();
     for (const { done } of this.#waiting.values()) done.reject(reason);
     this.#waiting.clear();
-    this.#heardMs.clear();
+    this.#lastEventMs.clear();
   }
 
   #join(asked: Pick<Round, "at" | "isTree" | "attempt"> & { readonly paths: Iterable<Path> }): Round {
@@ -101,10 +103,13 @@ export class StoreRefresh {
     let round = this.#waiting.get(key);
     if (round === undefined) {
       if (this.#waiting.size >= this.#limits.waitingMax) {
-        throw new HeadpondError("overloaded", `${this.#waiting.size} directories wait to be looked at: tell it again`);
+        throw new HeadpondError(
+          "overloaded",
+          `${this.#waiting.size} directories are queued for a refresh: retry later`,
+        );
       }
       round = { at, isTree, paths: new Set(), attempt, done: Promise.withResolvers() };
-      // Nobody may be waiting any more.
+      // A background retry has no caller.
       round.done.promise.catch(() => {});
       this.#waiting.set(key, round);
       if (!this.#running.has(key)) void this.#run(key, this.#leading.signal);
@@ -117,8 +122,8 @@ export class StoreRefresh {
   async #run(key: string, signal: AbortSignal): Promise<void> {
     const { clock } = this.#deps;
     this.#running.add(key);
-    // What comes in the same moment is looked at together.
-    await (this.#isFlooded(key) ? clock.sleep(gatherMs, signal).catch(() => {}) : clock.nextTurn());
+    // Batch the events of the same event-loop tick.
+    await (this.#isFlooded(key) ? clock.sleep(batchWindowMs, signal).catch(() => {}) : clock.nextTurn());
     for (let round = this.#waiting.get(key); round !== undefined && !signal.aborted; round = this.#waiting.get(key)) {
       this.#waiting.delete(key);
       const beganMs = clock.monotonicMs();
@@ -128,7 +133,7 @@ export class StoreRefresh {
       if (isListed && this.#waiting.has(key)) await clock.sleep(Math.min(tookMs, restMsMax), signal).catch(() => {});
     }
     this.#running.delete(key);
-    // It was asked for since this master leads again.
+    // Queued after this master became leader again.
     if (this.#waiting.has(key)) void this.#run(key, this.#leading.signal);
   }
 
@@ -136,27 +141,27 @@ export class StoreRefresh {
     const nowMs = this.#deps.clock.monotonicMs();
     if (nowMs - this.#secondMs >= 1000) {
       this.#secondMs = nowMs;
-      // One that was flooded is so until a second has passed without.
-      for (const [each, count] of this.#lately) if (count < promptLooks) this.#lately.delete(each);
-      for (const each of this.#lately.keys()) this.#lately.set(each, promptLooks - 1);
+      // A flooded path stays flooded until a quiet second has passed.
+      for (const [each, count] of this.#recent) if (count < immediatePerSecond) this.#recent.delete(each);
+      for (const each of this.#recent.keys()) this.#recent.set(each, immediatePerSecond - 1);
     }
-    const count = (this.#lately.get(key) ?? 0) + 1;
-    this.#lately.set(key, count);
-    return count > promptLooks;
+    const count = (this.#recent.get(key) ?? 0) + 1;
+    this.#recent.set(key, count);
+    return count > immediatePerSecond;
   }
 
   async #finish(round: Round, isListed: boolean, signal: AbortSignal): Promise<void> {
     const { clock, logger } = this.#deps;
     try {
       if (isListed) await this.#list(round, signal);
-      else await Promise.all([...round.paths].map((path) => this.#lookAt(path)));
+      else await Promise.all([...round.paths].map((path) => this.#refreshPath(path)));
       round.done.resolve();
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       round.done.reject(error);
       const attempt = round.attempt + 1;
       if (signal.aborted || !error.retryable || attempt >= this.#limits.attemptsMax) return;
-      logger.warn("what was told to have changed cannot be looked at now", { at: round.at, attempt, error });
+      logger.warn("could not refresh a changed path; will retry", { at: round.at, attempt, error });
       const again = (): void => {
         if (!signal.aborted && this.#waiting.size < this.#limits.waitingMax) this.#join({ ...round, attempt });
       };
@@ -164,13 +169,13 @@ export class StoreRefresh {
     }
   }
 
-  async #lookAt(path: Path): Promise<void> {
+  async #refreshPath(path: Path): Promise<void> {
     const { leadership } = this.#deps;
     const mount = leadership.mountOf(path);
     if (mount === undefined) return;
     this.#count++;
     await leadership.sync.lookAgain(path, mount);
-    if (leadership.namespace.find(path) === undefined) await this.#lookAbove(path);
+    if (leadership.namespace.find(path) === undefined) await this.#refreshParents(path);
   }
 
   async #list({ at, isTree }: Round, signal: AbortSignal): Promise<void> {
@@ -181,14 +186,14 @@ export class StoreRefresh {
     try {
       for await (const _ of leadership.sync.sync(at, mount, isTree, signal, { isWanted: belongsToModel }));
     } catch (error) {
-      // All of it was removed.
+      // The whole directory was removed.
       if (!isHeadpondError(error, "not-found") || at === mount.path) throw error;
-      await this.#lookAbove(at);
+      await this.#refreshParents(at);
     }
   }
 
-  /** Object stores have no empty directories: with its last file a directory goes, too. */
-  async #lookAbove(path: Path): Promise<void> {
+  /** Object stores have no empty directories: removing the last file removes its directory too. */
+  async #refreshParents(path: Path): Promise<void> {
     const { leadership } = this.#deps;
     const { sync, namespace } = leadership;
     for (let at = parentPath(path); at !== undefined; at = parentPath(at)) {

@@ -7,7 +7,7 @@ import { webhookHeaders } from "../../io/http/webhook-signature.ts";
 import type { TestMaster } from "../master.test-support.ts";
 import { addHook, incomingHook, mountBucket, signingSecret, startHooked, tell } from "./hooks.test-support.ts";
 
-describe("a publisher who signs what he says", () => {
+describe("a publisher that signs its messages", () => {
   let test: TestMaster;
   beforeEach(async () => {
     ({ test } = await startHooked());
@@ -35,7 +35,7 @@ describe("a publisher who signs what he says", () => {
     assert.equal(test.store.requests("list"), before);
   });
 
-  it("is told the time when his clock is wrong, and is not heard", async () => {
+  it("is refused, with the current time, when its clock is wrong", async () => {
     for (const off of [-3600, 3600]) {
       const answer = await signed("msg_2", seconds() + off);
       assert.equal(answer.status, 400);
@@ -69,7 +69,7 @@ describe("a publisher who signs what he says", () => {
     assert.equal((await github(body)).status, 400);
   });
 
-  it("may show the secret instead, and names paths of his own only", async () => {
+  it("may present the secret instead, and may name only its own paths", async () => {
     const post = (paths: unknown): Promise<Response> =>
       tell(test, "release", { paths }, { authorization: `Bearer ${signingSecret}` });
     assert.equal((await post(["/models/acme/tiny"])).status, 200);

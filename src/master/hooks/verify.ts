@@ -1,8 +1,9 @@
 /**
- * By what a request of a webhook proves that it is one: the secret, shown in a header or in the URL, or a signature made with it. Whoever has neither learns nothing, not even
- * whether there is a webhook of that name.
+ * Authenticates incoming webhook requests by the secret (in a header or the URL) or by a signature made with it. A
+ * request with neither learns nothing, not even whether the webhook exists.
  *
- * A signature holds for the body and a moment, so it is good for some minutes and, with its id, once. Who shows the secret itself could say anything, so his messages are not timed.
+ * A signature covers the body and a timestamp, so it is valid for a few minutes and, by its id, only once. A sender
+ * that presents the secret itself could forge any timestamp, so its messages have no time limit.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,20 +13,20 @@ import type { HookStore, IncomingHook } from "./hook-store.ts";
 
 export type ShownHeaders = Readonly<Record<string, string | undefined>>;
 
-/** `id`: of a signed message, which counts once. */
+/** `id` identifies a signed message, which is processed only once. */
 export type Proof = { readonly hook: IncomingHook; readonly id?: string };
 
 /** As Standard Webhooks advises. */
 const signedMsMax = 5 * 60_000;
-/** What is compared where there is nothing to compare, so that it takes as long. */
-const nobodysHash = digestHex("sha256", "");
-const nobodysSecret = "nobody has this secret";
+/** Compared when there is no real secret, so that the check takes the same time. */
+const dummyHash = digestHex("sha256", "");
+const dummySecret = "nobody has this secret";
 
-/** Secrets that a request shows: as senders let their owners configure them. */
+/** The secrets in a request, from every position that senders can be configured to use. */
 export function shownSecrets(headers: ShownHeaders, query: URLSearchParams): readonly string[] {
   const { authorization = "", "x-webhook-secret": header } = headers;
   const [, scheme = "", value = authorization] = /^(basic|bearer)\s+(\S+)$/i.exec(authorization.trim()) ?? [];
-  // The user's name may be anything: some senders know URLs with a password only.
+  // The user name is ignored: some senders can carry a secret only as the URL's password.
   const password = (text: string): string =>
     Buffer.from(text, "base64")
       .toString("utf8")
@@ -38,10 +39,10 @@ export function isSigned(headers: ShownHeaders): boolean {
   return headers["webhook-signature"] !== undefined || headers["x-hub-signature-256"] !== undefined;
 }
 
-export function proveBySecret(book: HookStore, name: string, shown: readonly string[]): Proof | undefined {
-  const hook = incoming(book, name);
-  const hash = hook?.hash ?? nobodysHash;
-  const secret = hook === undefined ? nobodysSecret : secretOf(book, name, hook);
+export function proveBySecret(store: HookStore, name: string, shown: readonly string[]): Proof | undefined {
+  const hook = incoming(store, name);
+  const hash = hook?.hash ?? dummyHash;
+  const secret = hook === undefined ? dummySecret : secretOf(store, name, hook);
   let isRight = false;
   for (const each of shown) {
     const isHashed = equalSecrets(digestHex("sha256", each), hash);
@@ -51,32 +52,32 @@ export function proveBySecret(book: HookStore, name: string, shown: readonly str
   return hook !== undefined && isRight ? { hook } : undefined;
 }
 
-/** Throws `invalid` for a good signature that is too old, or of a time that is still to come. */
+/** Throws `invalid` for a valid signature whose timestamp is too old or in the future. */
 export function proveBySignature(
-  book: HookStore,
+  store: HookStore,
   name: string,
   request: { readonly headers: ShownHeaders; readonly body: Uint8Array; readonly nowMs: number },
 ): Proof | undefined {
-  const hook = incoming(book, name);
-  const secret = hook === undefined ? nobodysSecret : secretOf(book, name, hook);
+  const hook = incoming(store, name);
+  const secret = hook === undefined ? dummySecret : secretOf(store, name, hook);
   const { headers, body, nowMs } = request;
   const signed = readSigned(secret, headers, body) ?? signedAsByGitHub(secret, headers, body);
-  if (signed === undefined || hook === undefined || secret === nobodysSecret) return undefined;
+  if (signed === undefined || hook === undefined || secret === dummySecret) return undefined;
   const ageMs = nowMs - signed.timestampSeconds * 1000;
-  // Also of a time that is none.
+  // Also rejects NaN.
   if (!(Math.abs(ageMs) <= signedMsMax)) {
     const when = new Date(nowMs).toISOString();
     throw new HeadpondError(
       "invalid",
-      `the message was not signed within ${signedMsMax / 60_000} minutes of ${when}: it is an old one, or the clock of its sender is wrong`,
+      `the message was not signed within ${signedMsMax / 60_000} minutes of ${when}: it is too old, or the sender's clock is wrong`,
     );
   }
   return { hook, id: signed.id };
 }
 
 /**
- * `X-Hub-Signature-256` (https://docs.github.com/en/webhooks/using-webhooks/validating-webhook-deliveries) holds for the body alone, so the time has to be in there:
- * `timestamp`, ISO 8601 or seconds since 1970. The signature is what names the message.
+ * `X-Hub-Signature-256` (https://docs.github.com/en/webhooks/using-webhooks/validating-webhook-deliveries) covers only
+ * the body, so the body must contain `timestamp`, in ISO 8601 or Unix seconds. The signature is the message id.
  */
 function signedAsByGitHub(
   secret: string,
@@ -90,11 +91,11 @@ function signedAsByGitHub(
   return { id: wanted, timestampSeconds: text === undefined ? Number(seconds) : Date.parse(text) / 1000 };
 }
 
-function incoming(book: HookStore, name: string): IncomingHook | undefined {
-  const hook = book.get(name);
+function incoming(store: HookStore, name: string): IncomingHook | undefined {
+  const hook = store.get(name);
   return hook?.direction === "in" ? hook : undefined;
 }
 
-function secretOf(book: HookStore, name: string, { sealed }: IncomingHook): string {
-  return sealed === undefined ? nobodysSecret : book.open(name, { sealed });
+function secretOf(store: HookStore, name: string, { sealed }: IncomingHook): string {
+  return sealed === undefined ? dummySecret : store.open(name, { sealed });
 }

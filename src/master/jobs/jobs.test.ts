@@ -55,7 +55,7 @@ describe("load jobs", () => {
     );
   });
 
-  it("is partial, with each failed file's reason and worker, when one worker cannot bring in one file", async () => {
+  it("is partial, with each failed file's reason and worker, when one worker cannot fetch one file", async () => {
     await begin();
     await attach({ id: "w1" });
     const onLoad = (file: { path: string }): Verdict =>
@@ -75,7 +75,7 @@ describe("load jobs", () => {
     );
   });
 
-  it("is remembered for a while however many end after it: somebody may be about to ask", async () => {
+  it("is remembered for a while however many end after it: a client may be about to query it", async () => {
     await begin({}, { endedKeptMax: 1, endedMax: 4 });
     await attach({ id: "w1" });
     const ids: JobId[] = [];
@@ -306,7 +306,7 @@ describe("load jobs", () => {
     assert.equal(await isPinned("/m/large/a"), false);
   });
 
-  it("tells workers what was pinned or let go while it ran, before they need not keep it any more", async () => {
+  it("forwards pin changes made while it ran, before it releases its space", async () => {
     await begin();
     const gate = Promise.withResolvers<Verdict>();
     const worker = await attach({ id: "w1", onLoad: () => gate.promise });
@@ -373,10 +373,10 @@ describe("load jobs", () => {
       refused.map(({ code }) => code),
       ["no-space"],
     );
-    assert.match(refused[0]?.message ?? "", /600 B are promised to running jobs/);
+    assert.match(refused[0]?.message ?? "", /600 B are reserved by running jobs/);
     const other = asked[0]?.status === "rejected" ? "/m/one" : "/m/two";
     const plan = await test.client.call(methods.planLoad, { path: other, to: "all" });
-    assert.match(plan.problems.join(), /promised to running jobs/);
+    assert.match(plan.problems.join(), /reserved by running jobs/);
     gate.resolve();
     for (const result of asked) if (result.status === "fulfilled") await ended(result.value.job.id);
     const { job: later } = await test.client.call(methods.load, { path: other, to: "all" });
@@ -396,7 +396,7 @@ describe("load jobs", () => {
     assert.equal(status.cachedBytes, 0);
   });
 
-  it("free says that it leaves what a running job brings in, where it brings it", async () => {
+  it("free reports that it skips files on the workers that a running job loads them onto", async () => {
     await begin();
     await attach({ id: "w1", onLoad: ({ path }) => (path.endsWith("safetensors") ? never : { ok: true }) });
     const other = await attach({ id: "w2" });

@@ -1,9 +1,9 @@
 /**
- * Load jobs: planned, made durable as a job of the state, driven by orders to workers, followed by the block map and the
- * workers' reports, ended only when every chosen worker holds every file or every failure has a reason. Jobs live in the
- * state: a new leader goes on with them as soon as the workers have told it what they hold.
+ * Runs load jobs: plans and journals them, sends orders to workers, and tracks progress through the block map and
+ * worker reports. A job ends when every target worker has every file or each failure has a reason. A new leader resumes
+ * jobs once the workers have reported their caches.
  *
- * Only a leader runs jobs (`start`, `stop`). What one job decides is in run.ts; this file does the I/O around it.
+ * Only the leader runs jobs (`start`, `stop`). run.ts has the logic of one job; this file does the I/O.
  */
 
 import { present } from "../../base/assert.ts";
@@ -38,22 +38,21 @@ import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
 import { endedOn, endedStatus, endedText } from "./status.ts";
 
-/** How much all load jobs of a cluster may be. */
 export type JobLimits = {
   readonly runningMax: number;
-  /** Jobs that have ended and are shown, however long ago. */
+  /** Ended jobs that are retained regardless of age. */
   readonly endedKeptMax: number;
-  /** What ended no longer ago than this is shown as well: somebody may be about to ask what became of it. */
+  /** Jobs that ended within this time are retained too, because a client may be about to query them. */
   readonly endedKeptMs: number;
-  /** No more than these in any case. */
+  /** Hard limit on retained jobs. */
   readonly endedMax: number;
   readonly filesMax: number;
   readonly tickMs: number;
   /** How often the progress of running jobs is journaled while it changes. */
   readonly markIntervalMs: number;
   readonly watchIntervalMinMs: number;
-  /** Workers that were away are told of jobs that ended no longer ago than this. */
-  readonly endedToldMs: number;
+  /** Returning workers are notified of jobs that ended within this time. */
+  readonly endedNoticeMs: number;
 };
 
 export const jobLimits: JobLimits = {
@@ -65,12 +64,11 @@ export const jobLimits: JobLimits = {
   tickMs: 250,
   markIntervalMs: 10_000,
   watchIntervalMinMs: 100,
-  // As long as workers keep the room of a job that nobody says is over.
-  endedToldMs: 3_600_000,
+  // Matches how long workers reserve space for a job whose end they have not received.
+  endedNoticeMs: 3_600_000,
 };
 
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
-/** Of loads that this cluster asks for itself. */
 export type Wished = { readonly wish?: string | undefined };
 
 type Planning = {
@@ -84,13 +82,13 @@ type Running = {
   markedAtMs: number;
   markedChanges: number;
   ending: boolean;
-  /** The domains that its workers were told last. */
+  /** The regions last sent to the job's workers. */
   domains?: readonly string[];
 };
 
 export type JobsDependencies = JobPlannerDependencies & {
   readonly stored: () => Iterable<StoredJob>;
-  /** Why loads of a path wait, if something holds them up that is none of a worker's. */
+  /** The reason why loads of a path are waiting, if it is not caused by a worker. */
   readonly waitsFor?: (path: Path) => string | undefined;
   readonly orders: Pick<WorkerOrders, "pushWorkerList" | "pin">;
   readonly clock: Clock;
@@ -107,9 +105,9 @@ export class Jobs {
   readonly #planning = new Map<JobId, Planning>();
   readonly #planner: JobPlanner;
   #stopping: AbortController | undefined;
-  /** Ends the wait for the next tick: a job may be over. */
+  /** Wakes the tick loop early, when a job may be over. */
   #wake = new AbortController();
-  /** Ends the waits of all watchers: a job has ended. */
+  /** Wakes all watchers when a job has ended. */
   #ending = new AbortController();
   #loop: Promise<void> = Promise.resolve();
 
@@ -134,14 +132,14 @@ export class Jobs {
     return this.#running.size;
   }
 
-  /** What running jobs take of the worker's cache, the files of `except` left out. */
+  /** Space that running jobs reserve in the worker's cache, excluding the files in `except`. */
   promisedBytes(worker: WorkerId, except?: ReadonlySet<string>): number {
     let bytes = 0;
     for (const { run } of this.#running.values()) bytes += run.promisedBytes(worker, except);
     return bytes;
   }
 
-  /** Whether all that the job brings was replaced or removed meanwhile. */
+  /** Whether all of the job's files have been replaced or removed. */
   isOutdated(id: JobId): boolean {
     const files = this.#running.get(id)?.run.files ?? [];
     const isGone = ({ inodeId, contentVersion }: FileDescriptor): boolean =>
@@ -149,12 +147,12 @@ export class Jobs {
     return files.length > 0 && files.every(isGone);
   }
 
-  /** Whether a running job brings the file to the worker: it cannot be freed there. */
+  /** Whether a running job loads the file onto the worker. If so, it cannot be freed there. */
   brings(worker: WorkerId, version: FileVersionId): boolean {
     return [...this.#running.values()].some(({ run }) => run.has(worker) && run.hasFile(version));
   }
 
-  /** Loads that run for a wish. */
+  /** Active loads that a policy or alias started. */
   wished(): { readonly id: JobId; readonly wish: string }[] {
     const all = [
       ...Array.from(this.#planning, ([id, { wish }]) => ({ id, wish })),
@@ -167,27 +165,27 @@ export class Jobs {
     for (const { run } of this.#running.values()) for (const { id } of run.files) yield id;
   }
 
-  /** This master leads: it takes up the jobs of the state. */
+  /** Resumes the stored jobs when this master becomes leader. */
   start(): void {
     this.#stopping = new AbortController();
     this.#running.clear();
     this.#planning.clear();
     this.#ended.clear();
     for (const stored of this.#deps.stored()) if (isLoad(stored.document)) this.#resume(stored);
-    for (const worker of this.#deps.registry.serving()) this.#tellEnded(worker);
+    for (const worker of this.#deps.registry.serving()) this.#cancelEnded(worker);
     this.#loop = this.#tickUntil(this.#stopping.signal);
   }
 
-  /** This master leads no more. Workers go on with what they were told. */
+  /** Called when this master loses leadership. Workers continue with their orders. */
   async stop(): Promise<void> {
-    this.#stopping?.abort(new HeadpondError("not-leader", "this master leads no more"));
+    this.#stopping?.abort(new HeadpondError("not-leader", "this master is no longer the leader"));
     this.#stopping = undefined;
     this.#running.clear();
     await this.#loop;
   }
 
   workerLive(worker: RegisteredWorker): void {
-    this.#tellEnded(worker);
+    this.#cancelEnded(worker);
     const nowMs = this.#deps.clock.monotonicMs();
     for (const { run } of this.#running.values()) {
       if (run.has(worker.id)) run.workerLive(worker.id, workerView(this.#deps.blockMap, worker), nowMs);
@@ -200,7 +198,7 @@ export class Jobs {
     for (const { run } of this.#running.values()) run.workerLost(worker.id, nowMs);
   }
 
-  /** What is on its way to the worker, in part: on slow links most of what has moved. */
+  /** Records partly received blocks, which are most of the progress on slow links. */
   arriving(worker: WorkerId, files: readonly { readonly id: FileVersionId; readonly bytes: number }[]): void {
     for (const { run } of this.#running.values()) run.arriving(worker, files);
   }
@@ -222,12 +220,12 @@ export class Jobs {
   }
 
   async plan(request: LoadRequest, signal?: AbortSignal): Promise<LoadPlan> {
-    return this.#planner.look(parsePath(request.path), request.to, signal);
+    return this.#planner.preview(parsePath(request.path), request.to, signal);
   }
 
   /**
-   * Resolves when the job is durable and its first orders are out. A request that comes again gets the job of the first
-   * time. Throws why the load cannot be done; it is then kept as a failed job.
+   * Resolves when the job is durable and its first orders are sent. A retried request gets the original job. If the
+   * load is impossible, stores it as a failed job and throws the reason.
    */
   async load(
     request: LoadRequest & Mutation & Wished,
@@ -296,7 +294,7 @@ export class Jobs {
   async cancel(id: JobId): Promise<JobStatus> {
     const planning = this.#planning.get(id);
     planning?.cancelling.abort(new HeadpondError("cancelled", "cancelled by request"));
-    // It may have begun in this moment.
+    // The job may have just started.
     await planning?.document.catch((error: unknown) => {
       if (!this.#ended.has(id)) throw error;
     });
@@ -306,7 +304,7 @@ export class Jobs {
     return this.status(id);
   }
 
-  /** Starts the failed part again: the path is looked at anew, and only what is not whole is ordered. */
+  /** Restarts a job: syncs the path again and orders only the incomplete files. */
   async retry(id: JobId, signal?: AbortSignal): Promise<JobStatus> {
     const before = this.status(id);
     if (this.#running.has(id) || this.#planning.has(id) || before.state === "succeeded") return before;
@@ -332,7 +330,7 @@ export class Jobs {
     return this.status(id);
   }
 
-  /** From what was asked for to a running job; single-flight, and taken up by a new leader. */
+  /** Plans and starts a requested job. Single-flight; a new leader repeats it. */
   #planAndBegin(id: JobId, seed: JobSeed): Promise<JobDocument> {
     const known = this.#planning.get(id);
     if (known !== undefined) return known.document;
@@ -358,7 +356,7 @@ export class Jobs {
     throw planned.error;
   }
 
-  /** The plan of a job that was begun by an earlier attempt of the same request. Throws what that one ended with. */
+  /** The plan from an earlier attempt of the same request. Throws that attempt's planning error. */
   #planOfKnown(id: JobId): LoadPlan {
     const running = this.#running.get(id);
     return running?.run.document.plan ?? planOf(this.#document(id));
@@ -389,7 +387,7 @@ export class Jobs {
       const seed = readJobSeed(stored.document);
       if (seed !== undefined) {
         this.#planAndBegin(stored.id, seed).catch((error: unknown) => {
-          logger.warn("a load that was asked for could not be planned", { jobId: stored.id, error });
+          logger.warn("could not plan a requested load", { jobId: stored.id, error });
         });
         return;
       }
@@ -408,7 +406,7 @@ export class Jobs {
         if (run.has(worker.id)) run.workerLive(worker.id, workerView(this.#deps.blockMap, worker), nowMs);
       }
     } catch (error) {
-      logger.error("a job of the state cannot be resumed", { jobId: stored.id, error });
+      logger.error("could not resume a stored job", { jobId: stored.id, error });
     }
   }
 
@@ -421,7 +419,7 @@ export class Jobs {
       } catch (error) {
         if (signal.aborted) return;
         if (!isHeadpondError(error)) throw error;
-        this.#deps.logger.warn("jobs: a step failed, it is tried again", { error });
+        this.#deps.logger.warn("job processing failed; will retry", { error });
         await this.#deps.clock.sleep(this.#limits.tickMs, signal).catch(() => {});
       }
     }
@@ -448,7 +446,7 @@ export class Jobs {
     }
   }
 
-  /** What was loaded must still be what the namespace shows: else it is not done, whoever holds it. It may have been pinned meanwhile. */
+  /** Fails files that changed in the namespace during the load, and forwards pin changes made meanwhile. */
   async #compare(run: JobRun, signal: AbortSignal): Promise<void> {
     const pinned: FileVersionId[] = [];
     const unpinned: FileVersionId[] = [];
@@ -477,11 +475,11 @@ export class Jobs {
       const { run, ending } = running;
       if (ending) continue;
       const domains = this.#domainsOf(run);
-      // Another load of the same files has begun elsewhere: a repeated order tells of it, and does nothing else.
+      // A load of the same files started in another region. The repeated order only updates the region list.
       if (domains.length > (running.domains ?? domains).length) run.orderAgain(nowMs);
       running.domains = domains;
       const orders = run.takeOrders(nowMs);
-      // Before orders that depend on it.
+      // The orders depend on the current worker list.
       if (orders.length > 0) this.#deps.orders.pushWorkerList();
       for (const { worker, files } of orders) {
         const { priority } = run.document;
@@ -491,7 +489,7 @@ export class Jobs {
     }
   }
 
-  /** Of all workers that load the job's files now, for this job or for another one. */
+  /** Regions of all workers that are loading this job's files, for any job. */
   #domainsOf(run: JobRun): readonly string[] {
     const [first] = run.files;
     const domains = new Set<string>();
@@ -520,7 +518,7 @@ export class Jobs {
     const document: JobDocument = {
       ...run.document,
       state,
-      // The wait for the last counts is not part of the work.
+      // Excludes the wait for the last origin byte counts.
       finishedMs,
       failed: [...run.failures],
       failedCount: run.failedCount,
@@ -535,7 +533,7 @@ export class Jobs {
       running.ending = false;
       throw error;
     }
-    this.#letGo(run);
+    this.#release(run);
     this.#running.delete(run.id);
     this.#ended.set(run.id, endedStatus(run.id, document));
     this.#ending.abort();
@@ -544,14 +542,14 @@ export class Jobs {
     await this.#forgetOldest();
   }
 
-  /** A worker that was away goes on with what it was told before. */
-  #tellEnded({ id, sink }: RegisteredWorker): void {
-    const sinceMs = this.#deps.proposer.nowMs() - this.#limits.endedToldMs;
+  /** Cancels ended jobs on a returning worker, which would otherwise continue them. */
+  #cancelEnded({ id, sink }: RegisteredWorker): void {
+    const sinceMs = this.#deps.proposer.nowMs() - this.#limits.endedNoticeMs;
     for (const jobId of endedOn(id, this.#ended.values(), sinceMs)) sink?.push({ kind: "cancel-load", jobId });
   }
 
-  /** Workers need not keep the room for it any more. */
-  #letGo(run: JobRun): void {
+  /** Releases the space that workers reserved for the job. */
+  #release(run: JobRun): void {
     for (const { worker } of run.workers()) {
       this.#deps.registry.get(worker)?.sink?.push({ kind: "cancel-load", jobId: run.id });
     }

@@ -37,7 +37,10 @@ test("a plan names the budgets that the load would go beyond, with what it takes
         "budget eu: the load takes $36.00, and $30.00 are left until 2027-01-01T00:00Z: the load waits when it is spent",
     },
   ]);
-  assert.match(exceeded("/models/acme/large", { hard: false })[0]?.message ?? "", /it is told, and the load goes on$/);
+  assert.match(
+    exceeded("/models/acme/large", { hard: false })[0]?.message ?? "",
+    /a notification is sent, and the load continues$/,
+  );
 });
 
 test("only what counts for a budget counts, and a load of more than its path counts as a whole", () => {

@@ -1,10 +1,10 @@
-/** Which budgets a load would go beyond, before it begins. Pure. */
+/** Predicts which egress budgets a load would exceed. Pure. */
 
 import type { LoadPlan } from "../../base/cluster.ts";
 import { amountOf, type BudgetStatus, countsFor, formatAmount } from "../../base/egress/budget.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 
-/** What moves over one link. */
+/** Traffic over one link. */
 export type PlannedMovement = {
   readonly from: string;
   readonly to: string;
@@ -12,7 +12,7 @@ export type PlannedMovement = {
   readonly microDollars: number;
 };
 
-/** Of a load of more than a budget's path everything counts: rather one too many is named. */
+/** Conservative: if the load contains a budget's path, all of the load counts against that budget. */
 export function exceededBudgets(
   path: Path,
   moved: readonly PlannedMovement[],
@@ -26,7 +26,7 @@ export function exceededBudgets(
     if (needed <= left) return [];
     const untilText = `${new Date(budget.untilMs).toISOString().slice(0, 16)}Z`;
     const [takes, rest] = [formatAmount(budget, needed), formatAmount(budget, left)];
-    const then = budget.hard ? "the load waits when it is spent" : "it is told, and the load goes on";
+    const then = budget.hard ? "the load waits when it is spent" : "a notification is sent, and the load continues";
     const message = `budget ${budget.name}: the load takes ${takes}, and ${rest} are left until ${untilText}: ${then}`;
     return [{ budget: budget.name, hard: budget.hard, message }];
   });

@@ -79,7 +79,7 @@ test("what is kept of the load itself is not in its way", () => {
   assert.equal(problemsOf(made).code, undefined, "of 600 that are kept 300 may be of the load: 700 + 300 fit");
 });
 
-test("what is promised to running jobs is taken into account, but not twice for the same files", () => {
+test("what is reserved by running jobs is taken into account, but not twice for the same files", () => {
   const files = [file(1, 600)];
   const promised = new Map([
     ["1-1", 600],
@@ -92,7 +92,7 @@ test("what is promised to running jobs is taken into account, but not twice for 
   promised.set("8-1", 200);
   const { plan, code } = problemsOf(planner("all", [worker("w1", { promisedBytes })], files));
   assert.equal(code, "no-space");
-  assert.match(plan.problems[0] ?? "", /500 B are promised to running jobs/);
+  assert.match(plan.problems[0] ?? "", /500 B are reserved by running jobs/);
 });
 
 test("of a number of workers those are chosen that have room, then those that hold most", () => {

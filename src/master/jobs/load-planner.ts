@@ -1,8 +1,8 @@
 /**
- * What a load would do: which workers take part, how much they already hold, how much must leave the under store, and the
- * time below which no schedule can come. Pure: files are added one by one, so that a large model is planned in slices.
+ * Plans a load: the target workers, the bytes already cached, the origin traffic and the minimum load time. Pure; files
+ * are added one by one so that a large model can be planned in time slices.
  *
- * Bytes come into an egress domain (a region) once: what none of its live workers holds. Where they come from is a matter of prices (load-price.ts).
+ * A region fetches once the bytes that none of its live workers has. Prices determine the source (load-price.ts).
  */
 
 import { blockCount } from "../../base/blocks.ts";
@@ -23,25 +23,25 @@ export type PlannedWorker = {
   readonly id: WorkerId;
   readonly place: Place;
   readonly capacityBytes: number;
-  /** Of its cache: what no eviction may take (pinned, being read). */
+  /** Cached bytes that cannot be evicted (pinned or being read). */
   readonly keptBytes?: number;
-  /** The largest file that it could take; undefined: not known. */
+  /** The largest file that the worker can cache, if known. */
   readonly fileBytesMax?: number;
-  /** What running jobs still have to bring in there, the files of `except` left out. Asked only for workers that have to take a load. */
+  /** Space reserved by running jobs, excluding the files in `except`. Called only for candidate workers. */
   readonly promisedBytes?: (except: ReadonlySet<FileVersionId>) => number;
 };
 
 export type LoadRates = {
-  /** Of the under store, for all workers of a domain together; undefined: assumed. Bytes per second. */
+  /** Under store bandwidth for a whole region. A default is assumed if absent. */
   readonly originBytesPerSecond?: number;
-  /** That all workers of the cluster together may take from the under store. */
+  /** The cluster-wide origin rate limit. */
   readonly originBudgetBytesPerSecond?: number;
-  /** Of one worker's network card. */
+  /** Bandwidth of one worker's NIC. */
   readonly linkBytesPerSecond?: number;
 };
 
 const freeOfCharge: LoadPrices = { prices: new Prices(defaultTable), storeOf: () => ownNetwork };
-/** Taken when nothing is configured: a 10 Gbit/s network. */
+/** The default rate: 10 Gbit/s. */
 const assumedBytesPerSecond = 1.25e9;
 
 export class LoadPlanner {
@@ -50,10 +50,10 @@ export class LoadPlanner {
   readonly #blockMap: BlockMap;
   readonly #rates: LoadRates;
   readonly #live: ReadonlyMap<WorkerId, PlannedWorker>;
-  /** Bytes of the model that each live worker holds. */
-  readonly #held = new Map<WorkerId, number>();
-  /** Live workers and the bytes that they hold together, per domain. */
-  readonly #domains = new Map<string, { readonly workers: Set<WorkerId>; heldBytes: number }>();
+  /** Bytes of the model cached on each live worker. */
+  readonly #cachedBytes = new Map<WorkerId, number>();
+  /** Per region: its live workers and the distinct bytes that they cache. */
+  readonly #domains = new Map<string, { readonly workers: Set<WorkerId>; cachedBytes: number }>();
   readonly #price: LoadPrice;
   readonly #budgets: readonly BudgetStatus[];
   readonly #versions = new Set<FileVersionId>();
@@ -62,17 +62,17 @@ export class LoadPlanner {
   #largest: FileDescriptor | undefined;
   #blocks = 0;
   #obstacle: ErrorCode | undefined;
-  /** Workers are there, and none where they are wanted: to wait would help nobody who has mistyped a place. */
+  /** Workers are live, but none matches the selector. Not retryable, because the location is probably mistyped. */
   #isElsewhere = false;
 
-  /** Throws `invalid` when `to` selects nothing that could exist. */
+  /** Throws `invalid` if `to` is malformed. */
   constructor(dependencies: {
     readonly path: Path;
     readonly to: string;
     readonly live: readonly PlannedWorker[];
     readonly blockMap: BlockMap;
     readonly rates?: LoadRates;
-    /** Absent: no byte costs anything. */
+    /** If absent, all traffic is free. */
     readonly prices?: LoadPrices;
   }) {
     parsePlaceSelector(dependencies.to);
@@ -84,7 +84,7 @@ export class LoadPlanner {
     this.#budgets = dependencies.prices?.budgets ?? [];
     this.#live = new Map(dependencies.live.map((worker) => [worker.id, worker]));
     for (const { id, place } of dependencies.live) {
-      const domain = this.#domains.get(egressDomain(place)) ?? { workers: new Set<WorkerId>(), heldBytes: 0 };
+      const domain = this.#domains.get(egressDomain(place)) ?? { workers: new Set<WorkerId>(), cachedBytes: 0 };
       domain.workers.add(id);
       this.#domains.set(egressDomain(place), domain);
     }
@@ -97,24 +97,24 @@ export class LoadPlanner {
     this.#bytes += sizeBytes;
     if (sizeBytes > (this.#largest?.sizeBytes ?? 0)) this.#largest = file;
     this.#blocks += blockCount(sizeBytes, blockSizeBytes);
-    let held = false;
+    let cached = false;
     this.#blockMap.forEachHolder(inodeId, contentVersion, (id, coverage) => {
       if (!this.#live.has(id)) return;
-      held = true;
+      cached = true;
       const bytes = coverageBytes(coverage, sizeBytes, blockSizeBytes);
-      this.#held.set(id, (this.#held.get(id) ?? 0) + bytes);
+      this.#cachedBytes.set(id, (this.#cachedBytes.get(id) ?? 0) + bytes);
     });
     const missing = new Map<PriceLocation, number>();
-    for (const [spot, domain] of this.#domains) {
-      const union = held ? this.#blockMap.union(inodeId, contentVersion, domain.workers) : undefined;
+    for (const [region, domain] of this.#domains) {
+      const union = cached ? this.#blockMap.union(inodeId, contentVersion, domain.workers) : undefined;
       const bytes = union === undefined ? 0 : coverageBytes(union, sizeBytes, blockSizeBytes);
-      domain.heldBytes += bytes;
-      missing.set(spot as PriceLocation, sizeBytes - bytes);
+      domain.cachedBytes += bytes;
+      missing.set(region as PriceLocation, sizeBytes - bytes);
     }
     this.#price.add(file, missing);
   }
 
-  /** `leftOut`: objects at or below the path that the namespace does not have. */
+  /** `leftOut` counts objects at or below the path that the namespace cannot represent. */
   finish(leftOut = 0): LoadPlan {
     const problems: string[] = [];
     const chosen = this.#choose(problems);
@@ -127,10 +127,10 @@ export class LoadPlanner {
     let cachedBytes = 0;
     let missingMax = 0;
     for (const worker of chosen) {
-      const held = this.#heldBy(worker);
-      cachedBytes += held;
-      missingMax = Math.max(missingMax, this.#bytes - held);
-      const lack = this.#lackOf(worker);
+      const cached = this.#cachedOn(worker);
+      cachedBytes += cached;
+      missingMax = Math.max(missingMax, this.#bytes - cached);
+      const lack = this.#spaceProblem(worker);
       if (lack === undefined) continue;
       this.#obstacle ??= "no-space";
       problems.push(lack);
@@ -138,11 +138,11 @@ export class LoadPlanner {
     const domains = [...new Set(chosen.map(({ place }) => egressDomain(place)))] as PriceLocation[];
     const originMax = Math.max(
       0,
-      ...domains.map((domain) => this.#bytes - (this.#domains.get(domain)?.heldBytes ?? 0)),
+      ...domains.map((domain) => this.#bytes - (this.#domains.get(domain)?.cachedBytes ?? 0)),
     );
     const copies = chosen.map((worker) => ({
       domain: egressDomain(worker.place) as PriceLocation,
-      missingBytes: this.#bytes - this.#heldBy(worker),
+      missingBytes: this.#bytes - this.#cachedOn(worker),
     }));
     const { originBytes, slowest, egress, moved } = this.#price.of(domains, copies);
     const exceeded = exceededBudgets(this.#path, moved, this.#budgets);
@@ -171,7 +171,7 @@ export class LoadPlanner {
     };
   }
 
-  /** After `finish`. Throws when the plan has problems: `not-found`, `unavailable` (workers) or `no-space`. */
+  /** Call after `finish`. Throws `not-found`, `unavailable` (workers) or `no-space` if the plan has problems. */
   refuseProblems({ problems, path }: LoadPlan): void {
     if (this.#obstacle === undefined) return;
     const options = this.#isElsewhere ? { retryable: false } : {};
@@ -200,44 +200,46 @@ export class LoadPlanner {
     if (selector.count > live.length) {
       problems.push(`${selector.count} workers were asked for, ${live.length} are live`);
     }
-    // Those with room for it; of them those that already hold most, then those with most room, so that as little as possible has to move.
-    const lacking = new Set(live.filter((worker) => this.#lackOf(worker) !== undefined));
+    // Minimize data movement: prefer workers where it fits, then most bytes cached, then most free space.
+    const lacking = new Set(live.filter((worker) => this.#spaceProblem(worker) !== undefined));
     const byMerit = live.sort(
       (a, b) =>
-        Number(lacking.has(a)) - Number(lacking.has(b)) || this.#heldBy(b) - this.#heldBy(a) || roomOf(b) - roomOf(a),
+        Number(lacking.has(a)) - Number(lacking.has(b)) ||
+        this.#cachedOn(b) - this.#cachedOn(a) ||
+        availableBytes(b) - availableBytes(a),
     );
     return byMerit.slice(0, selector.count).sort((a, b) => (a.id < b.id ? -1 : 1));
   }
 
-  /** Why the load cannot fit; undefined: it can. What is held of it may be part of what is kept. */
-  #lackOf(worker: PlannedWorker): string | undefined {
+  /** The reason why the load does not fit, if any. Its cached bytes may be part of `keptBytes`. */
+  #spaceProblem(worker: PlannedWorker): string | undefined {
     const { id, capacityBytes, keptBytes = 0, fileBytesMax = Number.POSITIVE_INFINITY } = worker;
     if (this.#largest !== undefined && this.#largest.sizeBytes > fileBytesMax) {
       const { path, sizeBytes } = this.#largest;
       return (
         `${path} has ${formatBytes(sizeBytes)} (${sizeBytes} B), and the largest cache directory of worker ${id} ` +
-        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): a file lies whole in one`
+        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): a file must fit in one directory`
       );
     }
     const promisedBytes = worker.promisedBytes?.(this.#versions) ?? 0;
-    const othersBytes = Math.max(0, keptBytes - this.#heldBy(worker));
+    const othersBytes = Math.max(0, keptBytes - this.#cachedOn(worker));
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
     const taken = [
       ...(othersBytes === 0 ? [] : [`${formatBytes(othersBytes)} are pinned or in use`]),
-      ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are promised to running jobs`]),
+      ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are reserved by running jobs`]),
     ];
     return (
       `worker ${id} has a cache of ${formatBytes(capacityBytes)} (${capacityBytes} B), ` +
       `${taken.length === 0 ? "" : `of which ${taken.join(" and ")}, `}the load takes ` +
-      `${formatBytes(this.#bytes)} (${this.#bytes} B): give it more, or choose other workers`
+      `${formatBytes(this.#bytes)} (${this.#bytes} B): enlarge the cache, or choose other workers`
     );
   }
 
-  #heldBy({ id }: PlannedWorker): number {
-    return this.#held.get(id) ?? 0;
+  #cachedOn({ id }: PlannedWorker): number {
+    return this.#cachedBytes.get(id) ?? 0;
   }
 
-  /** A bound is what the machines allow, not what was measured lately: an idle cluster has measured nothing of worth. */
+  /** Uses configured rates, not measured ones: an idle cluster has no useful measurements. */
   #ratesOf(): LoadPlan["rates"] {
     const { originBytesPerSecond, originBudgetBytesPerSecond: budget } = this.#rates;
     const known = pickRate(originBytesPerSecond);
@@ -251,7 +253,7 @@ export class LoadPlanner {
   }
 }
 
-function roomOf({ capacityBytes, keptBytes = 0 }: PlannedWorker): number {
+function availableBytes({ capacityBytes, keptBytes = 0 }: PlannedWorker): number {
   return capacityBytes - keptBytes;
 }
 

@@ -79,7 +79,7 @@ test("where nothing costs anything a plan says nothing of dollars, and each regi
   assert.equal(originBytes, 200 * GB);
 });
 
-test("a region that holds the model gives it where that is no dearer than the origin", () => {
+test("a region that holds the model gives it where that costs no more than the origin", () => {
   const regions = ["gcp/us-central1", "gcp/us-east4"];
   const held = plan({ regions, store: "aws/us-east-1", holders: ["gcp/us-central1"] });
   assert.equal(held.originBytes, 0);

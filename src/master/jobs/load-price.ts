@@ -1,6 +1,6 @@
 /**
- * What a load costs before it begins: bytes and dollars by link, from under stores to regions and from region to region. Workers choose their sources by the
- * same tree (base/egress/routes.ts), so that the plan says what they will do. Pure.
+ * Estimates a load's bytes and cost per link, from under stores to regions and between regions. It uses the same
+ * routing trees as the workers (base/egress/routes.ts), so the plan predicts their choices. Pure.
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
@@ -11,28 +11,27 @@ import type { PlannedMovement } from "./load-budgets.ts";
 
 export type LoadPrices = {
   readonly prices: PriceView["current"];
-  /** Where the under store of a mount is. */
+  /** Location of a mount's under store. */
   readonly storeOf: (mountId: number) => PriceLocation;
-  /** Absent: there are none. */
   readonly budgets?: readonly BudgetStatus[];
 };
 
-/** What is alike for prices: files of one store that the same regions hold whole. */
+/** Files that are priced alike: from one under store, and fully cached in the same regions. */
 type Batch = {
   readonly store: PriceLocation;
   readonly holders: readonly PriceLocation[];
   readonly missing: Map<PriceLocation, number>;
 };
 
-/** More sorts of files than this are taken together as if no region held them whole: their price is then the upper end. */
+/** Beyond this many batches, files are treated as not fully cached anywhere, which gives an upper bound on the cost. */
 const batchesMax = 64;
 
 export type PricedLoad = {
   readonly moved: readonly PlannedMovement[];
-  /** Absent: nothing of it has a price. */
+  /** Absent if all traffic is free. */
   readonly egress?: NonNullable<LoadPlan["egress"]>;
   readonly originBytes: number;
-  /** Of the links whose rate is known. */
+  /** Among the links with a known rate. */
   readonly slowest?: { readonly name: string; readonly seconds: number };
 };
 
@@ -46,24 +45,26 @@ export class LoadPrice {
     this.#given = given;
   }
 
-  /** `missingBytes`: what each region lacks of the file. */
+  /** `missingBytes`: the bytes of the file that each region lacks. */
   add(
     file: { readonly mountId: number; readonly sizeBytes: number },
     missingBytes: ReadonlyMap<PriceLocation, number>,
   ): void {
     const store = this.#given.storeOf(file.mountId);
     const holders =
-      this.#batches.size < batchesMax ? [...missingBytes].flatMap(([spot, bytes]) => (bytes === 0 ? [spot] : [])) : [];
+      this.#batches.size < batchesMax
+        ? [...missingBytes].flatMap(([region, bytes]) => (bytes === 0 ? [region] : []))
+        : [];
     const key = [store, ...holders].join(" ");
     let batch = this.#batches.get(key);
     if (batch === undefined) {
       batch = { store, holders, missing: new Map() };
       this.#batches.set(key, batch);
     }
-    for (const [spot, bytes] of missingBytes) batch.missing.set(spot, (batch.missing.get(spot) ?? 0) + bytes);
+    for (const [region, bytes] of missingBytes) batch.missing.set(region, (batch.missing.get(region) ?? 0) + bytes);
   }
 
-  /** `copies`: what each worker lacks, by region; each would have to be read from the under store if workers did not help each other. */
+  /** `copies`: each worker's missing bytes, which it would read from the under store without peer-to-peer sharing. */
   of(
     domains: readonly PriceLocation[],
     copies: readonly { readonly domain: PriceLocation; readonly missingBytes: number }[],
@@ -110,7 +111,7 @@ export class LoadPrice {
       const cost = (from: BlockSource): number => prices.dollarsPerGb(from === "origin" ? store : from, to);
       const nearest = holders.toSorted((a, b) => cost(a) - cost(b))[0];
       for (const [first, share] of sharesOfSources({ to, domains, origin: store, prices })) {
-        // What is held already need not be brought in by anybody else.
+        // A region that already caches the file can supply it without another origin read.
         const isHeld = nearest !== undefined && cost(store) > 0 && cost(nearest) <= cost(first);
         const from = isHeld ? nearest : first;
         const isStore = from === "origin";
@@ -122,7 +123,7 @@ export class LoadPrice {
     }
   }
 
-  /** As if all were read from the store that most of it is in. */
+  /** Assumes that all bytes come from the under store that has most of them. */
   #copies(copies: readonly { readonly domain: PriceLocation; readonly missingBytes: number }[]): number {
     const bytesOf = ({ missing }: Batch): number => [...missing.values()].reduce((sum, bytes) => sum + bytes, 0);
     const main = [...this.#batches.values()].sort((a, b) => bytesOf(b) - bytesOf(a))[0];

@@ -84,6 +84,6 @@ test("a plan that was accepted counts before its job is durable, and no longer w
   await untilProposed(4);
   durable[3]?.resolve();
   assert.ok((await third).ok);
-  const { problems } = await planner.look(parsePath("/m/fifth"), "all", signal);
-  assert.match(problems.join(), /600 B are promised to running jobs/);
+  const { problems } = await planner.preview(parsePath("/m/fifth"), "all", signal);
+  assert.match(problems.join(), /600 B are reserved by running jobs/);
 });

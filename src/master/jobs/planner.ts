@@ -1,6 +1,6 @@
 /**
- * From a request for a load to a job with a plan: the path is synced, its files are collected, the workers are chosen. What
- * cannot be done is kept as a job that failed, with the reason, so that every attempt of a request hears the same.
+ * Turns a load request into a planned job: syncs the path, collects its files and chooses workers. An impossible load
+ * is stored as a failed job with its reason, so every retry of the request gets the same error.
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
@@ -27,11 +27,11 @@ export type JobPlannerDependencies = {
   readonly orders: Pick<WorkerOrders, "settled">;
   readonly slices: TimeSlices;
   readonly rates?: LoadRates;
-  /** What all workers together may take from the under store of a path; undefined: as much as they can. */
+  /** The cluster-wide origin rate limit for a path; undefined if unlimited. */
   readonly originBudgetOf?: (path: Path) => number | undefined;
-  /** As they are now; absent: no byte costs anything. */
+  /** Current prices. If absent, all traffic is free. */
   readonly prices?: () => LoadPrices;
-  /** What running jobs still have to bring to a worker. */
+  /** Space that running jobs reserve on a worker. */
   readonly promisedBytes?: (worker: WorkerId, except: ReadonlySet<FileVersionId>) => number;
 };
 
@@ -44,7 +44,7 @@ type Accepted = { readonly workers: ReadonlySet<WorkerId>; readonly files: reado
 export class JobPlanner {
   readonly #deps: JobPlannerDependencies;
   readonly #filesMax: number;
-  /** Plans that were found to fit, and are not running jobs yet: what they take is not there for others. */
+  /** Accepted plans that are not running yet. Their space is already reserved. */
   readonly #accepted = new Set<Accepted>();
 
   constructor(dependencies: JobPlannerDependencies, filesMax: number) {
@@ -52,7 +52,7 @@ export class JobPlanner {
     this.#filesMax = filesMax;
   }
 
-  /** The workers that may be chosen, and what room they have. */
+  /** The candidate workers and their capacity. */
   plannedWorkers(): PlannedWorker[] {
     const { registry, promisedBytes } = this.#deps;
     return registry.live().map(({ id, address, capacityBytes, keptBytes, fileBytesMax }) => {
@@ -67,14 +67,14 @@ export class JobPlanner {
     });
   }
 
-  /** A plan to look at. Throws `not-found` and the like, but not for what the plan lists as problems. */
-  async look(path: Path, to: string, signal: AbortSignal | undefined): Promise<LoadPlan> {
+  /** A dry run. Throws `not-found` and similar errors, but not for the problems that the plan lists. */
+  async preview(path: Path, to: string, signal: AbortSignal | undefined): Promise<LoadPlan> {
     return (await this.#plan(path, to, signal)).plan;
   }
 
   /**
-   * Makes a plan to be carried out, and has `begin` carry it out: no other plan can be promised the same space meanwhile. Throws when it
-   * has problems. Pins the path only once it is known to exist and to fit.
+   * Makes a plan and calls `begin` with it, reserving its space meanwhile. Throws if the plan has problems. Pins the
+   * path only after it is known to exist and to fit.
    */
   async plan<T>(
     { path, to, pin }: Pick<JobSeed, "path" | "to" | "pin">,
@@ -101,8 +101,8 @@ export class JobPlanner {
   }
 
   /**
-   * The job of a seed with its plan, running once `begin` was called, or how it ended before; durable when it resolves. Rejects when
-   * nothing could be made durable. `stopping`: this master leads no more; `cancelling`: nobody wants the job any more.
+   * Plans a seed and calls `begin`, or records the failure. Resolves when either is durable, and rejects if neither
+   * could be journaled. `stopping` signals loss of leadership; `cancelling` signals cancellation of the job.
    */
   async make(
     id: JobId,
@@ -151,12 +151,12 @@ export class JobPlanner {
     path: Path,
     to: string,
     signal: AbortSignal | undefined,
-    /** Absent: problems are only listed. Called in the turn in which the plan was made. */
+    /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
   ): Promise<{ readonly plan: LoadPlan; readonly files: readonly FileDescriptor[] }> {
     await untilAborted(this.#deps.orders.settled, signal);
     const all = await this.#deps.files.collect(path, this.#filesMax, signal);
-    // Files with the same bytes are brought in once.
+    // Files with identical content are fetched once.
     const files = [...new Map(all.map((file) => [file.id, file])).values()];
     const live = this.plannedWorkers();
     const { blockMap, slices } = this.#deps;

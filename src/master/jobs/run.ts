@@ -1,10 +1,9 @@
 /**
- * One load job while it runs: what each worker still has to bring in, what went wrong, how fast it goes, and when it is
- * over. Synchronous and without I/O: events come in (block map, reports, workers that come and go), orders and verdicts
- * come out.
+ * State machine of one running load job: each worker's remaining files, failures, throughput and completion.
+ * Synchronous and without I/O: block map changes, reports and worker events go in; orders and a verdict come out.
  *
- * A file is done on a worker when the worker has said so *and* the block map shows it complete: the word of the one is
- * checked by the other. A worker that is lost is waited for, for a bounded time; what it had not done has failed then.
+ * A file is done on a worker when the worker has reported it *and* the block map shows it complete. The job waits a
+ * bounded time for a lost worker, and then fails that worker's files.
  */
 
 import { present } from "../../base/assert.ts";
@@ -18,18 +17,18 @@ import { SlotSet } from "../workers/slot-set.ts";
 import { jobStatus } from "./status.ts";
 
 export type JobRunLimits = {
-  /** A lost worker may come back for so long. */
+  /** Time allowed for a lost worker to return. */
   readonly workerReturnMs: number;
-  /** Tries of one file on one worker while its error is retryable; the worker itself rides out short faults. */
+  /** Attempts per file and worker for retryable errors. The worker handles brief faults itself. */
   readonly attemptsMax: number;
   readonly attemptBackoffMs: number;
-  /** The rate is taken over so long. */
+  /** Window for measuring throughput. */
   readonly rateWindowMs: number;
-  /** Files of one order. */
+  /** Files per order. */
   readonly orderFilesMax: number;
-  /** The last counts of origin bytes come a little after the last block: a job that still misses some waits so long. */
+  /** Origin byte counts arrive shortly after the last block. A job waits this long for missing ones. */
   readonly originSettleMs: number;
-  /** A worker's word that the block map does not confirm within so long is asked for again. */
+  /** A file is ordered again if the block map does not confirm the worker's report within this time. */
   readonly confirmMs: number;
 };
 
@@ -43,7 +42,7 @@ export const jobRunLimits: JobRunLimits = {
   confirmMs: 10_000,
 };
 
-/** What a run asks of the block map, for one worker at a time. */
+/** One worker's view of the block map. */
 export type WorkerView = {
   readonly incarnation: string;
   readonly coverage: (file: FileDescriptor) => Coverage;
@@ -63,7 +62,7 @@ export function workerView(
 
 export type LoadOrder = { readonly worker: WorkerId; readonly files: readonly FileDescriptor[] };
 
-/** What a job that a new leader takes up can still bring in, and what not: it changed or was removed while no master ran. */
+/** Splits a resumed job's files into those still loadable and those that changed or were removed meanwhile. */
 export function resumedFiles(
   { plan, path, versions }: JobDocument,
   known: { current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined },
@@ -82,28 +81,28 @@ export function resumedFiles(
   return { files, failures };
 }
 
-type Part = {
+type WorkerProgress = {
   readonly id: WorkerId;
-  /** Of blocks that are held. */
+  /** Bytes of cached blocks. */
   bytesDone: number;
-  /** Of blocks that have begun to come, as the worker said last. */
+  /** Bytes of partly received blocks, as last reported. */
   arrivingBytes: number;
-  /** Reported as brought in and kept. */
+  /** Files that the worker reported as loaded. */
   readonly ok: SlotSet;
   /** `ok`, and complete in the block map. */
   readonly done: SlotSet;
   readonly failed: SlotSet;
   readonly attempts: Map<number, number>;
-  /** Files to order (again), and when. */
+  /** Due times of files to order or reorder. */
   readonly due: Map<number, number>;
   live: boolean;
   lostSinceMs: number | undefined;
   incarnation: string;
-  /** When it had the whole; undefined: not now. */
+  /** When the worker completed all files; undefined while any is incomplete. */
   readyAtMs: number | undefined;
-  /** Sum of the worker's own counts of origin bytes, as last seen. */
+  /** Last seen total of the worker's origin byte counters. */
   originAbsolute: number;
-  /** Of those, what this job has to answer for. */
+  /** The part of that total attributed to this job. */
   originCounted: number;
 };
 
@@ -114,17 +113,17 @@ export class JobRun {
   readonly document: JobDocument;
   readonly files: readonly FileDescriptor[];
   readonly #limits: JobRunLimits;
-  readonly #parts = new Map<WorkerId, Part>();
+  readonly #parts = new Map<WorkerId, WorkerProgress>();
   readonly #indexOf = new Map<string, number>();
   readonly #bytesPerWorker: number;
   readonly #failures: JobFailure[];
   #failedCount: number;
   readonly #samples: Sample[] = [];
   readonly #startedMonotonicMs: number;
-  /** Bytes that workers which were not chosen read from the under store, as owners of blocks, since the job began. */
+  /** Origin bytes that block owners outside the job have read since it began. */
   #relayedOriginBytes: number;
   #overSinceMs: number | undefined;
-  /** Raised by everything that a watcher would want to see. */
+  /** Incremented on every change that is visible to watchers. */
   changes = 0;
 
   constructor(options: {
@@ -132,10 +131,10 @@ export class JobRun {
     readonly document: JobDocument;
     readonly files: readonly FileDescriptor[];
     readonly mark: JobMark;
-    /** Failures known beforehand, e.g. files that changed while no master ran. */
+    /** Failures known in advance, e.g. files that changed during a failover. */
     readonly failures?: readonly JobFailure[];
     readonly nowMs: number;
-    /** How long it has been running already, by the wall clock. */
+    /** Wall-clock time since the job started. */
     readonly elapsedMs: number;
     readonly limits?: Partial<JobRunLimits>;
   }) {
@@ -178,7 +177,7 @@ export class JobRun {
     return this.#parts.has(worker);
   }
 
-  /** Blocks of the worker's that have begun to come: with many at once on a slow link, none is whole for long. */
+  /** Counts partly received blocks: with many in flight on a slow link, none completes for a long time. */
   arriving(worker: WorkerId, files: readonly { readonly id: string; readonly bytes: number }[]): void {
     const part = this.#parts.get(worker);
     if (part?.live !== true) return;
@@ -190,8 +189,8 @@ export class JobRun {
   }
 
   /**
-   * Sizes of the files that the worker is to have when the job is over, those of `except` left out: until then their room is not
-   * there for others, whether their bytes have come or not. Failed ones are not waited for.
+   * Cache space that this job reserves on the worker until it ends: the full size of its files, whether or not they
+   * have arrived. Excludes failed files and those in `except`.
    */
   promisedBytes(worker: WorkerId, except?: ReadonlySet<string>): number {
     const part = this.#parts.get(worker);
@@ -204,9 +203,9 @@ export class JobRun {
   }
 
   /**
-   * The worker is there (again), with all that it holds reported. What it has not said to be done is ordered (again).
-   * `isFirst`: the job begins, and what was read before is not its doing. `trustComplete` (of a retry): files that are
-   * whole on the worker need no order.
+   * The worker has (re)registered and reported its cache. Orders every file that it has not reported as done.
+   * `isFirst`: the job is starting, so earlier origin reads do not count. `trustComplete` (for a retry): files that are
+   * complete on the worker need no order.
    */
   workerLive(
     worker: WorkerId,
@@ -229,7 +228,7 @@ export class JobRun {
       this.#settle(part, index, coverage.complete, nowMs);
       if (!part.done.has(index) && !part.failed.has(index)) part.due.set(index, nowMs);
     });
-    // Counts of another life begin at 0; those of the same life go on from where they were seen last.
+    // A new incarnation counts from 0; the same incarnation continues from the last value seen.
     if (isFirst) part.originAbsolute = absolute;
     else if (part.incarnation !== view.incarnation) part.originCounted += absolute;
     else part.originCounted += Math.max(0, absolute - part.originAbsolute);
@@ -272,12 +271,12 @@ export class JobRun {
     const heldBytes =
       coverageBytes(after, sizeBytes, blockSizeBytes) - coverageBytes(before, sizeBytes, blockSizeBytes);
     part.bytesDone += heldBytes;
-    // They were among those on their way, and are not any more.
+    // These bytes are no longer in flight.
     part.arrivingBytes = Math.max(0, part.arrivingBytes - heldBytes);
     part.originCounted += originBytes;
     part.originAbsolute += originBytes;
     if (part.ok.has(index) && before.complete && !after.complete) {
-      // It was whole and has lost something since: its word is void, and it is asked again.
+      // The file lost blocks after it was reported complete, so order it again.
       part.ok.delete(index);
       part.due.set(index, nowMs);
     }
@@ -285,7 +284,7 @@ export class JobRun {
     this.changes++;
   }
 
-  /** A worker's word about one file. */
+  /** A worker's result for one file. */
   reported(
     worker: WorkerId,
     versionId: string,
@@ -306,7 +305,7 @@ export class JobRun {
     const attempts = (part.attempts.get(index) ?? 0) + 1;
     part.attempts.set(index, attempts);
     const code = isErrorCode(verdict.code) ? verdict.code : "internal";
-    // A worker has waited for room by itself for long enough.
+    // The worker has already waited for free space.
     const mayPass = errorTable[code].retryable && code !== "no-space";
     if (mayPass && attempts < this.#limits.attemptsMax) {
       part.due.set(index, nowMs + attempts * this.#limits.attemptBackoffMs);
@@ -315,7 +314,7 @@ export class JobRun {
     this.#fail(part, index, code, verdict.message ?? "the worker gave no reason");
   }
 
-  /** The file is no longer what it was when the job began: on no worker can it be done any more. */
+  /** The file changed after the job began, so it fails on every worker. */
   fileGone(index: number, code: string, message: string): void {
     for (const part of this.#parts.values()) {
       part.done.delete(index);
@@ -324,7 +323,7 @@ export class JobRun {
     this.changes++;
   }
 
-  /** What is not done is ordered once more, from workers that have been given it. */
+  /** Reorders all unfinished files from live workers. */
   orderAgain(nowMs: number): void {
     for (const part of this.#parts.values()) {
       if (!part.live) continue;
@@ -355,7 +354,7 @@ export class JobRun {
     return orders;
   }
 
-  /** Takes a sample for the rate, and gives up on workers that have been away for too long. */
+  /** Samples throughput, and fails the files of workers that have been lost for too long. */
   tick(nowMs: number): void {
     const samples = this.#samples;
     samples.push({ atMs: nowMs, bytes: this.bytesDone });
@@ -374,7 +373,7 @@ export class JobRun {
     }
   }
 
-  /** Whether nothing is left to wait for. */
+  /** Whether every file is done or failed on every worker. */
   get isOver(): boolean {
     for (const part of this.#parts.values()) {
       if (part.done.count + part.failed.count < this.files.length) return false;
@@ -382,7 +381,7 @@ export class JobRun {
     return true;
   }
 
-  /** How long nothing has been left to wait for, once the counts of origin bytes are in as well; undefined: not yet. */
+  /** Time since the job was over; undefined while it runs or waits for origin byte counts. */
   settledForMs(nowMs: number): number | undefined {
     if (!this.isOver) {
       this.#overSinceMs = undefined;
@@ -396,7 +395,7 @@ export class JobRun {
     return isCounted || overMs >= this.#limits.originSettleMs ? overMs : undefined;
   }
 
-  /** What it would end as now. */
+  /** The final state if the job ended now. */
   get verdict(): "succeeded" | "partial" | "failed" {
     if (this.#failedCount === 0) return "succeeded";
     for (const part of this.#parts.values()) if (part.done.count > 0) return "partial";
@@ -445,11 +444,11 @@ export class JobRun {
     });
   }
 
-  #movedBytes({ bytesDone, arrivingBytes }: Part): number {
+  #movedBytes({ bytesDone, arrivingBytes }: WorkerProgress): number {
     return Math.max(0, Math.min(bytesDone + arrivingBytes, this.#bytesPerWorker));
   }
 
-  /** As the leader's clock had it, counted from the job's start. */
+  /** Converts to the leader's wall clock, relative to the job's start. */
   #wallMs(monotonicMs: number): number {
     const { startedMs, createdMs } = this.document;
     return Math.round((startedMs ?? createdMs) + Math.max(0, monotonicMs - this.#startedMonotonicMs));
@@ -478,15 +477,15 @@ export class JobRun {
     });
   }
 
-  /** Brings `done` in line with what the worker has said and the block map shows. */
-  #settle(part: Part, index: number, complete: boolean, nowMs: number): void {
+  /** Updates `done` from the worker's report and the block map. */
+  #settle(part: WorkerProgress, index: number, complete: boolean, nowMs: number): void {
     if (complete && part.ok.has(index) && !part.failed.has(index)) part.done.add(index);
     else part.done.delete(index);
     if (part.done.count < this.files.length) part.readyAtMs = undefined;
     else part.readyAtMs ??= nowMs;
   }
 
-  #fail(part: Part, index: number, code: string, message: string): void {
+  #fail(part: WorkerProgress, index: number, code: string, message: string): void {
     part.failed.add(index);
     part.due.delete(index);
     part.attempts.delete(index);

@@ -1,10 +1,9 @@
-/** A job as the outside sees it, and as it is kept when it has ended. */
+/** Builds the public status of a job, and the document stored when it ends. */
 
 import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan } from "../../base/cluster.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
 
-/** The outside's view of a job, from its document and its last numbers. */
 export function jobStatus(
   id: JobId,
   document: JobDocument,
@@ -51,7 +50,7 @@ export function jobStatus(
   };
 }
 
-/** The bound over the time that it took; while it runs, over the time that it will have taken if it goes on as it has gone so far. */
+/** Minimum load time divided by actual time. For a running job, the actual time is extrapolated from its progress. */
 function efficiencyOf(
   { plan, state }: JobDocument,
   bytesDone: number,
@@ -65,13 +64,13 @@ function efficiencyOf(
   return (boundSeconds * Math.max(0, Math.min(1, share))) / elapsedSeconds;
 }
 
-/** Origin bytes over those that had to leave the under store; when none had to, every byte read counts on top of 1. */
+/** Actual divided by planned origin bytes. If none were planned, each byte read adds to a base of 1. */
 function amplification(originBytes: number, plan: LoadPlan): number {
   if (plan.originBytes > 0) return originBytes / plan.originBytes;
   return plan.bytes === 0 ? 1 : 1 + originBytes / plan.bytes;
 }
 
-/** A document that has outgrown its limit by its failures loses the end of their list, never the end of the job. */
+/** Truncates the failure list until the document fits its size limit, so that the job's end is always recorded. */
 export function endedText(document: JobDocument): string {
   for (let kept = document.failed.length; ; kept = Math.floor(kept / 2)) {
     try {
@@ -93,7 +92,7 @@ export function endedStatus(id: JobId, document: JobDocument): JobStatus {
   });
 }
 
-/** Jobs that the worker took part in and that have ended since. */
+/** The worker's jobs that have ended since `sinceMs`. */
 export function endedOn(worker: WorkerId, ended: Iterable<JobStatus>, sinceMs: number): JobId[] {
   return [...ended]
     .filter(({ finishedMs = 0, workers }) => finishedMs >= sinceMs && workers.some((part) => part.worker === worker))

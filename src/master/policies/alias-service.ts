@@ -1,4 +1,4 @@
-/** Aliases over RPC: to look them up, and to switch them. What an alias is to lead to must be there. */
+/** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -21,10 +21,10 @@ export type AliasServiceDependencies = {
   readonly aliases: AliasStore;
   readonly leadership: Leadership;
   readonly revisions: Pick<Revisions, "find" | "isReadable">;
-  /** Resolves when workers have told what they hold. */
+  /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
   readonly access: Pick<Access, "policy" | "requesterOf">;
-  /** What a policy would lead to now: it leaves an alias alone that somebody has switched, until there is something newer. */
+  /** The version that a policy would choose now. After a manual switch, the policy waits for a newer one. */
   readonly newestFor: (alias: Path, signal: AbortSignal) => Promise<ModelVersion | undefined>;
 };
 
@@ -53,10 +53,10 @@ export class AliasService {
     const path = parsePath(request.path);
     const { series } = splitAlias(path);
     if (leadership.namespace.find(path) !== undefined) {
-      throw new HeadpondError("already-exists", `there is something at ${path}: an alias would hide it`);
+      throw new HeadpondError("already-exists", `${path} already exists: an alias would hide it`);
     }
     const to = await this.#version(series, request, context.signal);
-    this.#requireRight(to, context);
+    this.#requirePermission(to, context);
     const by = this.#nameOf(context);
     const now = aliases.get(path);
     const version = request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion };
@@ -96,21 +96,24 @@ export class AliasService {
     return { path, commit: found.commit };
   }
 
-  /** Of what was overwritten in its store, workers have the only bytes. */
+  /** An overwritten version exists only in worker caches. */
   async #requireBytes(found: Revision): Promise<void> {
     const { revisions, settled } = this.#deps;
     if (!revisions.isReadable(found)) await settled();
     if (revisions.isReadable(found)) return;
     const why = "it was overwritten in its store, and workers do not have all of its bytes any more";
-    throw new HeadpondError("not-found", `commit ${found.commit} of ${found.path} cannot be had: ${why}`);
+    throw new HeadpondError("not-found", `commit ${found.commit} of ${found.path} is unavailable: ${why}`);
   }
 
-  /** People shorten commits, as with Git. Throws `invalid`. */
+  /** Expands an abbreviated commit, as Git does. Throws `invalid`. */
   #wholeCommit(path: Path, commit: string | undefined): string {
     if (commit === undefined) return "main";
     const text = commit.toLowerCase();
     if (!commitPattern.test(text)) {
-      throw new HeadpondError("invalid", `${JSON.stringify(commit)} is no commit: write at least 7 of its 40 digits`);
+      throw new HeadpondError(
+        "invalid",
+        `${JSON.stringify(commit)} is not a commit: write at least 7 of its 40 digits`,
+      );
     }
     const { namespace } = this.#deps.leadership;
     const known = new Set(namespace.revisions(namespace.stat(path).inodeId).map((revision) => revision.commit));
@@ -120,8 +123,8 @@ export class AliasService {
     return meant[0] ?? text;
   }
 
-  /** Another alias may have led there. */
-  #requireRight({ path }: ModelVersion, context: RequestContext): void {
+  /** Checks the resolved target, which may have been reached through another alias. */
+  #requirePermission({ path }: ModelVersion, context: RequestContext): void {
     const { access } = this.#deps;
     if (!access.policy.isOn) return;
     const requester = access.requesterOf(context);

@@ -1,6 +1,6 @@
 /**
- * The aliases of the state: a switch is one journaled command, so all masters, and with them all doors, turn at the same entry. Who asks again
- * for what has been done gets the same answer.
+ * Stores aliases. A switch is one journaled command, so all masters and gateways switch at the same journal entry.
+ * Repeating a completed request returns the same result.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -18,13 +18,13 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 export const aliasesMax = 10_000;
-/** Switches that are remembered of one alias. */
+/** Switches remembered per alias. */
 const historyMax = 50;
 
 /** A path that goes through an alias. */
 export type Followed = {
   readonly alias: Alias;
-  /** Where it leads. */
+  /** The resolved path. */
   readonly path: Path;
 };
 
@@ -36,7 +36,7 @@ export class AliasStore {
     this.#stored = new StoredDocuments(parts, "alias/", aliasesMax);
   }
 
-  /** Another one whenever an alias has changed, the same at every leader. */
+  /** A digest of all aliases, equal on every leader. */
   get tag(): string {
     this.#tag ??= digestHex(
       "sha1",
@@ -60,7 +60,7 @@ export class AliasStore {
     return this.#stored.all();
   }
 
-  /** Undefined: the path is what it says. */
+  /** Undefined if the path contains no alias. */
   follow(path: Path): Followed | undefined {
     if (!mayHaveAlias(path)) return undefined;
     let at: Path = rootPath;
@@ -72,7 +72,7 @@ export class AliasStore {
     return undefined;
   }
 
-  /** The version that clients of a model call so: by an alias, or by a commit that an alias leads to, or has led to. */
+  /** Resolves a client's revision: an alias name, or a commit that an alias points to or once pointed to. */
   named(series: Path, revision: string): ModelVersion | undefined {
     const alias = this.get(`${series}@${revision}` as Path);
     if (alias !== undefined) return alias.target;
@@ -84,8 +84,8 @@ export class AliasStore {
   }
 
   /**
-   * Durable when it resolves. The same again changes nothing. `ifVersion`: only if nobody else has switched it (0: there is none), else
-   * `version-mismatch`. `heldAt`: as in `Alias`.
+   * Idempotent, and durable when it resolves. Throws `version-mismatch` unless the alias is at `ifVersion` (0 if it
+   * must not exist). For `heldAt`, see `Alias`.
    */
   switch(
     path: Path,
@@ -110,7 +110,7 @@ export class AliasStore {
     }) as Promise<Alias>;
   }
 
-  /** It goes to `next` when that is READY; undefined: it stays where it is. Throws `not-found`. */
+  /** Sets the target to switch to once it is READY; undefined clears it. Throws `not-found`. */
   await(path: Path, next: Alias["next"], ifVersion?: number): Promise<Alias> {
     const { series } = splitAlias(path);
     return this.#change(path, (now) => {
@@ -122,7 +122,7 @@ export class AliasStore {
     }) as Promise<Alias>;
   }
 
-  /** False: there was none. */
+  /** Returns false if the alias did not exist. */
   async remove(path: Path): Promise<boolean> {
     let wasThere = false;
     await this.#change(path, (now) => {
@@ -144,8 +144,8 @@ export class AliasStore {
 function checkVersion(path: Path, now: Alias | undefined, ifVersion: number | undefined): void {
   const version = now?.version ?? 0;
   if (ifVersion === undefined || ifVersion === version) return;
-  const who = now?.history.at(-1)?.by ?? "nobody";
-  const message = `${path} has version ${version}, not ${ifVersion}: it was switched last by ${who}`;
+  const by = now?.history.at(-1)?.by;
+  const message = `${path} has version ${version}, not ${ifVersion}: ${by === undefined ? "it does not exist" : `it was switched last by ${by}`}`;
   throw new HeadpondError("version-mismatch", message, { details: { version } });
 }
 

@@ -150,7 +150,7 @@ describe("policies", () => {
     await eventually(
       "half of it is new",
       async () =>
-        (await versions()).some(({ reason }) => reason?.includes("still those of the version before")) || undefined,
+        (await versions()).some(({ reason }) => reason?.includes("still from the previous version")) || undefined,
     );
     assert.deepEqual((await alias("/m/one@prod"))?.target, first.target);
     write(3);
@@ -272,7 +272,7 @@ describe("policies", () => {
     assert.equal(worker.held.size, 1);
   });
 
-  it("bring a version to where its alias is before that goes there, if somebody wants it so", async () => {
+  it("load a version onto its alias's workers before the switch, on request", async () => {
     await begin();
     for (const version of ["v1", "v2"]) publish(version);
     await test.client.call(methods.load, { path: "/m/chat/v1", to: "worker=w1" });
@@ -334,13 +334,13 @@ describe("policies", () => {
         ["everything", 0],
       ],
     );
-    assert.match(policies[0]?.problems.join() ?? "", /b says as much about \/m\/chat: a decides/);
+    assert.match(policies[0]?.problems.join() ?? "", /b is equally specific for \/m\/chat: a applies/);
     await rejects(set("d", { match: ["/m/{a,b}"] }), "invalid", /several/);
-    await rejects(set("d", { match: ["/m/a"], to: "mars" }), "invalid", /says no places/);
+    await rejects(set("d", { match: ["/m/a"], to: "mars" }), "invalid", /is not a valid placement/);
     await rejects(test.client.call(methods.removePolicy, { name: "d" }), "not-found", /there are a, b, everything/);
   });
 
-  it("look at once at a store that is mounted anew, however seldom the last one was to be looked at", async () => {
+  it("poll a remounted store at once, regardless of the previous mount's interval", async () => {
     await begin({ sync: "1h" });
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod" });
     await eventually("its store was looked at", () => test.store.requests("head") > 0 || undefined);

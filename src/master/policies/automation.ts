@@ -1,7 +1,7 @@
 /**
- * Carries policies and aliases out, as a part of upkeep (master/replication/replication-manager.ts), which does the loads: a version that is published is brought to its
- * places; when it is at all of them, aliases go to it; then what it replaces is given up. Each step follows from what is journaled and from
- * what workers hold, so a new leader goes on wherever the last one stopped.
+ * Applies policies and aliases: a published version is loaded onto its targets, aliases switch to it once it is READY
+ * on all of them, and then the version it replaces is freed. The replication manager calls this and runs the loads.
+ * Every step derives from the journal and the workers' caches, so a new leader resumes where the last one stopped.
  */
 
 import type { JobStatus } from "../../base/cluster.ts";
@@ -27,15 +27,15 @@ import { type Decision, decide, type Version } from "./decisions.ts";
 import { compareVersions, type ModelLines } from "./model-lines.ts";
 import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
-import { type HoldingDependencies, Retention } from "./retention.ts";
+import { Retention, type RetentionDependencies } from "./retention.ts";
 import type { VersionStore } from "./version-store.ts";
 
 const priorityDefault = 5;
 const remembersMax = 100_000;
-/** Others have their turn between. */
+/** Yield to the event loop after this many decisions. */
 const decisionsPerSlice = 2000;
 
-export type AutomationDependencies = HoldingDependencies & {
+export type AutomationDependencies = RetentionDependencies & {
   readonly namespace: Pick<Namespace, "applied">;
   readonly events: Pick<EventLog, "isUnchanged">;
   readonly policies: PolicyStore;
@@ -51,48 +51,48 @@ export type AutomationDependencies = HoldingDependencies & {
   readonly notices: Notices;
 };
 
-type Rest = {
+type Idle = {
   readonly tag: string;
   readonly changes: number;
   readonly wished: Wished;
-  /** Of the last command that was applied before models were looked at. */
+  /** Index of the last command applied before the models were scanned. */
   index: number;
 };
 
 export class Automation implements Wishes {
   readonly #deps: AutomationDependencies;
-  readonly #holding: Retention;
-  /** Fires when this master leads no more, or leads anew. */
+  readonly #retention: Retention;
+  /** Aborted when leadership ends or a new term begins. */
   #term = new AbortController();
   #looking: Promise<Wished> | undefined;
   #roots: readonly Path[] = [];
   #isWaiting = false;
-  /** Monotonic: when there is something to free. */
+  /** Monotonic time when the next version is due to be freed. */
   #againMs = Number.POSITIVE_INFINITY;
-  /** Undefined: the last look has left something to do. */
-  #rest: Rest | undefined;
-  /** Of what is held or is to go, on workers. */
+  /** The last result, if that pass left nothing to do. */
+  #idle: Idle | undefined;
+  /** Counts cache changes that affect retained or outgoing content. */
   #changes = 0;
-  /** By wish: why it is not fulfilled. */
-  readonly #troubles = new Map<string, { readonly cause: "room" | "load"; readonly reason: string }>();
+  /** The reason why each demand is unmet, by its name. */
+  readonly #problems = new Map<string, { readonly cause: "room" | "load"; readonly reason: string }>();
   #lacking = new Set<string>();
   readonly #fulfilled = new Set<string>();
   #fulfilledTag = "";
-  /** By model: the commit that was there when older ones were renewed. */
+  /** Per model: the current commit when its older commits were last renewed. */
   readonly #renewedAt = new Map<Path, string>();
-  /** By policy: why an alias could not follow it when that was logged last. */
+  /** Per policy: the error code last logged for an alias that could not switch. */
   readonly #unfollowed = new Map<string, string>();
   readonly #counts = { ready: 0, failed: 0 };
 
   constructor(dependencies: AutomationDependencies) {
     this.#deps = dependencies;
-    this.#holding = new Retention(dependencies);
+    this.#retention = new Retention(dependencies);
     dependencies.blockMap.onChange(({ version, before, after }) => {
       if (before.complete === after.complete) return;
       const isLost = before.complete && dependencies.held.has(version.id);
       if (isLost) this.#fulfilled.clear();
-      if (isLost || (after.complete && this.#holding.isLeaving(version.id))) this.#changes++;
-      if (after.complete) this.#holding.came(version.id);
+      if (isLost || (after.complete && this.#retention.isLeaving(version.id))) this.#changes++;
+      if (after.complete) this.#retention.onCached(version.id);
     });
   }
 
@@ -104,7 +104,7 @@ export class Automation implements Wishes {
     return this.#roots;
   }
 
-  /** Versions since the start. */
+  /** Version counts since this master started. */
   get counts(): { readonly published: number; readonly ready: number; readonly failed: number } {
     return { published: this.#deps.publishing.publishedCount, ...this.#counts };
   }
@@ -117,7 +117,7 @@ export class Automation implements Wishes {
     return this.#deps.lines.basesOf(rules);
   }
 
-  /** What an alias would follow now: the last look may have seen less, or have been another master's. */
+  /** The version that an alias would follow, computed now: the last pass may be stale or another leader's. */
   async newestFor(alias: Path, signal: AbortSignal): Promise<ModelVersion | undefined> {
     const { series } = splitAlias(alias);
     const decisions = await this.decide(this.#deps.policies.rules(), signal);
@@ -128,9 +128,9 @@ export class Automation implements Wishes {
     return newest === undefined ? undefined : { path: newest.path, commit: newest.commit };
   }
 
-  /** Why a version is not yet where it is wanted; undefined: nothing is known that would keep it. */
-  troubleOf(version: Version): string | undefined {
-    return this.#troubles.get(nameOf(version))?.reason;
+  /** The reason why a version has not reached its targets, if one is known. */
+  problemOf(version: Version): string | undefined {
+    return this.#problems.get(nameOf(version))?.reason;
   }
 
   begin(): void {
@@ -138,14 +138,14 @@ export class Automation implements Wishes {
     this.#term.abort();
     this.#term = new AbortController();
     publishing.forget();
-    for (const book of [aliases, policies, versions]) book.forget();
-    this.#troubles.clear();
-    this.#holding.begin();
+    for (const store of [aliases, policies, versions]) store.forget();
+    this.#problems.clear();
+    this.#retention.begin();
     this.#renewedAt.clear();
     this.#fulfilled.clear();
     this.#lacking.clear();
-    this.#rest = undefined;
-    // Nothing is held on to where nobody has said so.
+    this.#idle = undefined;
+    // Without policies and aliases, the retained set is known to be empty.
     if (policies.rules().length === 0 && aliases.all().length === 0) held.replace(new Set());
     else held.forget();
   }
@@ -154,7 +154,7 @@ export class Automation implements Wishes {
     this.#term.abort();
   }
 
-  /** Many that ask at once are answered together. */
+  /** Concurrent calls share one pass. */
   look(signal: AbortSignal): Promise<Wished> {
     this.#looking ??= this.#look(signal).finally(() => {
       this.#looking = undefined;
@@ -175,10 +175,10 @@ export class Automation implements Wishes {
     if (state === "succeeded" || state === "cancelled") return;
     const [first] = failed;
     const why = first === undefined ? (reason ?? state) : `${first.path} on ${first.worker}: ${first.message}`;
-    this.#fail(wish, "load", `a load ${state === "partial" ? "brought a part only" : state}: ${why}`);
+    this.#fail(wish, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
   }
 
-  /** What these rules would make of what there is; nothing is changed by it. */
+  /** Evaluates rules against the current state, without side effects. */
   async decide(rules: readonly Rule[], signal: AbortSignal): Promise<Decision[]> {
     const { aliases, lines, publishing, proposer, slices } = this.#deps;
     const waits: Parameters<ModelLines["lines"]>[2] = (model, series, rule) => publishing.waits(model, series, rule);
@@ -192,7 +192,7 @@ export class Automation implements Wishes {
     return decisions;
   }
 
-  /** Copies that decisions want, the newest versions first. */
+  /** The copies that the decisions require, new versions first. */
   wishesOf(decisions: readonly Decision[]): Wish[] {
     const workers = this.#workers();
     const wishes: Wish[] = [];
@@ -217,14 +217,14 @@ export class Automation implements Wishes {
     return [...wishes.filter(({ isNew }) => isNew), ...wishes.filter(({ isNew }) => !isNew)];
   }
 
-  /** Workers that have all of a version. */
+  /** Live workers with a complete copy of a version. */
   readyOn({ files }: Pick<Version, "files">): WorkerId[] {
     const [first] = files;
-    // Most versions of most models are nowhere.
+    // Most versions are not cached anywhere.
     const some = first === undefined ? [] : this.#deps.blockMap.holders(first.inodeId, first.contentVersion);
     if (some.length === 0) return [];
     const live = new Set(this.#workers().map(({ id }) => id));
-    return some.filter((id) => live.has(id) && files.every((file) => this.#isWhole(id, file))).sort();
+    return some.filter((id) => live.has(id) && files.every((file) => this.#isComplete(id, file))).sort();
   }
 
   async #look(signal: AbortSignal): Promise<Wished> {
@@ -234,18 +234,18 @@ export class Automation implements Wishes {
     if (rules.length === 0 && aliases.all().length === 0) {
       this.#isWaiting = false;
       this.#againMs = Number.POSITIVE_INFINITY;
-      if (held.ids.size > 0 || !held.isKnown) this.#holding.hold([]);
+      if (held.ids.size > 0 || !held.isKnown) this.#retention.hold([]);
       return { names: new Set(), open: [], costMs: 0 };
     }
-    const rest = this.#unchanged(lines.basesOf(rules, aliases.all()));
-    if (rest !== undefined) return rest;
+    const idle = this.#unchanged(lines.basesOf(rules, aliases.all()));
+    if (idle !== undefined) return idle;
     let beganMs = clock.monotonicMs();
     let { index } = namespace.applied;
     let decisions = await this.#decideNow(signal);
     let costMs = clock.monotonicMs() - beganMs;
     const advanced = await this.#advance(decisions, signal);
     beganMs = clock.monotonicMs();
-    // What has just become READY lets others go, and aliases hold on to what they lead to.
+    // A newly READY version releases older ones, and switched aliases retain their new targets.
     if (advanced) {
       index = namespace.applied.index;
       decisions = await this.#decideNow(signal);
@@ -255,11 +255,11 @@ export class Automation implements Wishes {
     this.#fulfilledTag = tag;
     const nextMs = decisions.reduce((least, { againMs = least }) => Math.min(least, againMs), Number.POSITIVE_INFINITY);
     this.#againMs = clock.monotonicMs() + nextMs - this.#deps.proposer.nowMs();
-    this.#holding.hold(decisions);
-    const isGoing = this.#holding.free(decisions);
+    this.#retention.hold(decisions);
+    const isGoing = this.#retention.free(decisions);
     const wishes = [...this.wishesOf(decisions), ...this.#wishesOfAliases(decisions)];
     const open: Wish[] = [];
-    // What is not wished for a while may be lost unnoticed.
+    // The loss of a copy goes unnoticed while it is not in demand.
     const keys = new Set(wishes.map(keyOf));
     for (const key of [...this.#fulfilled]) if (!keys.has(key)) this.#fulfilled.delete(key);
     await this.#deps.slices.forEach(
@@ -271,31 +271,31 @@ export class Automation implements Wishes {
     );
     costMs += clock.monotonicMs() - beganMs;
     const names = new Set(wishes.map(({ name }) => name));
-    // What has just come to its places is still to be called READY.
+    // A version that has just reached its targets must still be marked READY.
     const isDone = open.length === 0 && !wishes.some(({ isNew }) => isNew) && !isGoing && !this.#isWaiting;
-    this.#rest = isDone ? { tag, changes, index, wished: { names, open, costMs: 0 } } : undefined;
+    this.#idle = isDone ? { tag, changes, index, wished: { names, open, costMs: 0 } } : undefined;
     return { names, open, costMs };
   }
 
-  /** What the last look has found, if it left nothing to do and nothing has changed since. */
+  /** The result of the last pass, if it left nothing to do and nothing has changed since. */
   #unchanged(bases: readonly Path[]): Wished | undefined {
     const { events, namespace } = this.#deps;
-    const rest = this.#rest;
-    if (rest?.tag !== this.#tag() || rest.changes !== this.#changes || this.isWaiting) return undefined;
+    const idle = this.#idle;
+    if (idle?.tag !== this.#tag() || idle.changes !== this.#changes || this.isWaiting) return undefined;
     const { index } = namespace.applied;
-    if (!bases.every((base) => events.isUnchanged(base, rest.index))) return undefined;
-    rest.index = index;
-    return rest.wished;
+    if (!bases.every((base) => events.isUnchanged(base, idle.index))) return undefined;
+    idle.index = index;
+    return idle.wished;
   }
 
-  /** Another one when policies, aliases or workers are others. */
+  /** Changes whenever policies, aliases or the worker list change. */
   #tag(): string {
     const { policies, aliases, registry } = this.#deps;
     const rules = policies.rules().map(({ policy }) => `${policy.name} ${policy.version} ${policy.changedMs}`);
     return `${registry.listVersion} ${aliases.tag} ${rules.join()}`;
   }
 
-  /** As policies and aliases are when it resolves: what somebody has just called by an alias must not be freed. */
+  /** Repeats until policies and aliases are stable, so that a version that just got an alias is never freed. */
   async #decideNow(signal: AbortSignal): Promise<Decision[]> {
     for (;;) {
       const tag = this.#tag();
@@ -304,18 +304,20 @@ export class Automation implements Wishes {
     }
   }
 
-  /** What was fulfilled is so until policies or aliases are others, or a worker comes, goes, or loses something that is held. */
+  /** A positive result is cached until policies, aliases or workers change, or a worker loses retained content. */
   #isFulfilled(wish: Wish): boolean {
     const { files, within, copies } = wish;
     const key = keyOf(wish);
     if (this.#fulfilled.has(key)) return true;
-    const whole = [...within].filter((id) => files.every((file) => this.#isWhole(id, file)));
+    const whole = [...within].filter((id) => files.every((file) => this.#isComplete(id, file)));
     if (whole.length < copies) return false;
     if (this.#fulfilled.size < remembersMax) this.#fulfilled.add(key);
     return true;
   }
 
-  /** Journals what has come about. Returns whether anything has. */
+  /**
+   * Journals publications, READY states and alias switches. Returns whether a version became READY or an alias moved.
+   */
   async #advance(decisions: readonly Decision[], signal: AbortSignal): Promise<boolean> {
     const { publishing, versions, notices, slices } = this.#deps;
     let hasAdvanced = false;
@@ -336,15 +338,15 @@ export class Automation implements Wishes {
       if (readyMs === undefined) {
         const areas = spread === undefined ? undefined : areasOf(spread, this.#workers());
         if (areas !== undefined && !this.#isAt(newest, areas)) continue;
-        if (areas !== undefined) notices.tell({ kind: "ready", path, commit, places: this.#placesOf(newest) });
+        if (areas !== undefined) notices.tell({ kind: "ready", path, commit, places: this.#regionsOf(newest) });
         await notices.kept;
         await versions.ready(series, path, commit);
         hasAdvanced = true;
         this.#counts.ready++;
-        this.#troubles.delete(nameOf(newest));
+        this.#problems.delete(nameOf(newest));
       }
       const alias = policy.alias === undefined ? undefined : (`${series}@${policy.alias}` as Path);
-      // Another policy may give the same one to other versions of the model.
+      // Another policy may assign the same alias to other versions of the model.
       if (alias !== undefined && newestFor(alias, ofModels.get(series)) === newest) {
         hasAdvanced = (await this.#follow(alias, newest, policy.name)) || hasAdvanced;
       }
@@ -353,7 +355,7 @@ export class Automation implements Wishes {
     return (await this.#switchAwaited(decisions, ofModels)) || hasAdvanced;
   }
 
-  /** The state keeps the last commits of a directory only, and a reader may have it note one for each file of an upload. */
+  /** Only a directory's last few commits are stored, and reads during an upload can record one per file. */
   async #renewCommits({ series, versions, held }: Decision): Promise<void> {
     const now = versions.at(-1);
     const overwritten = held.filter(({ isCurrent }) => !isCurrent);
@@ -363,35 +365,35 @@ export class Automation implements Wishes {
     this.#renewedAt.set(series, now.commit);
   }
 
-  /** An alias goes to the newest version, unless somebody has taken it away from there. */
+  /** Switches an alias to the newest version, unless a user has switched it away from that version. */
   async #follow(alias: Path, { path, commit, series }: Version, policy: string): Promise<boolean> {
     const { aliases, namespace, logger } = this.#deps;
     const now = aliases.get(alias);
     const newest: ModelVersion = { path, commit };
     if (isSameVersion(now?.target, newest, series) || isSameVersion(now?.heldAt, newest, series)) return false;
-    // Somebody has said where it goes next.
+    // A user has set a pending target.
     if (now?.next !== undefined) return false;
     try {
       if (now === undefined && namespace.find(alias) !== undefined) {
-        throw new HeadpondError("already-exists", `there is something at ${alias}: an alias would hide it`);
+        throw new HeadpondError("already-exists", `${alias} already exists: an alias would hide it`);
       }
       await aliases.switch(alias, newest, { by: `policy ${policy}`, ifVersion: now?.version ?? 0 });
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (error.code === "not-leader") throw error;
-      // There may be thousands that cannot, at each look.
+      // Thousands of aliases may fail in every pass.
       if (this.#unfollowed.get(policy) !== error.code) {
-        logger.warn("an alias cannot follow its policy", { alias, policy, error });
+        logger.warn("could not switch an alias for its policy", { alias, policy, error });
       }
       this.#unfollowed.set(policy, error.code);
       return false;
     }
     this.#unfollowed.delete(policy);
-    logger.info("an alias follows the newest version", { alias, path, commit, policy });
+    logger.info("switched an alias to the newest version", { alias, path, commit, policy });
     return true;
   }
 
-  /** Aliases that somebody wants elsewhere as soon as the version is there. */
+  /** Switches the aliases whose pending target has become READY. */
   async #switchAwaited(
     decisions: readonly Decision[],
     ofModels: ReadonlyMap<Path, readonly Decision[]>,
@@ -424,7 +426,7 @@ export class Automation implements Wishes {
     });
   }
 
-  /** Where its next version has to be: at the places of its policy, else where the present one is. Undefined: that is nowhere. */
+  /** Targets for an alias's next version: its policy's placement, else the workers with the current version, if any. */
   #areasOfAlias(alias: Path, decisions: readonly Decision[]): Area[] | undefined {
     const { series } = splitAlias(alias);
     const now = this.#deps.aliases.get(alias)?.target;
@@ -441,14 +443,14 @@ export class Automation implements Wishes {
     return areas.length > 0 && areas.every(isIn);
   }
 
-  /** Others could make room for it: what is larger than a cache gets none by that. */
+  /** Whether freeing other versions could help. It cannot if the version is larger than every cache. */
   #lacksRoom(version: Version): boolean {
     if (!this.#lacking.has(nameOf(version))) return false;
     const bytes = version.files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     return this.#deps.registry.live().some(({ capacityBytes }) => capacityBytes >= bytes);
   }
 
-  #isWhole(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
+  #isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
     return this.#deps.blockMap.isComplete(worker, inodeId, contentVersion);
   }
 
@@ -456,19 +458,19 @@ export class Automation implements Wishes {
     return this.#deps.registry.live().map(({ id, address }) => ({ id, place: address.place }));
   }
 
-  #placesOf(version: Version): string[] {
+  #regionsOf(version: Version): string[] {
     const ready = new Set(this.readyOn(version));
     return [
       ...new Set(this.#workers().flatMap(({ id, place }) => (ready.has(id) ? [egressDomain(place)] : []))),
     ].sort();
   }
 
-  /** Told once, until it is another trouble. */
+  /** Notifies once per cause. */
   #fail(wish: string, cause: "room" | "load", reason: string): void {
-    const isKnown = this.#troubles.get(wish)?.cause === cause;
-    if (this.#troubles.size >= remembersMax) this.#troubles.clear();
-    this.#troubles.set(wish, { cause, reason });
-    // It is tried again each minute, and fails a little differently.
+    const isKnown = this.#problems.get(wish)?.cause === cause;
+    if (this.#problems.size >= remembersMax) this.#problems.clear();
+    this.#problems.set(wish, { cause, reason });
+    // The load is retried every minute, with a slightly different error each time.
     if (isKnown) return;
     this.#counts.failed++;
     const space = wish.indexOf(" ");
@@ -477,7 +479,7 @@ export class Automation implements Wishes {
   }
 }
 
-/** The newest version of a model, among those of policies that give them this alias; where none does, among all. */
+/** The newest version among those whose policy assigns this alias, or among all if no policy does. */
 function newestFor(alias: Path, ofModel: readonly Decision[] = []): Version | undefined {
   const { name } = splitAlias(alias);
   const giving = ofModel.filter(({ governing }) => governing?.rule.policy.alias === name);
@@ -493,13 +495,13 @@ function versionAt(decisions: readonly Decision[], target: ModelVersion, series:
   return undefined;
 }
 
-/** One version may be wished in several regions. */
+/** One version may have a demand in each of several regions. */
 function keyOf({ name, within, copies }: Wish): string {
   const [first = ""] = within;
   return `${copies} ${first} ${name}`;
 }
 
-/** Of the wishes for a version. */
+/** The name of a version's demands. Stored in job documents as `wish`. */
 export function nameOf({ path, commit }: Pick<Version, "path" | "commit">): string {
   return `${commit} ${path}`;
 }

@@ -1,4 +1,4 @@
-/** What a policy makes of the versions of one model: which of them is to be where, which stay, which go. Pure. */
+/** Decides which versions of one model a policy loads, retains and frees. Pure. */
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
@@ -9,42 +9,42 @@ export type Version = {
   readonly path: Path;
   readonly commit: string;
   readonly files: readonly FileDescriptor[];
-  /** False: its path holds another one now, and its bytes are in caches only. */
+  /** False if its path was overwritten and the version exists only in caches. */
   readonly isCurrent: boolean;
   readonly publishedMs?: number | undefined;
-  /** Since when it was at all places that its policy wanted. */
+  /** When it first reached all of its policy's targets. */
   readonly readyMs?: number | undefined;
-  /** Why it is not published yet, though there is something of it. */
+  /** The reason why this partly uploaded version is not published yet. */
   readonly waits?: string | undefined;
   readonly isAliased: boolean;
-  /** When an alias went elsewhere from it last. */
+  /** When an alias last switched away from it. */
   readonly leftMs?: number | undefined;
 };
 
-/** Versions of one model that one policy decides on, the newest last. */
+/** The versions of one model that one policy governs, newest last. */
 export type Line = {
   readonly series: Path;
-  /** Undefined: only aliases care for them. */
+  /** Undefined if only aliases refer to them. */
   readonly governing: Governing | undefined;
   readonly versions: readonly Version[];
 };
 
 export type Decision = Line & {
-  /** The newest one that is whole: what aliases follow. */
+  /** The newest complete version, which aliases follow. */
   readonly newest: Version | undefined;
-  /** To be brought to the places of the policy, the most important first. */
+  /** To be loaded onto the policy's targets, most important first. */
   readonly wanted: readonly Version[];
-  /** Their bytes are not to be evicted. */
+  /** Protected from eviction. */
   readonly held: readonly Version[];
   /** To be freed. */
   readonly leaving: readonly Version[];
-  /** When something more is to be freed; undefined: not before something else happens. */
+  /** When the next version is due to be freed; undefined if none is scheduled. */
   readonly againMs: number | undefined;
 };
 
 export type Circumstances = {
   readonly nowMs: number;
-  /** It does not fit where it is wanted. */
+  /** Whether the version does not fit on its targets. */
   readonly lacksRoom: (version: Version) => boolean;
 };
 
@@ -57,25 +57,27 @@ export function decide(line: Line, { nowMs, lacksRoom }: Circumstances): Decisio
   const { keep = 1, pin = true, freeAfterMs = Number.POSITIVE_INFINITY, makeRoom = false, ttlMs } = policy;
   const newest = versions.findLast(({ waits }) => waits === undefined);
   if (newest === undefined) return { ...line, newest, wanted: [], held: aliased, leaving: [], againMs: undefined };
-  const whole = versions.slice(0, versions.indexOf(newest) + 1);
+  const complete = versions.slice(0, versions.indexOf(newest) + 1);
   const isReady = newest.readyMs !== undefined;
-  // The version before stays until the newest is READY, unless the policy says that there is no room for both.
+  // The previous version stays until the newest is READY, unless `makeRoom` is set and both do not fit.
   const isSqueezed = makeRoom && !isReady && lacksRoom(newest);
-  const kept = whole.filter(({ readyMs }) => readyMs !== undefined).slice(-keep);
-  // Versions from before the policy were never seen to become READY: as long as there are too few others, the last of them stay where they are.
-  const older = whole.filter((version) => version !== newest && version.readyMs === undefined);
-  const fromBefore = older.slice(Math.max(0, older.length - (keep - Math.max(1, kept.length))));
+  const retained = complete.filter(({ readyMs }) => readyMs !== undefined).slice(-keep);
+  // Versions that predate the policy were never marked READY. The latest of them stay in place to make up `keep`.
+  const older = complete.filter((version) => version !== newest && version.readyMs === undefined);
+  const fromBefore = older.slice(Math.max(0, older.length - (keep - Math.max(1, retained.length))));
   const overMs = ({ publishedMs, isAliased }: Version): number =>
     ttlMs === undefined || publishedMs === undefined || isAliased ? Number.POSITIVE_INFINITY : publishedMs + ttlMs;
   const isOver = (version: Version): boolean => overMs(version) <= nowMs;
   const freeMs = ({ leftMs = 0 }: Version): number =>
     newest.readyMs === undefined ? Number.POSITIVE_INFINITY : Math.max(newest.readyMs, leftMs) + freeAfterMs;
-  const staying = new Set([newest, ...(isSqueezed ? [] : [...aliased, ...kept])].filter((version) => !isOver(version)));
+  const staying = new Set(
+    [newest, ...(isSqueezed ? [] : [...aliased, ...retained])].filter((version) => !isOver(version)),
+  );
   const isWanted = (version: Version): boolean =>
     staying.has(version) && version.isCurrent && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
   const spared = new Set(isSqueezed ? [] : fromBefore.filter((version) => !isOver(version)));
-  const others = whole.filter((version) => !staying.has(version) && !spared.has(version));
+  const others = complete.filter((version) => !staying.has(version) && !spared.has(version));
   const times = [...[...staying].map(overMs), ...others.map(freeMs)].filter((timeMs) => timeMs > nowMs);
   const againMs = Math.min(...times);
   return {

@@ -48,7 +48,7 @@ async function leadsTo(master: TestMaster, alias: string, path: string): Promise
 const heldBy = ({ held }: FakeWorker): ReadonlySet<string> =>
   new Set([...held.values()].map(({ file }) => file.path.replace(/\/[^/]*$/, "")));
 
-test("versions that somebody has pinned, or wants copies of, are not freed with those that are replaced", () =>
+test("replaced versions with a pin or a replica target are not freed", () =>
   withPolicies(async (master, worker) => {
     await set(master, "chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });
     const publishNext = async (version: string): Promise<void> => {
@@ -65,7 +65,7 @@ test("versions that somebody has pinned, or wants copies of, are not freed with 
     assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v2", "/m/chat/v4"]);
   }));
 
-test("an old version that somebody loads all the same is not taken from him at once", () =>
+test("an old version that a client loads again is not freed at once", () =>
   withPolicies(async (master, worker) => {
     for (const version of ["v1", "v2"]) publish(master, `chat/${version}`);
     await set(master, "chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });

@@ -1,4 +1,4 @@
-/** Makes what carries policies and aliases out, from the parts of a master. */
+/** Assembles `Automation` and its stores from a master's components. */
 
 import type { Path } from "../../base/path.ts";
 import { Automation, type AutomationDependencies } from "./automation.ts";

@@ -1,6 +1,6 @@
 /**
- * The models that policies and aliases are about, with all their versions: those that lie side by side, and those that were overwritten and are
- * still kept. A tree is looked through again only when something has changed in it.
+ * Finds the models that policies and aliases cover, with all their versions: side-by-side ones, and overwritten ones
+ * whose commits are still stored. A tree is rescanned only after a change in it.
  */
 
 import { isWeightsName } from "../../base/cluster.ts";
@@ -22,17 +22,17 @@ import { type Governing, governing, type Rule } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import type { PublishedVersion, VersionStore } from "./version-store.ts";
 
-/** What lies at one path now. */
+/** The current contents of one path. */
 export type Model = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };
 
-/** `index`: of the last command that was applied before. */
-type Looked = { readonly index: number; readonly models: readonly Model[] };
-/** Each part is looked through by itself: a change in one model costs no look at the others. */
-type Base = Looked & { readonly parts: ReadonlyMap<Path, Looked> };
+/** `index` is the last command applied before the scan. */
+type Scan = { readonly index: number; readonly models: readonly Model[] };
+/** Parts are scanned separately, so a change in one model does not rescan the others. */
+type Base = Scan & { readonly parts: ReadonlyMap<Path, Scan> };
 
-/** Why a version that nobody has called published is not yet. */
+/** Returns the reason why an unpublished version is incomplete. */
 type Waits = (model: Model, series: Path, rule: Rule | undefined) => string | undefined;
-/** What makes versions of models, by path: where aliases lead, and when they went from where. */
+/** The rules, with alias targets (`leading`) and past switches (`left`) indexed by path. */
 type Context = {
   readonly rules: readonly Rule[];
   readonly aliases: readonly Alias[];
@@ -47,7 +47,7 @@ type Seen = {
   readonly versions: readonly Version[];
 };
 
-/** As many as the state keeps commits of a directory, save the present one. */
+/** The number of commits stored per directory, minus the current one. */
 const overwrittenMax = 7;
 const filesMax = 1_000_000;
 const pageRows = 1000;
@@ -75,7 +75,7 @@ export class ModelLines {
     this.#hubRoot = dependencies.hubRoot ?? hubRootDefault;
   }
 
-  /** Where something may match, the outermost directories only; of a store with many repositories those that are named. */
+  /** The outermost directories that can contain a match. In a multi-repository mount, only named repositories count. */
   basesOf(rules: readonly Rule[], aliases: readonly Alias[] = []): Path[] {
     const named = [
       ...rules.flatMap(({ patterns }) => patterns.map(({ base }) => base)),
@@ -106,7 +106,7 @@ export class ModelLines {
     return Array.from(lines.values(), ({ line }) => line);
   }
 
-  /** The same object for as long as policies and aliases are the same. */
+  /** Returns the same object while policies and aliases are unchanged. */
   #contextOf(rules: readonly Rule[], aliases: readonly Alias[]): Context {
     const last = this.#context;
     if (last !== undefined && isSameList(last.rules, rules) && isSameList(last.aliases, aliases)) return last;
@@ -119,7 +119,7 @@ export class ModelLines {
     return this.#context;
   }
 
-  /** What does not change by time, and has no versions in caches only, is known from the last time. */
+  /** Caches the result for published models without overwritten versions, because it does not depend on time. */
   #seenIn(context: Context, model: Model, waits: Waits): Seen {
     const last = this.#seen.get(model);
     const series = last?.series ?? seriesOf(model.path, this.#hubRoot);
@@ -164,49 +164,52 @@ export class ModelLines {
     };
     if (path !== series) return [now];
     const noted = new Map<string, { readonly publishedMs?: number; readonly readyMs?: number }>();
-    // An alias may lead to one that no policy has seen.
+    // An alias may point to a commit that no policy has seen.
     for (const target of leading.get(path) ?? []) if (target.commit !== undefined) noted.set(target.commit, {});
     for (const each of entries) noted.set(each.commit, each);
     noted.delete(commit);
     const before = Array.from(noted, ([old, times]) => ({ ...times, path, commit: old })).slice(-overwrittenMax);
-    const kept = before.flatMap((old): Version[] => {
+    const stored = before.flatMap((old): Version[] => {
       try {
         const { publishedMs, readyMs } = old;
         const shared = { series, path, commit: old.commit, isCurrent: false, publishedMs, readyMs };
         return [{ ...shared, files: trees.filesOf(path, old.commit), ...known(old) }];
       } catch (error) {
-        // The state has forgotten it.
+        // The commit is no longer stored.
         if (!isHeadpondError(error, "not-found")) throw error;
         return [];
       }
     });
-    return [...kept, now];
+    return [...stored, now];
   }
 
   async #models(bases: readonly Path[], signal: AbortSignal): Promise<Model[]> {
     const { events, namespace } = this.#deps;
-    const looked = new Map<Path, Base>();
+    const scans = new Map<Path, Base>();
     for (const base of bases) {
       const known = this.#bases.get(base);
       const { index } = namespace.applied;
       if (known !== undefined && events.isUnchanged(base, known.index)) {
-        looked.set(base, { ...known, index });
+        scans.set(base, { ...known, index });
         continue;
       }
-      const parts = new Map<Path, Looked>();
+      const parts = new Map<Path, Scan>();
       for (const part of this.#partsOf(base)) {
         const last = known?.parts.get(part);
         const isSame = last !== undefined && events.isUnchanged(part, last.index);
         const now = namespace.applied.index;
-        parts.set(part, { index: now, models: isSame ? last.models : await this.#look(part, signal) });
+        parts.set(part, { index: now, models: isSame ? last.models : await this.#scan(part, signal) });
       }
-      looked.set(base, { index, parts, models: [...parts.values()].flatMap(({ models }) => models) });
+      scans.set(base, { index, parts, models: [...parts.values()].flatMap(({ models }) => models) });
     }
-    this.#bases = looked;
-    return [...looked.values()].flatMap(({ models }) => models);
+    this.#bases = scans;
+    return [...scans.values()].flatMap(({ models }) => models);
   }
 
-  /** Directories that no model goes beyond: repositories, elsewhere the first level that has no weights above it. */
+  /**
+   * Splits a tree into directories that no model spans: repositories, or elsewhere the first level without weights
+   * above it.
+   */
   #partsOf(path: Path): Path[] {
     const { namespace } = this.#deps;
     const isAboveModels = isWithin(this.#hubRoot, path);
@@ -225,7 +228,7 @@ export class ModelLines {
     return isAboveModels ? directories.flatMap((child) => this.#partsOf(child)) : directories;
   }
 
-  async #look(base: Path, signal: AbortSignal): Promise<Model[]> {
+  async #scan(base: Path, signal: AbortSignal): Promise<Model[]> {
     const { files, leadership } = this.#deps;
     const found: FileDescriptor[] = [];
     try {
@@ -261,7 +264,7 @@ export class ModelLines {
   }
 }
 
-/** The newest last: by their names where these count versions, else by when they were published. */
+/** Newest last: by name for version names, otherwise by publication time. */
 export function compareVersions(a: Version, b: Version): number {
   if (a.path === b.path)
     return Number(a.isCurrent) - Number(b.isCurrent) || (a.publishedMs ?? 0) - (b.publishedMs ?? 0);

@@ -1,4 +1,4 @@
-/** Policies over RPC: to look them up and change them, to see what they would do, and which versions of models there are. */
+/** RPC handlers that list, change and preview policies, and list model versions. */
 
 import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -23,7 +23,7 @@ import { governing } from "./policy-store.ts";
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-/** Loads whose bytes and price are asked for: each is a look at its store. */
+/** Loads per plan that get a traffic and cost estimate. Each estimate queries the under store. */
 const pricedMax = 20;
 const stepsMax = 5000;
 
@@ -64,19 +64,19 @@ export class PolicyService {
   async set(request: Request<"setPolicy">, context: RequestContext): Promise<Reply<"setPolicy">> {
     const { name, ifVersion, ...policy } = request;
     const { policies } = this.#deps.automation;
-    this.#requireRight(policies.get(name), context);
+    this.#requirePermission(policies.get(name), context);
     return policies.set(name, policy, this.#nameOf(context), ifVersion);
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
     const { policies } = this.#deps.automation;
-    this.#requireRight(policies.get(name), context);
+    this.#requirePermission(policies.get(name), context);
     if (await policies.remove(name)) return {};
-    const names = policies.rules().flatMap(({ policy }) => (this.#mayNot(policy, context) ? [] : policy.name));
+    const names = policies.rules().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
     throw new HeadpondError("not-found", `there is no policy ${name}: there are ${names.join(", ") || "none"}`);
   }
 
-  /** With one more policy, or without one, if the request says so. */
+  /** Previews the policies, optionally with one added or removed. */
   async plan(
     { policy: given, without }: Request<"planPolicies">,
     context: RequestContext,
@@ -90,7 +90,7 @@ export class PolicyService {
       const { name, ...policy } = given;
       rules = [...rules, policies.ruleOf(policies.draft(name, policy, this.#nameOf(context)))];
     }
-    // What was published where nobody has looked yet belongs to the plan.
+    // Include versions that were published but not yet listed.
     for (const base of automation.basesOf(rules)) {
       await this.#deps.files
         .follow(base, signal, { maxAgeMs: this.#deps.files.maxAgeMs(base) })
@@ -154,7 +154,7 @@ export class PolicyService {
         .filter((version) => isWithin(version.path, path) || isWithin(version.series, path))
         .map((version): VersionStatus => {
           const { series, commit, files, isCurrent, publishedMs, readyMs, waits } = version;
-          const reason = waits ?? (readyMs === undefined ? automation.troubleOf(version) : undefined);
+          const reason = waits ?? (readyMs === undefined ? automation.problemOf(version) : undefined);
           const policy = decision.governing?.rule.policy.name;
           return {
             model: series,
@@ -177,7 +177,7 @@ export class PolicyService {
     return { versions };
   }
 
-  /** With the aliases that lead to each model, and the policy that decides on it. */
+  /** Adds each model's aliases and governing policy. */
   labelled(models: readonly ModelStatus[]): ModelStatus[] {
     const { aliases, automation } = this.#deps;
     const rules = automation.policies.rules();
@@ -235,8 +235,7 @@ export class PolicyService {
   }
 
   #problemsOf(policy: StoredPolicy, decisions: readonly Decision[]): string[] {
-    if (decisions.length === 0)
-      return ["it matches no model: patterns are of paths, and letters count as they are written"];
+    if (decisions.length === 0) return ["it matches no model: patterns match paths and are case-sensitive"];
     const rivals = new Map<string, Set<string>>();
     for (const { governing, series } of decisions) {
       for (const rival of governing?.rivals ?? []) rivals.set(rival, (rivals.get(rival) ?? new Set()).add(series));
@@ -245,24 +244,24 @@ export class PolicyService {
       ...Array.from(
         rivals,
         ([rival, models]) =>
-          `${rival} says as much about ${[...models].slice(0, 3).join(", ")}${models.size > 3 ? ` and ${models.size - 3} more` : ""}: ${policy.name} decides, because its name comes first`,
+          `${rival} is equally specific for ${[...models].slice(0, 3).join(", ")}${models.size > 3 ? ` and ${models.size - 3} more` : ""}: ${policy.name} applies, because its name sorts first`,
       ),
       ...decisions.flatMap(({ newest }) =>
-        newest === undefined || newest.readyMs !== undefined ? [] : (this.#deps.automation.troubleOf(newest) ?? []),
+        newest === undefined || newest.readyMs !== undefined ? [] : (this.#deps.automation.problemOf(newest) ?? []),
       ),
     ];
   }
 
-  /** Who changes a policy takes something from the models that it was for. */
-  #requireRight(policy: StoredPolicy | undefined, context: RequestContext): void {
-    const closed = policy === undefined ? undefined : this.#mayNot(policy, context);
+  /** Changing a policy affects the models that it covered, so it requires permission on those too. */
+  #requirePermission(policy: StoredPolicy | undefined, context: RequestContext): void {
+    const closed = policy === undefined ? undefined : this.#deniedPath(policy, context);
     if (closed === undefined) return;
-    const message = `${this.#nameOf(context)} may not admin ${closed}, which policy ${policy?.name} is about`;
+    const message = `${this.#nameOf(context)} may not admin ${closed}, which policy ${policy?.name} covers`;
     throw new HeadpondError("denied", message);
   }
 
-  /** What he may not administer of what a policy is about; undefined: he may change it. */
-  #mayNot(policy: StoredPolicy, context: RequestContext): Path | undefined {
+  /** A path of the policy that the caller may not administer; undefined if the caller may change the policy. */
+  #deniedPath(policy: StoredPolicy, context: RequestContext): Path | undefined {
     const { access, automation } = this.#deps;
     if (!access.policy.isOn) return undefined;
     const requester = access.requesterOf(context);
@@ -283,10 +282,10 @@ type Considered = {
   readonly leavesLater: boolean;
 };
 
-/** What goes some time after the newest version is at its places: nobody is to be surprised by it. */
+/** Versions that will be freed after the newest becomes READY, so that the plan shows them in advance. */
 function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   const { newest, versions } = decision;
-  // As if it had been READY for long.
+  // Assume that it became READY long ago.
   const line = versions.map((version) => ({ ...version, ...(version === newest ? { readyMs: 0 } : {}), leftMs: 0 }));
   const { leaving } = decide({ ...decision, versions: line }, { nowMs, lacksRoom: () => false });
   return versions.filter((_, i) => leaving.includes(line[i] as Version));

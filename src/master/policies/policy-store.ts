@@ -1,4 +1,4 @@
-/** The policies of the state, and which of them decides on a model. */
+/** Stores policies, and selects the one that governs a model. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -10,7 +10,7 @@ import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.t
 
 const policiesMax = 1000;
 
-/** A policy with its texts understood. */
+/** A policy with its patterns and placement parsed. */
 export type Rule = {
   readonly policy: StoredPolicy;
   readonly patterns: readonly PathPattern[];
@@ -19,7 +19,7 @@ export type Rule = {
 
 export type Governing = {
   readonly rule: Rule;
-  /** Others whose patterns say as much about where. */
+  /** Other policies with equally specific patterns. */
   readonly rivals: readonly string[];
 };
 
@@ -56,12 +56,12 @@ export class PolicyStore {
     return rule;
   }
 
-  /** What would be kept. Throws `invalid`, `already-exists` for a pattern that another policy has. */
+  /** Builds the policy that `set` would store. Throws `invalid`, or `already-exists` for another policy's pattern. */
   draft(name: string, policy: Policy, by: string): StoredPolicy {
     const now = this.#stored.get(name);
     const draft = { name, ...policy, version: (now?.version ?? 0) + 1, changedMs: this.#stored.nowMs, changedBy: by };
     const { patterns } = this.ruleOf(draft);
-    // Throws for a name that no alias can have.
+    // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
     for (const other of this.rules()) {
       if (other.policy.name === name) continue;
@@ -73,20 +73,20 @@ export class PolicyStore {
     return draft;
   }
 
-  /** Durable when it resolves. The same again changes nothing. */
+  /** Idempotent. Durable when it resolves. */
   set(name: string, policy: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
     return this.#stored.change(name, (now) => {
       if (now !== undefined && isSame(now, policy)) return now;
       const version = now?.version ?? 0;
       if (ifVersion !== undefined && ifVersion !== version) {
-        const message = `policy ${name} has version ${version}, not ${ifVersion}: ${now?.changedBy ?? "nobody"} has changed it`;
+        const message = `policy ${name} has version ${version}, not ${ifVersion}: ${now === undefined ? "it does not exist" : `${now.changedBy} has changed it`}`;
         throw new HeadpondError("version-mismatch", message, { details: { version } });
       }
       return this.draft(name, policy, by);
     }) as Promise<StoredPolicy>;
   }
 
-  /** False: there was none. */
+  /** Returns false if the policy did not exist. */
   async remove(name: string): Promise<boolean> {
     let wasThere = false;
     await this.#stored.change(name, (now) => {
@@ -97,7 +97,7 @@ export class PolicyStore {
   }
 }
 
-/** Which of these rules decides on a path; undefined: none. */
+/** The rule that governs a path, if any. */
 export function governing(path: Path, rules: readonly Rule[]): Governing | undefined {
   let best: { readonly rule: Rule; readonly pattern: PathPattern } | undefined;
   let rivals: string[] = [];

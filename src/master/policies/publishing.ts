@@ -1,7 +1,8 @@
 /**
- * Tells when a version is published. Trainers upload file by file, and none says that it was the last. So a version counts when all files are there
- * that names and indexes speak of (uploads.ts), and a second look at its store, a moment after the last change, finds the same. What looks whole
- * is loaded meanwhile. Who wants to say it himself writes a last file, the policy's `marker`.
+ * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
+ * counts as published when all files implied by shard names and indexes exist (uploads.ts) and a second listing,
+ * shortly after the last change, finds the same files. A version that appears complete is loaded meanwhile. To signal
+ * the end explicitly, write the policy's `marker` file last.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -23,20 +24,20 @@ import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./up
 import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
-  /** After the last change its store is looked at once more. */
+  /** Delay between the last change and the confirming listing. */
   readonly quietMs: number;
-  /** A version that seems to be half replaced is taken as it is after so long without a change. */
+  /** A version that appears partly replaced is accepted after this long without a change. */
   readonly halfReplacedMs: number;
-  /** A store that fails is asked again after so long. */
+  /** Delay before retrying a failed under store. */
   readonly retryMs: number;
-  readonly looksAtOnce: number;
+  readonly checksAtOnce: number;
 };
 
 export const publishingLimits: PublishingLimits = {
   quietMs: 1000,
   halfReplacedMs: 600_000,
   retryMs: 5000,
-  looksAtOnce: 8,
+  checksAtOnce: 8,
 };
 
 const indexBytesMax = 64 * MiB;
@@ -44,12 +45,12 @@ const seenMax = 100_000;
 
 type Seen = {
   readonly commit: string;
-  /** Monotonic: when it was first seen so. */
+  /** Monotonic time when this commit was first seen. */
   readonly sinceMs: number;
-  /** Monotonic: its store is not asked before. */
+  /** Monotonic time of the earliest next check. */
   nextMs: number;
-  isLooking: boolean;
-  /** What an index names and is not there. */
+  isChecking: boolean;
+  /** Describes a file that an index names but that does not exist. */
   missing: string | undefined;
 };
 
@@ -70,10 +71,10 @@ export class Publishing {
   readonly #deps: PublishingDependencies;
   readonly #limits: PublishingLimits;
   readonly #seen = new Map<Path, Seen>();
-  /** Those that are to be looked at now, the oldest first. */
+  /** Versions due for a check, oldest first. */
   readonly #due = new Map<Path, { readonly model: Model; readonly series: Path; readonly seen: Seen }>();
-  #looking = 0;
-  /** Versions since the start. */
+  #checking = 0;
+  /** Since this master started. */
   publishedCount = 0;
 
   constructor(dependencies: PublishingDependencies) {
@@ -81,13 +82,13 @@ export class Publishing {
     this.#limits = { ...publishingLimits, ...dependencies.limits };
   }
 
-  /** Another leader may have seen more since. */
+  /** Resets the state, because another leader may have seen more. */
   forget(): void {
     this.#seen.clear();
     this.#due.clear();
   }
 
-  /** Why what lies there is not whole; undefined: it looks whole. */
+  /** The reason why the version is incomplete; undefined if it appears complete. */
   waits({ path, commit, files }: Model, series: Path, rule: Rule | undefined): string | undefined {
     const names = files.map((file) => relativePath(file.path, path));
     const marker = rule?.policy.marker;
@@ -103,50 +104,50 @@ export class Publishing {
     const half = halfReplaced(namedFiles(files, path), this.#filesOf(path, before.commit));
     return half === undefined
       ? undefined
-      : `${half}: it is taken as it is after ${formatDuration(this.#limits.halfReplacedMs)}`;
+      : `${half}: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
   }
 
-  /** Looks whether it is what its store has, in the background, and calls it published. Returns whether that is still to come. */
+  /** Checks the version against its under store in the background, then publishes it. Returns true while pending. */
   confirm(model: Model, series: Path, signal: AbortSignal): boolean {
     const seen = this.#see(model.path, model.commit);
     const dueMs = Math.max(seen.sinceMs + this.#limits.quietMs, seen.nextMs);
-    if (seen.isLooking || this.#deps.clock.monotonicMs() < dueMs) return true;
+    if (seen.isChecking || this.#deps.clock.monotonicMs() < dueMs) return true;
     this.#due.set(model.path, { model, series, seen });
-    if (this.#looking < this.#limits.looksAtOnce) void this.#lookAtAll(signal);
+    if (this.#checking < this.#limits.checksAtOnce) void this.#checkAll(signal);
     return true;
   }
 
-  /** One after the other: whole stores are mounted with thousands of models. Never rejects. */
-  async #lookAtAll(signal: AbortSignal): Promise<void> {
+  /** Works through the queue serially, because a mount may have thousands of models. Never rejects. */
+  async #checkAll(signal: AbortSignal): Promise<void> {
     const { clock, logger } = this.#deps;
-    this.#looking++;
+    this.#checking++;
     for (const [path, { model, series, seen }] of this.#due) {
       this.#due.delete(path);
       if (signal.aborted) break;
-      seen.isLooking = true;
+      seen.isChecking = true;
       try {
-        await this.#look(model, series, seen, signal);
+        await this.#check(model, series, seen, signal);
       } catch (thrown) {
         const error = toHeadpondError(thrown);
         seen.nextMs = clock.monotonicMs() + this.#limits.retryMs;
-        if (!signal.aborted) logger.warn("whether a version is published cannot be told now", { path, error });
+        if (!signal.aborted) logger.warn("could not check whether a version is published", { path, error });
       }
-      seen.isLooking = false;
+      seen.isChecking = false;
     }
-    this.#looking--;
+    this.#checking--;
   }
 
-  async #look(model: Model, series: Path, seen: Seen, signal: AbortSignal): Promise<void> {
+  async #check(model: Model, series: Path, seen: Seen, signal: AbortSignal): Promise<void> {
     const { files, revisions, versions, notices } = this.#deps;
     const { path, commit } = model;
-    // As its store has it now: what has grown since is another content.
+    // List the store again: a file that has grown since has a new id.
     const now = await files.collect(path, commitFilesMax, signal);
     const ids = new Set(now.map(({ id }) => id));
     if (now.length !== model.files.length || model.files.some(({ id }) => !ids.has(id))) return;
     seen.missing = await this.#missingFromIndexes(now, path, signal);
     seen.nextMs = this.#deps.clock.monotonicMs() + this.#limits.retryMs;
     if (seen.missing !== undefined) return;
-    // The state keeps which files it had.
+    // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
     notices.tell({ kind: "published", path, commit });
@@ -173,7 +174,7 @@ export class Publishing {
 
   async #text(file: FileDescriptor, signal: AbortSignal): Promise<string> {
     const mount = this.#deps.leadership.mountById(file.mountId);
-    if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is under no mount any more`);
+    if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is no longer under a mount`);
     const store = await this.#deps.stores.of(mount);
     const chunks: Uint8Array[] = [];
     const { key, etag, sizeBytes } = file;
@@ -186,7 +187,7 @@ export class Publishing {
     try {
       return namedFiles(this.#deps.trees.filesOf(path, commit), path);
     } catch {
-      // The state keeps it no more: nothing can be compared.
+      // The commit is no longer stored, so there is nothing to compare.
       return [];
     }
   }
@@ -195,7 +196,7 @@ export class Publishing {
     const known = this.#seen.get(path);
     if (known?.commit === commit) return known;
     const nowMs = this.#deps.clock.monotonicMs();
-    const seen = { commit, sinceMs: nowMs, nextMs: 0, isLooking: false, missing: undefined };
+    const seen = { commit, sinceMs: nowMs, nextMs: 0, isChecking: false, missing: undefined };
     if (this.#seen.size >= seenMax) this.#seen.clear();
     this.#seen.set(path, seen);
     return seen;

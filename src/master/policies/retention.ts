@@ -1,6 +1,6 @@
 /**
- * What workers hear of the versions of models: which bytes they may not evict, which they may again, and which are to go. Nothing goes that somebody else
- * wants: what is pinned, has a replica target, is being loaded, or is a part of a version that stays.
+ * Sends workers the pin, unpin and free orders that follow from policy decisions. Never frees content that is pinned,
+ * has a replica target, is being loaded, or belongs to a retained version.
  */
 
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -17,13 +17,13 @@ import type { TreeFiles } from "../models/tree-files.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { Decision } from "./decisions.ts";
 
-/** A worker that was told to free something, and still has it, is told again after so long: somebody may have had it open. */
+/** Interval for repeating a free order that had no effect, e.g. because the file was open. */
 const freeAgainMs = 60_000;
 const remembersMax = 100_000;
-/** Files with the same bytes that are looked at before these are given up. */
-const placesMax = 20;
+/** The number of paths with the same content that are checked before it is freed. */
+const pathsMax = 20;
 
-export type HoldingDependencies = {
+export type RetentionDependencies = {
   readonly held: CachedContents;
   readonly namespace: Pick<Namespace, "places" | "current" | "find">;
   readonly files: Pick<TreeFiles, "isKept">;
@@ -35,37 +35,37 @@ export type HoldingDependencies = {
 };
 
 export class Retention {
-  readonly #deps: HoldingDependencies;
-  /** Monotonic times when workers were told. */
+  readonly #deps: RetentionDependencies;
+  /** Monotonic times of the last free orders. */
   readonly #freedMs = new Map<FileVersionId, number>();
   #leaving: ReadonlySet<FileVersionId> = new Set();
-  /** Monotonic times when some of it came back: somebody has loaded it, and is about to open it. */
-  readonly #cameMs = new Map<FileVersionId, number>();
+  /** Monotonic times when outgoing content was cached again: a client loaded it and is about to open it. */
+  readonly #reloadedMs = new Map<FileVersionId, number>();
 
-  constructor(dependencies: HoldingDependencies) {
+  constructor(dependencies: RetentionDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Another leader may have told them something else. */
+  /** Resets the state, because another leader may have sent other orders. */
   begin(): void {
     this.#freedMs.clear();
     this.#leaving = new Set();
-    this.#cameMs.clear();
+    this.#reloadedMs.clear();
   }
 
-  /** A worker has all of a content by now. */
-  came(id: FileVersionId): void {
+  /** Called when a worker has completed a file. */
+  onCached(id: FileVersionId): void {
     if (!this.#leaving.has(id)) return;
-    if (this.#cameMs.size >= remembersMax) this.#cameMs.clear();
-    this.#cameMs.set(id, this.#deps.clock.monotonicMs());
+    if (this.#reloadedMs.size >= remembersMax) this.#reloadedMs.clear();
+    this.#reloadedMs.set(id, this.#deps.clock.monotonicMs());
   }
 
-  /** Whether a content is to go wherever it is, as of the last `free`. */
+  /** Whether the last `free` marked the content for removal from all workers. */
   isLeaving(id: FileVersionId): boolean {
     return this.#leaving.has(id);
   }
 
-  /** Tells the workers what they may not evict, and what they may again. */
+  /** Pins newly retained content, and unpins content that is no longer retained. */
   hold(decisions: readonly Decision[]): void {
     const { held, orders, namespace } = this.#deps;
     const ids = new Set(
@@ -78,7 +78,7 @@ export class Retention {
     orders.pin(this.#holdersOf([...before].filter((id) => !ids.has(id) && !isPinned(id))), false);
   }
 
-  /** Returns whether something is still to go. */
+  /** Returns whether any content remains to be freed. */
   free(decisions: readonly Decision[]): boolean {
     const { orders, clock, jobs, logger } = this.#deps;
     const nowMs = clock.monotonicMs();
@@ -96,12 +96,12 @@ export class Retention {
           left.add(id);
           if (this.#holdersOf([id]).size === 0 || this.#isWantedByOthers(id, path)) return [];
           isGoing = true;
-          const isToldLately = nowMs - (this.#freedMs.get(id) ?? -freeAgainMs) < freeAgainMs;
-          const isWantedNow = nowMs - (this.#cameMs.get(id) ?? -freeAfterMsDefault) < freeAfterMsDefault;
-          return isToldLately || isWantedNow || loading.has(id) ? [] : id;
+          const isOrderedRecently = nowMs - (this.#freedMs.get(id) ?? -freeAgainMs) < freeAgainMs;
+          const isWantedNow = nowMs - (this.#reloadedMs.get(id) ?? -freeAfterMsDefault) < freeAfterMsDefault;
+          return isOrderedRecently || isWantedNow || loading.has(id) ? [] : id;
         });
         if (ids.length === 0) continue;
-        logger.info("a version that was replaced is freed", { path, commit, files: ids.length });
+        logger.info("freeing a replaced version", { path, commit, files: ids.length });
         for (const id of ids) {
           going.push(id);
           if (this.#freedMs.size >= remembersMax) this.#freedMs.clear();
@@ -117,8 +117,8 @@ export class Retention {
   }
 
   /**
-   * Another model has the same file, an alias or a policy of another one holds on to it, somebody has pinned it or wants copies, or it is nowhere
-   * else.
+   * Whether the content is shared with another model, retained by another alias or policy, pinned, under a replica
+   * target, or a `workers://` file.
    */
   #isWantedByOthers(id: FileVersionId, version: Path): boolean {
     const { held, namespace, files } = this.#deps;
@@ -127,7 +127,7 @@ export class Retention {
     const isCurrent = current !== undefined;
     if (isCurrent && files.isKept(current)) return true;
     return namespace
-      .places(id, placesMax)
+      .places(id, pathsMax)
       .some(
         ({ path, pinned }) =>
           pinned || !isWithin(path, version) || (isCurrent && (namespace.find(path)?.replicas?.min ?? 0) > 0),

@@ -1,9 +1,10 @@
 /**
- * The files of a commit that the state has kept (master/models/revisions.ts), as a tree: what an alias shows when the model has been overwritten since. A
- * commit never changes, so a tree is made once.
+ * Presents the files of a stored commit (master/models/revisions.ts) as a tree, for aliases that point to an
+ * overwritten version. Commits are immutable, so trees are cached.
  */
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { fileVersionId, type InodeId } from "../../base/ids.ts";
@@ -17,14 +18,14 @@ const treesMax = 100;
 /** By path, relative to the tree's root; `""` is the root itself. */
 type Tree = {
   readonly files: ReadonlyMap<string, RevisionFile>;
-  /** Names in a directory, in the order of their bytes. */
+  /** The names in each directory, in byte order. */
   readonly children: ReadonlyMap<string, readonly string[]>;
 };
 
 export class RevisionTrees {
   readonly #namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
   readonly #blockMap: Pick<BlockMap, "cachedBytes">;
-  readonly #trees = new Map<string, Tree>();
+  readonly #trees = new BoundedMap<string, Tree>({ entriesMax: treesMax });
 
   constructor(dependencies: {
     readonly namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
@@ -34,7 +35,7 @@ export class RevisionTrees {
     this.#blockMap = dependencies.blockMap;
   }
 
-  /** All files of a commit. Throws `not-found` when the state keeps it no more. */
+  /** All files of a commit. Throws `not-found` if the commit is no longer stored. */
   filesOf(root: Path, commit: string): FileDescriptor[] {
     return [...this.#tree(root, commit).files.values()].map((file) => descriptorOf(root, file));
   }
@@ -53,7 +54,7 @@ export class RevisionTrees {
     return this.#statusOf(root, this.#tree(root, commit), commit, relative);
   }
 
-  /** A file is its own listing. */
+  /** Listing a file yields the file itself. */
   *list(
     root: Path,
     commit: string,
@@ -80,13 +81,12 @@ export class RevisionTrees {
     const key = `${inodeId} ${commit}`;
     const known = this.#trees.get(key);
     if (known !== undefined) return known;
-    const kept = this.#namespace.revisions(inodeId).findLast((revision) => revision.commit === commit);
-    if (kept === undefined) {
-      throw new HeadpondError("not-found", `${root} was overwritten, and its commit ${commit} is not kept any more`);
+    const stored = this.#namespace.revisions(inodeId).findLast((revision) => revision.commit === commit);
+    if (stored === undefined) {
+      throw new HeadpondError("not-found", `${root} was overwritten, and its commit ${commit} is no longer stored`);
     }
-    const tree = treeOf(kept.files);
+    const tree = treeOf(stored.files);
     this.#trees.set(key, tree);
-    if (this.#trees.size > treesMax) this.#trees.delete(this.#trees.keys().next().value as string);
     return tree;
   }
 

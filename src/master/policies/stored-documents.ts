@@ -1,16 +1,17 @@
 /**
- * Small documents of one kind, kept as settings of the state under a common prefix. Only the leader changes them, one change after the other,
- * so what a change was made from is what there was; each is one journaled command.
+ * A collection of small documents, stored as settings under a common prefix. Only the leader changes them, serially, so
+ * each read-modify-write is atomic. Each change is one journaled command.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Documents } from "../../namespace/documents.ts";
 import type { Proposer } from "../state/proposer.ts";
 
-/** Of the state's settings. */
+/** The limit for setting keys. */
 const keyBytesMax = 255;
-/** Where there is no room they are counted no more often. */
+/** Minimum interval between recounts while the collection is full. */
 const countAgainMs = 1000;
 
 export type StoredDocumentsParts = {
@@ -23,11 +24,10 @@ export class StoredDocuments<T extends object> {
   readonly #prefix: string;
   readonly #countMax: number;
   readonly #parsed = new Map<string, { readonly text: string; readonly document: T }>();
-  /** So many more there may be, for all that is known: to count thousands takes time. */
-  #room = 0;
+  /** Cached number of free entries, because counting thousands is slow. */
+  #freeEntries = 0;
   #countedMs = Number.NEGATIVE_INFINITY;
-  /** Never rejects. */
-  #turn: Promise<unknown> = Promise.resolve();
+  readonly #mutex = new Mutex();
 
   constructor(parts: StoredDocumentsParts, prefix: string, countMax: number) {
     this.#parts = parts;
@@ -35,19 +35,18 @@ export class StoredDocuments<T extends object> {
     this.#countMax = countMax;
   }
 
-  /** Whether there may be no more of them. */
   get isFull(): boolean {
     const { nowMs } = this;
-    if (this.#room <= 0 && Math.abs(nowMs - this.#countedMs) >= countAgainMs) {
-      this.#room = this.#countMax - this.all().length;
+    if (this.#freeEntries <= 0 && Math.abs(nowMs - this.#countedMs) >= countAgainMs) {
+      this.#freeEntries = this.#countMax - this.all().length;
       this.#countedMs = nowMs;
     }
-    return this.#room <= 0;
+    return this.#freeEntries <= 0;
   }
 
-  /** Another leader may have made some. */
+  /** Drops the cached count, because another leader may have added documents. */
   forget(): void {
-    this.#room = 0;
+    this.#freeEntries = 0;
     this.#countedMs = Number.NEGATIVE_INFINITY;
   }
 
@@ -61,7 +60,7 @@ export class StoredDocuments<T extends object> {
     return text === undefined ? undefined : this.#parse(key, text);
   }
 
-  /** In the order of their names; those whose names begin with `begin`. */
+  /** The documents whose names start with `begin`, in name order. */
   all(begin = ""): T[] {
     return this.#parts
       .documents()
@@ -69,15 +68,18 @@ export class StoredDocuments<T extends object> {
       .map(({ key, value }) => this.#parse(key, value));
   }
 
-  /** `step` makes the next document of the present one: the same one changes nothing, undefined removes it. Durable when it resolves. */
+  /** `step` returns the new document, the same one for no change, or undefined to remove it. Durable on resolve. */
   change(name: string, step: (now: T | undefined) => T | undefined): Promise<T | undefined> {
-    const done = this.#turn.then(async () => {
+    return this.#mutex.run(async () => {
       const now = this.get(name);
       const following = step(now);
       if (following === now) return now;
       if (now === undefined && this.isFull) {
         const kind = this.#prefix.replace(/\/$/, "");
-        throw new HeadpondError("overloaded", `there are ${this.#countMax} of ${kind} already: remove some`);
+        throw new HeadpondError(
+          "overloaded",
+          `cannot store more than ${this.#countMax} entries of kind ${kind}: remove some`,
+        );
       }
       const value = following === undefined ? null : JSON.stringify(following);
       const { proposer } = this.#parts;
@@ -87,15 +89,13 @@ export class StoredDocuments<T extends object> {
         value,
         timeMs: proposer.nowMs(),
       });
-      if (now === undefined) this.#room--;
-      else if (following === undefined) this.#room++;
+      if (now === undefined) this.#freeEntries--;
+      else if (following === undefined) this.#freeEntries++;
       return following;
     });
-    this.#turn = done.catch(() => {});
-    return done;
   }
 
-  /** Long names are known by their digests. */
+  /** Long names are replaced by their digests. */
   #keyOf(name: string): string {
     const key = this.#prefix + name;
     return key.length <= keyBytesMax / 3 || Buffer.byteLength(key) <= keyBytesMax

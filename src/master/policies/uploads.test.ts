@@ -18,7 +18,7 @@ test("an index names what has to be there beside it", () => {
   const there = new Set([index, "text_encoder/one.safetensors", "two.safetensors"]);
   assert.match(missingFromIndex(index, text, there) ?? "", /^text_encoder\/two.safetensors, which/);
   assert.equal(missingFromIndex(index, text, there.add("text_encoder/two.safetensors")), undefined);
-  assert.match(missingFromIndex(index, text.slice(0, 40), there) ?? "", /not whole/);
+  assert.match(missingFromIndex(index, text.slice(0, 40), there) ?? "", /is incomplete/);
   assert.equal(missingFromIndex(index, "[]", there), undefined);
 });
 

@@ -1,17 +1,14 @@
-/**
- * Whether a version is whole, or somebody is still uploading it. Nobody says so, but weights in several files do: their names tell how many
- * there are, and an index names them all. Pure.
- */
+/** Detects incomplete uploads of sharded weights, from the shard count in file names and from index files. Pure. */
 
 import { isWeightsName } from "../../base/cluster.ts";
 
-export type UploadedFile = { readonly path: string /** Of its content. */; readonly id: string };
+export type UploadedFile = { readonly path: string /** Content id. */; readonly id: string };
 
 /** `model-00002-of-00030.safetensors`. */
 const shardPattern = /^(.*?)[-_.]?(\d+)-of-(\d+)(\.[^/]*)$/;
 const indexEnding = ".index.json";
 
-/** What is not there that has to be; undefined: nothing, as far as names tell. */
+/** Describes an incomplete set of shards; undefined if the names show none. */
 export function missingShard(paths: readonly string[]): string | undefined {
   for (const { name, total, files } of shardsOf(paths).values()) {
     if (files.length < total) return `${files.length} of the ${total} files of ${name} are there`;
@@ -23,14 +20,14 @@ export function indexesAmong(paths: readonly string[]): string[] {
   return paths.filter((path) => path.endsWith(indexEnding));
 }
 
-/** What an index names that is not there. `text`: as it is written; one that cannot be read names nothing. */
+/** Describes a file that an index names but that is missing. An unparsable index counts as incomplete. */
 export function missingFromIndex(index: string, text: string, paths: ReadonlySet<string>): string | undefined {
   const folder = index.slice(0, index.lastIndexOf("/") + 1);
   let map: unknown;
   try {
     map = (JSON.parse(text) as { readonly weight_map?: unknown }).weight_map;
   } catch {
-    return `${index} is not whole`;
+    return `${index} is incomplete`;
   }
   if (typeof map !== "object" || map === null) return undefined;
   const missing = Object.values(map).find((name) => typeof name === "string" && !paths.has(folder + name));
@@ -38,16 +35,16 @@ export function missingFromIndex(index: string, text: string, paths: ReadonlySet
 }
 
 /**
- * Of a model that is overwritten file by file: weights that belong together, some new and some still those of the version before. Undefined: they
- * are all new, or all old.
+ * Describes a set of shards that mixes new files with those of the previous version, as happens while a model is
+ * overwritten file by file. Undefined if each set is all new or all old.
  */
 export function halfReplaced(files: readonly UploadedFile[], before: readonly UploadedFile[]): string | undefined {
   const old = new Map(before.map(({ path, id }) => [path, id]));
   const ids = new Map(files.map(({ path, id }) => [path, id]));
   for (const { name, files: shards } of shardsOf([...ids.keys()]).values()) {
-    const kept = shards.filter((path) => old.get(path) === ids.get(path)).length;
-    if (kept > 0 && kept < shards.length) {
-      return `${kept} of the ${shards.length} files of ${name} are still those of the version before`;
+    const unchanged = shards.filter((path) => old.get(path) === ids.get(path)).length;
+    if (unchanged > 0 && unchanged < shards.length) {
+      return `${unchanged} of the ${shards.length} files of ${name} are still from the previous version`;
     }
   }
   return undefined;

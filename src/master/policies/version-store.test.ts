@@ -29,7 +29,7 @@ test("when there is no room for another model, those that are gone are forgotten
   const book = new VersionStore({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
   const publish = (path: string): Promise<void> => book.published(path as Path, path as Path, "1");
   for (const path of there) await publish(path);
-  await assert.rejects(publish("/m/d"), /there are 3 of versions already/);
+  await assert.rejects(publish("/m/d"), /cannot store more than 3 entries of kind versions/);
   there.delete("/m/b");
   nowMs += 60_000;
   await publish("/m/d");

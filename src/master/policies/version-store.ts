@@ -1,6 +1,6 @@
 /**
- * The versions of models that were published and READY, as policies have seen them: journaled, so that a new leader goes on, and tells nobody
- * twice. Where versions lie side by side there is one entry a directory; where one overwrites the other, one a commit.
+ * Journals when model versions were published and became READY, so that a new leader resumes without repeating
+ * notifications. Side-by-side versions have one entry per directory; overwritten versions have one per commit.
  */
 
 import type { Path } from "../../base/path.ts";
@@ -10,7 +10,7 @@ export type PublishedVersion = {
   readonly path: Path;
   readonly commit: string;
   readonly publishedMs: number;
-  /** When it was at all places that its policy wants. */
+  /** When it reached all of its policy's targets. */
   readonly readyMs?: number;
 };
 
@@ -21,11 +21,11 @@ type Series = {
 };
 
 const seriesMaxDefault = 100_000;
-/** Of models that are gone, when there is no room for others. */
+/** Entries of deleted models that are removed at once when the store is full. */
 const forgottenAtOnce = 1000;
-/** Between two searches for them: it walks all. */
+/** Minimum interval between searches for them, which scan all entries. */
 const searchMs = 60_000;
-/** Of one model; the oldest are forgotten. */
+/** Per model; the oldest are dropped. */
 const versionsMax = 200;
 
 export class VersionStore {
@@ -58,7 +58,7 @@ export class VersionStore {
     if (this.of(series).length === 0 && this.#stored.isFull) await this.#forgetGone();
     await this.#change(series, (versions) => {
       if (versions.some((version) => version.path === path && version.commit === commit)) return versions;
-      // What replaces a directory of versions has not been READY.
+      // New contents of a version directory do not inherit its READY state.
       const others = path === series ? versions : versions.filter((version) => version.path !== path);
       return [...others, { path, commit, publishedMs: this.#stored.nowMs }];
     });

@@ -87,7 +87,7 @@ test("copies beyond the most go from the fullest workers; what is pinned, or wit
   assert.deepEqual(Object.fromEntries(surplus), { w2: ["id:/a"], w3: ["id:/a"] });
 });
 
-test("a file of a model that somebody read elsewhere does not cost a whole copy of the model", () => {
+test("a file of a model that a client read elsewhere does not cost a whole copy of the model", () => {
   const rooms: Record<string, number> = { w1: 100, w2: 200, reader: 900 };
   const whole = ["w1", "w2"] as WorkerId[];
   const surplus = surplusCopies(

@@ -1,6 +1,6 @@
 /**
- * Workers that are to be emptied, as the journal keeps them: one document of the kind `drain` each, among the jobs, so that a new
- * leader goes on. It stays until it is taken back: a drained worker that comes up again is still not given anything.
+ * Journals drain requests as job documents of kind `drain`, so that a new leader continues them. A drain lasts until it
+ * is cancelled: a drained worker that restarts still gets no new data.
  */
 
 import type { Static } from "typebox";
@@ -19,7 +19,7 @@ const DrainDocument = Type.Object({
 type DrainDocument = Static<typeof DrainDocument>;
 const check = Compile(DrainDocument);
 
-/** Undefined: it is another job. */
+/** Undefined for other kinds of job. */
 export function readDrain(text: string): DrainDocument | undefined {
   const value = parseStored(text);
   return check.Check(value) ? value : undefined;
@@ -35,7 +35,7 @@ export class Drains {
     this.#proposer = dependencies.proposer;
   }
 
-  /** As the state has them: a leader that begins knows nothing else. */
+  /** Reloads the drains from the state when this master becomes leader. */
   load(): void {
     this.#byWorker.clear();
     for (const { id, document } of this.#stored()) {

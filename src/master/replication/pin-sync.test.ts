@@ -14,13 +14,13 @@ class Stage {
   looks = 0;
   /** While a file is looked at. */
   onLook: () => void = () => {};
-  readonly news: PinSync;
+  readonly pins: PinSync;
 
   constructor() {
     const held = [1, 2, 3].map((inodeId): MappedVersion => {
       return { id: `${inodeId}-1` as FileVersionId, inodeId: inodeId as InodeId, contentVersion: 1, blockCount: 1 };
     });
-    this.news = new PinSync({
+    this.pins = new PinSync({
       blockMap: { heldBy: () => held },
       files: {
         current: (inodeId) => {
@@ -43,7 +43,7 @@ class Stage {
 
   async tell(...workers: readonly string[]): Promise<void> {
     const { signal } = new AbortController();
-    await Promise.all(workers.map((worker) => this.news.tell(worker as WorkerId, signal)));
+    await Promise.all(workers.map((worker) => this.pins.send(worker as WorkerId, signal)));
   }
 }
 
@@ -63,7 +63,7 @@ test("a pin that changes while a worker is being told is not taken back by what 
   stage.onLook = () => {
     if (stage.looks !== 2) return;
     stage.pinned.delete(1);
-    stage.news.noteChange();
+    stage.pins.noteChange();
   };
   await stage.tell("w1");
   assert.deepEqual(stage.told, ["w1 1-1,2-1 false"]);

@@ -1,6 +1,6 @@
 /**
- * Tells workers that were away which of the files that they hold are pinned, one worker after the other. Thousands come back at the same moment
- * and hold the same models: what is found out of a file for one of them counts for the others too, for a short while.
+ * Sends returning workers the pin state of their cached files, one worker at a time. Thousands may return at once with
+ * the same models, so each file's state is cached briefly.
  */
 
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
@@ -11,7 +11,7 @@ import type { TreeFiles } from "../models/tree-files.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
 
-/** A file that moves below a pinned directory is pinned from then on: so late at most is it noticed. */
+/** Cache lifetime: the maximum delay in noticing that a file has moved below a pinned directory. */
 const knownForMs = 1000;
 const knownMax = 1_000_000;
 
@@ -27,40 +27,40 @@ export type PinSyncDependencies = {
 export class PinSync {
   readonly #deps: PinSyncDependencies;
   readonly #waiting = new Set<WorkerId>();
-  /** Undefined: no file has this content now. */
+  /** Undefined if no file has this content any more. */
   readonly #pinned = new Map<FileVersionId, boolean | undefined>();
   #knownSinceMs = 0;
-  /** Pins that were changed meanwhile: their holders were told, and must not be told otherwise. */
+  /** Counts pin changes, so that a scan in progress does not overwrite newer orders with stale ones. */
   #changes = 0;
-  #isTelling = false;
+  #isSending = false;
 
   constructor(dependencies: PinSyncDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Somebody has pinned something, or taken a pin away. */
+  /** Called when a pin is added or removed. */
   noteChange(): void {
     this.#changes++;
     this.#pinned.clear();
   }
 
-  /** Resolves when no worker waits any more; at once when others are being told: this one comes after them. */
-  async tell(worker: WorkerId, signal: AbortSignal): Promise<void> {
+  /** Queues the worker. Resolves when the queue is empty, or at once if another call is already working through it. */
+  async send(worker: WorkerId, signal: AbortSignal): Promise<void> {
     this.#waiting.add(worker);
-    if (this.#isTelling) return;
-    this.#isTelling = true;
+    if (this.#isSending) return;
+    this.#isSending = true;
     try {
       for (const next of this.#waiting) {
         signal.throwIfAborted();
         this.#waiting.delete(next);
-        await this.#tellOne(next, signal);
+        await this.#sendOne(next, signal);
       }
     } finally {
-      this.#isTelling = false;
+      this.#isSending = false;
     }
   }
 
-  async #tellOne(worker: WorkerId, signal: AbortSignal): Promise<void> {
+  async #sendOne(worker: WorkerId, signal: AbortSignal): Promise<void> {
     const { blockMap, slices, orders } = this.#deps;
     for (;;) {
       const changes = this.#changes;
@@ -91,7 +91,7 @@ export class PinSync {
     const { files, held } = this.#deps;
     let isPinned = files.current(inodeId as InodeId, contentVersion)?.pinned;
     if (held?.has(id) === true) isPinned = true;
-    // It may be held for all that is known yet.
+    // A policy may retain the file; that is not known yet.
     else if (isPinned === false && held?.isKnown === false) isPinned = undefined;
     this.#pinned.set(id, isPinned);
     return isPinned;

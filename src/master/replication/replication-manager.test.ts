@@ -8,7 +8,7 @@ import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../m
 
 const { methods } = masterService;
 
-describe("upkeep", () => {
+describe("replication manager", () => {
   let test: TestMaster;
   let workers: FakeWorker[] = [];
   afterEach(async () => {
@@ -82,7 +82,7 @@ describe("upkeep", () => {
     const staying = await attach({ id: "w2" });
     const begun = await drain("w1");
     assert.deepEqual([begun.state, begun.files], ["draining", 0]);
-    assert.match(begun.problems.join(), /loads that run still bring it files/);
+    assert.match(begun.problems.join(), /loads are still running on this worker/);
     gate.resolve();
     await drained();
     assert.equal((await test.client.call(methods.job, { id: job.id })).state, "succeeded");
@@ -165,7 +165,7 @@ describe("upkeep", () => {
     await first.detach();
     await test.restart();
     await Promise.all([second.reattach(), third.reattach()]);
-    // Many looks of the upkeep.
+    // Many replication passes.
     await test.clock.sleep(500);
     await first.reattach();
     assert.equal(third.held.size, 0);

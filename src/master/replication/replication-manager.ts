@@ -1,11 +1,10 @@
 /**
- * What the leader does so that enough whole copies are there: it empties workers that are drained without losing a last copy, brings
- * what has fewer copies than its replica target wants onto more workers, takes what has more, and tells workers that were
- * away what is pinned. It brings what policies and aliases wish (demand.ts). It asks for loads, which are jobs as any other. Directories with a replica target are looked at anew as often as their
- * mount says, also when nobody reads them: what is published there goes onto workers by itself, and takes the place of loads of what it replaces.
+ * The leader's replication loop. Each pass collects demands (demand.ts) from drains, replica targets, `workers://`
+ * files and policies, plans copies (copies.ts), and starts ordinary load jobs. It also cancels obsolete loads, frees
+ * surplus replicas, and resends pins to returning workers.
  *
- * Only whole files count as copies; a part of a file is worth no more than its origin. Copies that nobody has room for are tried
- * again, and said (`DrainStatus.problems`, the log).
+ * Only complete files count as copies. Copies that fit on no worker are retried, and reported in `DrainStatus.problems`
+ * and the log.
  */
 
 import { present } from "../../base/assert.ts";
@@ -34,15 +33,15 @@ import { PinSync } from "./pin-sync.ts";
 import type { Lacking, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 
 export type ReplicationLimits = {
-  /** Between two looks, if something has changed. */
+  /** Minimum interval between passes. */
   readonly intervalMs: number;
-  /** What is lost heals by itself when its worker comes back soon. */
+  /** Delay before lost copies are replaced, because their worker may return. */
   readonly healAfterMs: number;
-  /** Loads that upkeep has running at once. */
+  /** Concurrent loads that the replication manager starts. */
   readonly loadsMax: number;
-  /** Files that one look takes up. */
+  /** Files per pass. */
   readonly filesMax: number;
-  /** A load that failed is asked for again after so long. */
+  /** Delay before a failed load is retried. */
   readonly retryAfterMs: number;
 };
 
@@ -54,14 +53,14 @@ export const replicationLimits: ReplicationLimits = {
   retryAfterMs: 60_000,
 };
 
-/** What cost a millisecond to look at is not looked at again for so many. */
+/** After a pass, the loop sleeps this many times as long as the pass took. */
 const restPerCost = 20;
 /** A store that took a millisecond to look at is not looked at again for so many: most of it was waiting. */
 const followRestPerCost = 4;
 /** Directories whose stores are looked at at the same time. */
 const followedAtOnce = 8;
 const sliceVersions = 2000;
-/** Between two steps of a millisecond when a new leader looks for targets: it has clients that have just lost another one. */
+/** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
 const drainPriority = 7;
 const healPriority = 3;
@@ -78,21 +77,21 @@ export type ReplicationManagerDependencies = {
   readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin">;
   readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
   readonly wishes: Wishes;
-  /** Files that are nowhere else. */
+  /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "look" | "forget" | "isWaiting">;
   readonly held: Pick<CachedContents, "has" | "isKnown">;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Where the repositories of the Hub are; the usual place, if absent. */
+  /** The directory of Hub repositories, if not the default. */
   readonly hubRoot?: Path | undefined;
   readonly limits?: Partial<ReplicationLimits>;
 };
 
-type OnlyThere = {
+type DrainProgress = {
   readonly incarnation: string;
   files: number;
   bytes: number;
-  /** Loads that ran when it was drained still bring it files. */
+  /** Loads that started before the drain are still running on the worker. */
   readonly isFilled: boolean;
 };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
@@ -101,26 +100,26 @@ export class ReplicationManager {
   readonly #deps: ReplicationManagerDependencies;
   readonly #limits: ReplicationLimits;
   #stopping: AbortController | undefined;
-  /** Of this term. */
+  /** Recreated for each leader term. */
   #pins: PinSync;
   #loop: Promise<void> = Promise.resolve();
-  /** Of what the last look saw: the versions that are whole on a drained worker only, in this life of it. */
-  #onlyThere = new Map<WorkerId, OnlyThere>();
+  /** Per draining worker: the files that still need a copy elsewhere, as of the last pass. */
+  #drainProgress = new Map<WorkerId, DrainProgress>();
   #lacking: readonly CopyTask[] = [];
   #targets: readonly Target[] = [];
   #targetsVersion = -1;
-  /** What has a replica target of its own. */
+  /** Paths with their own replica target. */
   #targetRoots: readonly Path[] = [];
   #following: Promise<void> = Promise.resolve();
   #changes = 0;
-  /** In this look for stores and for the journal, which costs this master nothing. */
+  /** Time that this pass spent waiting for under stores and the journal. It does not count as cost. */
   #waitedMs = 0;
   #lostMs = 0;
-  /** Loads that run, with the names of their tasks. */
+  /** Running loads, with the names of their tasks. */
   readonly #jobs = new Map<JobId, Pick<CopyTask, "name" | "wish">>();
-  /** Paths of which the log says already that nobody has room for more copies. */
-  readonly #lackingSaid = new Set<Path>();
-  /** Monotonic times before which a task is not tried again, by its name. */
+  /** Paths whose lack of space is already logged. */
+  readonly #loggedShortages = new Set<Path>();
+  /** Monotonic time of the earliest retry, by task name. */
   readonly #retryMs = new Map<string, number>();
 
   constructor(dependencies: ReplicationManagerDependencies) {
@@ -132,7 +131,7 @@ export class ReplicationManager {
 
   start(): void {
     const { drains, registry, clock } = this.#deps;
-    // Workers that were lost with the masters have as much time to come back as others.
+    // Workers that were lost along with the masters get the usual time to return.
     this.#lostMs = clock.monotonicMs();
     this.#stopping = new AbortController();
     this.#pins = new PinSync(this.#deps);
@@ -144,25 +143,25 @@ export class ReplicationManager {
     registry.setDraining(drains.workers);
     this.#deps.kept.forget();
     this.#deps.wishes.begin();
-    // What the leader before was about to tell them may not have arrived.
+    // The previous leader's last pin orders may not have arrived.
     this.tellPins();
     this.#loop = this.#run(this.#stopping.signal);
     this.#following = this.#follow(this.#stopping.signal);
   }
 
   async stop(): Promise<void> {
-    this.#stopping?.abort(new HeadpondError("cancelled", "this master leads no more"));
+    this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
     this.#deps.wishes.end();
     await Promise.all([this.#loop, this.#following]);
   }
 
-  /** Somebody has pinned something, or taken a pin away: the holders are about to hear of it. */
+  /** Called when a pin has changed and the file's holders are about to be notified. */
   pinsChanged(): void {
     this.#pins.noteChange();
   }
 
-  /** What is pinned has changed in ways that nobody told the workers. */
+  /** Resends all pins, after changes that produced no orders. */
   tellPins(): void {
     this.#pins.noteChange();
     for (const worker of this.#deps.registry.serving()) this.workerLive(worker);
@@ -172,8 +171,8 @@ export class ReplicationManager {
     const signal = this.#stopping?.signal;
     this.#changes++;
     if (signal === undefined) return;
-    this.#pins.tell(worker.id, signal).catch((error: unknown) => {
-      if (!signal.aborted) this.#deps.logger.warn("a worker was not told what is pinned", { worker: worker.id, error });
+    this.#pins.send(worker.id, signal).catch((error: unknown) => {
+      if (!signal.aborted) this.#deps.logger.warn("could not send pins to a worker", { worker: worker.id, error });
     });
   }
 
@@ -191,16 +190,16 @@ export class ReplicationManager {
     }
     await drains.add(worker);
     registry.setDraining(drains.workers);
-    await this.#look(this.#stopping?.signal ?? AbortSignal.abort(new HeadpondError("not-leader", "no leader")));
+    await this.#reconcile(this.#stopping?.signal ?? AbortSignal.abort(new HeadpondError("not-leader", "no leader")));
     return this.status(worker);
   }
 
-  /** It is given blocks again. */
+  /** Returns the worker to service. */
   async undrain(worker: WorkerId): Promise<DrainStatus> {
     const { drains, registry } = this.#deps;
     await drains.remove(worker);
     registry.setDraining(drains.workers);
-    this.#onlyThere.delete(worker);
+    this.#drainProgress.delete(worker);
     this.#changes++;
     return this.status(worker);
   }
@@ -216,14 +215,13 @@ export class ReplicationManager {
     if (startedMs === undefined) return { worker, state: "live", ...none };
     if (!isServing(registry.get(worker)?.state)) return { worker, state: "away", startedMs, ...none };
     const { incarnation } = registry.get(worker) ?? {};
-    const seen = this.#onlyThere.get(worker);
+    const seen = this.#drainProgress.get(worker);
     const { files, bytes } = seen ?? none;
     const problems = this.#lacking.map(
       ({ path, bytes: size, lacking }) =>
         `${path}: no worker has room for ${lacking === 1 ? "a copy" : `${lacking} copies`} of ${formatBytes(size)}`,
     );
-    if (seen?.isFilled === true)
-      problems.push("loads that run still bring it files: they end, or are cancelled, first");
+    if (seen?.isFilled === true) problems.push("loads are still running on this worker: wait for them, or cancel them");
     const isDrained = seen?.incarnation === incarnation && files === 0 && !seen?.isFilled;
     const state = isDrained ? "drained" : "draining";
     return { worker, state, startedMs, files, bytes, jobs: [...this.#jobs.keys()], problems };
@@ -232,16 +230,16 @@ export class ReplicationManager {
   async #run(signal: AbortSignal): Promise<void> {
     const { clock, logger } = this.#deps;
     let seenChanges = -1;
-    /** Of the last three looks: one may have waited for a machine that had others to serve, and is no measure. */
+    /** The last three passes. Their median ignores an outlier caused by a busy machine. */
     let costsMs: readonly number[] = [0, 0, 0];
     while (!signal.aborted) {
-      // Whoever waits for workers costs nothing: to rest for that would leave a new leader idle for half a minute.
+      // Waiting for workers is not a cost: counting it would leave a new leader idle for half a minute.
       await this.#deps.orders.settled;
       const beganMs = clock.monotonicMs();
-      let hasLooked = false;
+      let hasRun = false;
       try {
         const isHealing = beganMs - this.#lostMs <= this.#limits.healAfterMs + 2 * this.#limits.intervalMs;
-        const isFilled = [...this.#onlyThere.values()].some((worker) => worker.isFilled);
+        const isFilled = [...this.#drainProgress.values()].some((worker) => worker.isFilled);
         const isWaiting =
           isFilled ||
           this.#jobs.size > 0 ||
@@ -253,18 +251,18 @@ export class ReplicationManager {
           this.#deps.wishes.isWaiting;
         if (seenChanges !== this.#changes || isWaiting || this.#targetsVersion !== this.#deps.namespace.version) {
           seenChanges = this.#changes;
-          hasLooked = true;
-          await this.#look(signal);
+          hasRun = true;
+          await this.#reconcile(signal);
         }
       } catch (error) {
         if (signal.aborted) return;
         if (!isHeadpondError(error)) throw error;
-        logger.warn("upkeep: a look failed, it is tried again", { error });
+        logger.warn("replication pass failed; will retry", { error });
       }
       const costMs = clock.monotonicMs() - beganMs - this.#waitedMs;
       this.#waitedMs = 0;
-      if (hasLooked) costsMs = [...costsMs.slice(1), costMs];
-      const [, usualMs = 0] = hasLooked ? costsMs.toSorted((a, b) => a - b) : [];
+      if (hasRun) costsMs = [...costsMs.slice(1), costMs];
+      const [, usualMs = 0] = hasRun ? costsMs.toSorted((a, b) => a - b) : [];
       await clock.sleep(Math.max(this.#limits.intervalMs, usualMs * restPerCost), signal).catch(() => {});
     }
   }
@@ -309,10 +307,10 @@ export class ReplicationManager {
     }
   }
 
-  async #look(signal: AbortSignal): Promise<void> {
+  async #reconcile(signal: AbortSignal): Promise<void> {
     const { clock, copiers, drains } = this.#deps;
     copiers.forgetLate();
-    await this.#noteEnded();
+    await this.#reapLoads();
     const isHealTime = clock.monotonicMs() - this.#lostMs >= this.#limits.healAfterMs;
     const kept = await this.#deps.kept.look(isHealTime, drains.workers.size > 0, signal);
     const lastCopies = await this.#lastCopies(kept, signal);
@@ -321,8 +319,8 @@ export class ReplicationManager {
     if (isHealTime) tooFew.push(...kept);
     const drainTasks = this.#plan(lastCopies);
     this.#lacking = drainTasks.filter(({ lacking }) => lacking > 0);
-    await this.#ask(drainTasks, drainPriority);
-    await this.#ask(this.#plan(tooFew), healPriority);
+    await this.#startLoads(drainTasks, drainPriority);
+    await this.#startLoads(this.#plan(tooFew), healPriority);
     await this.#grant(isHealTime, signal);
     if (isHealTime) this.#trim();
   }
@@ -332,17 +330,17 @@ export class ReplicationManager {
     const beganMs = clock.monotonicMs();
     const wasKnown = held.isKnown;
     const { names, open, costMs } = await wishes.look(signal);
-    // Workers that came before were told of no file that it is free.
+    // Workers that registered earlier have not received any unpin orders yet.
     if (!wasKnown && held.isKnown) this.tellPins();
     this.#waitedMs += clock.monotonicMs() - beganMs - costMs;
     for (const { id, wish } of jobs.wished()) {
       if (names.has(wish)) continue;
-      logger.info("upkeep: what is loaded is not wanted any more", { jobId: id, wish });
+      logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
       await jobs.cancel(id);
     }
     const tasks = this.planWishes(open.filter(({ isNew }) => isNew || isHealTime));
     wishes.lacking(tasks.filter(({ lacking }) => lacking > 0));
-    await this.#ask(tasks, healPriority);
+    await this.#startLoads(tasks, healPriority);
   }
 
   /** What would have to be loaded now for these. */
@@ -350,11 +348,11 @@ export class ReplicationManager {
     return wishes.length === 0 ? [] : planWishes(wishes, this.#cluster());
   }
 
-  /** Files that are whole on drained workers and on no other, or `kept` and on too few others. */
+  /** Files that are complete only on draining workers, and `workers://` files with too few replicas elsewhere. */
   async #lastCopies(kept: readonly Lacking[], signal: AbortSignal): Promise<Wanted[]> {
     const { drains, registry, blockMap, files, slices, jobs } = this.#deps;
-    // Of one that has not reported yet, or does not any more, nothing can be said.
-    const seen = new Map<WorkerId, OnlyThere>();
+    // Skip workers that have not reported their caches or are offline.
+    const seen = new Map<WorkerId, DrainProgress>();
     for (const id of drains.workers) {
       const worker = registry.get(id);
       if (!isServing(worker?.state)) continue;
@@ -401,11 +399,11 @@ export class ReplicationManager {
       cursor = next;
       await slices.pause(signal);
     }
-    this.#onlyThere = seen;
+    this.#drainProgress = seen;
     return wanted;
   }
 
-  /** Everything that has a replica target of its own or of a directory above it. */
+  /** Collects the files with a replica target, their own or inherited. */
   async #refreshTargets(signal: AbortSignal): Promise<void> {
     const { files, clock, namespace, logger } = this.#deps;
     const { version } = namespace;
@@ -418,7 +416,7 @@ export class ReplicationManager {
       if (file === undefined) return;
       const { min, max } = status.replicas;
       const other = targets.get(file.id);
-      // Of files with the same bytes, the one that wants most copies counts.
+      // For files with identical content, the highest target applies.
       if (other !== undefined)
         targets.set(file.id, { file, min: Math.max(min, other.min), max: Math.max(max, other.max) });
       else if (targets.size < this.#limits.filesMax) targets.set(file.id, { file, min, max });
@@ -427,11 +425,11 @@ export class ReplicationManager {
     this.#targetRoots = await namespace.replicaRoots(() => clock.sleep(searchPauseMs, signal));
     for (const root of this.#targetRoots) {
       await files.forEach(root, visit, signal).catch((error: unknown) => {
-        // What was removed meanwhile needs no copies any more.
+        // The root was removed meanwhile.
         if (!isHeadpondError(error, "not-found")) throw error;
       });
     }
-    if (leftOut > 0) logger.warn("files with a replica target beyond the limit are not looked after", { leftOut });
+    if (leftOut > 0) logger.warn("too many files have a replica target; the rest are not replicated", { leftOut });
     this.#targets = [...targets.values()];
     this.#targetsVersion = version;
   }
@@ -452,19 +450,19 @@ export class ReplicationManager {
     };
   }
 
-  async #ask(tasks: readonly CopyTask[], priority: number): Promise<void> {
+  async #startLoads(tasks: readonly CopyTask[], priority: number): Promise<void> {
     const { clock, jobs, logger } = this.#deps;
     for (const { path, bytes, lacking } of tasks) {
-      if (lacking === 0) this.#lackingSaid.delete(path);
-      else if (!this.#lackingSaid.has(path) && this.#lackingSaid.size < retriesRememberedMax) {
-        this.#lackingSaid.add(path);
-        logger.warn("upkeep: no worker has room for more copies", { path, bytes, lacking });
+      if (lacking === 0) this.#loggedShortages.delete(path);
+      else if (!this.#loggedShortages.has(path) && this.#loggedShortages.size < retriesRememberedMax) {
+        this.#loggedShortages.add(path);
+        logger.warn("no worker has space for more copies", { path, bytes, lacking });
       }
     }
     for (const { path, name, workers, bytes, wish, priority: own = priority } of tasks) {
       if (this.#jobs.size >= this.#limits.loadsMax) return;
       if (workers.length === 0 || (this.#retryMs.get(name) ?? 0) > clock.monotonicMs()) continue;
-      // Until it is seen to have ended well.
+      // Cleared when the load succeeds.
       if (this.#retryMs.size < retriesRememberedMax) {
         this.#retryMs.set(name, clock.monotonicMs() + this.#limits.retryAfterMs);
       }
@@ -472,24 +470,24 @@ export class ReplicationManager {
       try {
         const { job } = await jobs.load({ path, to: `worker=${workers.join("|")}`, priority: own, wish });
         this.#jobs.set(job.id, { name, ...(wish === undefined ? {} : { wish }) });
-        logger.info("upkeep: copies are made", { path, workers, bytes, jobId: job.id });
+        logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
       } catch (error) {
         if (isHeadpondError(error, "not-leader")) throw error;
-        logger.warn("upkeep: copies cannot be made now", { path, workers, error: toHeadpondError(error).message });
+        logger.warn("could not start a replication load", { path, workers, error: toHeadpondError(error).message });
       } finally {
         this.#waitedMs += clock.monotonicMs() - beganMs;
       }
     }
   }
 
-  async #noteEnded(): Promise<void> {
+  async #reapLoads(): Promise<void> {
     const { clock, jobs, logger, wishes } = this.#deps;
     for (const [id, { name, wish }] of this.#jobs) {
       if (jobs.isOutdated(id)) {
-        logger.info("upkeep: what is copied was replaced, or removed", { jobId: id });
+        logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);
       }
-      // Jobs that ended long ago are forgotten.
+      // Old jobs may have been removed.
       const job = jobs.find(id);
       const state = job?.state;
       if (state === "running" || state === "planning") continue;
@@ -504,19 +502,21 @@ export class ReplicationManager {
   #trim(): void {
     if (this.#targets.length === 0) return;
     const { registry, blockMap, jobs, orders, files, logger } = this.#deps;
-    const rooms = new Map(registry.live().map(({ id, capacityBytes, usedBytes }) => [id, capacityBytes - usedBytes]));
+    const freeBytes = new Map(
+      registry.live().map(({ id, capacityBytes, usedBytes }) => [id, capacityBytes - usedBytes]),
+    );
     const isWanted = new Set(jobs.runningVersions());
     const held = this.#targets
       .filter(({ file }) => !isWanted.has(file.id) && !this.#deps.held.has(file.id) && !files.isKept(file))
       .map(({ file, max }) => ({
         file,
         max,
-        holders: [...rooms.keys()].filter((id) => blockMap.isComplete(id, file.inodeId, file.contentVersion)),
+        holders: [...freeBytes.keys()].filter((id) => blockMap.isComplete(id, file.inodeId, file.contentVersion)),
       }));
-    const surplus = surplusCopies(held, (id) => rooms.get(id) ?? 0, this.#deps.hubRoot);
+    const surplus = surplusCopies(held, (id) => freeBytes.get(id) ?? 0, this.#deps.hubRoot);
     if (surplus.size === 0) return;
     const counts = Object.fromEntries([...surplus].map(([id, versions]) => [id, versions.length]));
-    logger.info("upkeep: there are more copies than the target allows", { files: counts });
+    logger.info("freeing copies above the replica maximum", { files: counts });
     orders.free(surplus);
   }
 }

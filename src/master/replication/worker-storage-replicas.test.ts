@@ -89,7 +89,7 @@ describe("files that are nowhere but on workers", () => {
     assert.equal((await keepersOf(writer, "/runs/a", 9)).needed, 3, "what is on a drained worker does not count");
   });
 
-  it("get another copy when a worker stays away, and let go of one too many when it is back", async () => {
+  it("get another copy when a worker stays away, and release the surplus one when it is back", async () => {
     await begin();
     const [first, second] = [await attach("w1"), await attach("w2")];
     const file = await write("/runs/a", [first, second]);
@@ -103,7 +103,7 @@ describe("files that are nowhere but on workers", () => {
     assert.equal(workers.filter(({ held }) => held.has(file.id)).length, 3, "its bytes stay as long as there is room");
   });
 
-  it("take a copy that somebody has read for one of them, before another is made", async () => {
+  it("promote a cached copy to a replica before making a new one", async () => {
     await begin();
     const [first, second, reader] = [await attach("w1"), await attach("w2"), await attach("w3")];
     await attach("w4");

@@ -1,7 +1,7 @@
 /**
- * Looks after files that are nowhere but on workers (base/worker-storage.ts): as many of those do not let go of each as its mount says, or its replica target, if
- * that is more. A copy that somebody has read is taken for one of them, before another one is made; one too many may be evicted again. What has no
- * whole copy left is remembered, for people to see; nothing is done about it, because its workers may come back.
+ * Maintains the replicas of `workers://` files (base/worker-storage.ts). Each file is pinned on as many workers as its
+ * mount or its replica target requires, whichever is higher. Cached copies are promoted before new ones are made, and
+ * surplus replicas become evictable. Files without a complete copy are only reported, because their workers may return.
  */
 
 import type { FileStatus } from "../../base/file.ts";
@@ -19,7 +19,7 @@ import type { LastHolders } from "../workers/last-holders.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Wanted } from "./copies.ts";
 
-export type KeptCopiesDependencies = {
+export type WorkerStorageReplicasDependencies = {
   readonly leadership: Pick<Leadership, "mounts">;
   readonly files: Pick<TreeFiles, "forEach" | "describe" | "isHeld">;
   readonly blockMap: Pick<BlockMap, "forEachHolder" | "isPinned">;
@@ -30,19 +30,19 @@ export type KeptCopiesDependencies = {
 };
 
 export type Lacking = Wanted & {
-  /** Drained workers that have it and must not go yet: the others have fewer copies than the mount wants. */
+  /** Draining workers that must stay, because the others have fewer replicas than the mount requires. */
   readonly leaving: readonly WorkerId[];
 };
 
-/** Files that no live worker has whole. */
+/** Files without a complete copy on any live worker. */
 export type LostFiles = { files: number; bytes: number; readonly workers: Set<WorkerId>; example: string | undefined };
 
-/** What took a millisecond to look through is not looked through again for so many, unless a worker is drained: others of upkeep wait for it. */
+/** A scan is followed by a pause this many times as long, except during a drain: it delays other replication work. */
 const restPerCost = 20;
-/** Files that one look asks copies of; more are asked for by the next. */
+/** Under-replicated files per scan. The next scan finds the rest. */
 const lackingMax = 200_000;
 
-type Look = {
+type Scan = {
   readonly lacking: Lacking[];
   readonly lost: LostFiles;
   readonly kept: Map<WorkerId, FileVersionId[]>;
@@ -50,36 +50,36 @@ type Look = {
 };
 
 export class WorkerStorageReplicas {
-  readonly #deps: KeptCopiesDependencies;
+  readonly #deps: WorkerStorageReplicasDependencies;
   #lost: LostFiles = nothingLost();
   #lacking: readonly Lacking[] = [];
   #restUntilMs = 0;
   #isWaiting = false;
 
-  constructor(dependencies: KeptCopiesDependencies) {
+  constructor(dependencies: WorkerStorageReplicasDependencies) {
     this.#deps = dependencies;
   }
 
-  /** As of the last look of this leader. */
+  /** As of this leader's last scan. */
   get lost(): Readonly<LostFiles> {
     return this.#lost;
   }
 
-  /** Files that have fewer copies than they should, lost ones left out. */
+  /** Under-replicated files, excluding lost ones. */
   get lackingCount(): number {
     return this.#lacking.length;
   }
 
-  /** Something may have changed since the last look: another one is due. */
+  /** A scan was skipped and is still due. */
   get isWaiting(): boolean {
     return this.#isWaiting;
   }
 
-  /** For people; undefined: every file has a whole copy on a live worker. */
+  /** Describes the lost files, if any. */
   get problem(): string | undefined {
     const { files, bytes, workers, example } = this.#lost;
     if (files === 0) return undefined;
-    const who = workers.size === 0 ? "the workers that kept them" : [...workers].sort().join(", ");
+    const who = workers.size === 0 ? "the workers that stored them" : [...workers].sort().join(", ");
     const what =
       files === 1
         ? `${example} (${formatBytes(bytes)}) is`
@@ -94,19 +94,19 @@ export class WorkerStorageReplicas {
   }
 
   /**
-   * Orders pins; resolves with what has too few copies. `isSteady`: no worker was lost or came lately, so that a copy too many is really one.
-   * `isUrgent`: as things are now, whatever it costs.
+   * Sends pin orders and returns the under-replicated files. `isSteady`: no worker was lost recently, so surplus
+   * replicas can be released. `isUrgent`: scan even during the pause.
    */
   async look(isSteady: boolean, isUrgent: boolean, signal: AbortSignal): Promise<readonly Lacking[]> {
     const { leadership, files, orders, clock } = this.#deps;
     const beganMs = clock.monotonicMs();
     this.#isWaiting = !isUrgent && beganMs < this.#restUntilMs;
     if (this.#isWaiting) return this.#lacking;
-    const look: Look = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
+    const look: Scan = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
     for (const mount of leadership.mounts()) {
       if (!isWorkerStorage(mount)) continue;
       const copies = copiesOf(mount);
-      await files.forEach(mount.path, (status) => this.#lookAt(status, copies, isSteady, look), signal);
+      await files.forEach(mount.path, (status) => this.#checkFile(status, copies, isSteady, look), signal);
     }
     orders.pin(look.kept, true);
     orders.letGo(look.letGo);
@@ -117,7 +117,7 @@ export class WorkerStorageReplicas {
     return look.lacking;
   }
 
-  #lookAt(status: FileStatus, copies: number, isSteady: boolean, { lacking, lost, kept, letGo }: Look): void {
+  #checkFile(status: FileStatus, copies: number, isSteady: boolean, { lacking, lost, kept, letGo }: Scan): void {
     const { files, blockMap, registry, lastHolders } = this.#deps;
     const file = status.kind === "file" && status.sizeBytes > 0 ? files.describe(status) : undefined;
     if (file === undefined) return;
@@ -143,12 +143,12 @@ export class WorkerStorageReplicas {
     const missing = wanted - keeping.length;
     for (const worker of missing > 0 ? having.slice(0, missing) : []) add(kept, worker, id);
     if (missing > having.length && lacking.length < lackingMax) {
-      // What a replica target wants beyond holds up no drain.
+      // Extra copies for a replica target do not block a drain.
       const isSafe = keeping.length + having.length >= copies;
       lacking.push({ file, copies: isSafe ? wanted : copies, near, leaving: isSafe ? [] : leaving });
     }
     if (missing >= 0 || !isSteady || file.pinned || files.isHeld(id)) return;
-    // Whoever leads next finds the same ones.
+    // Rendezvous order makes every leader release the same replicas.
     for (const worker of ownerOrder(id, 0 as BlockIndex, keeping).slice(wanted)) add(letGo, worker, id);
   }
 }

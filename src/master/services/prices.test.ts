@@ -57,7 +57,7 @@ test("prices that make no sense are refused, whoever sends them", () =>
       await assert.rejects(client.call(methods.changePrices, change), { code: "invalid" });
     }
     const nowhere = { set: [{ ...toGoogle, from: "somewhere" }] };
-    await assert.rejects(client.call(methods.changePrices, nowhere), { code: "invalid", message: /in which cloud/ });
+    await assert.rejects(client.call(methods.changePrices, nowhere), { code: "invalid", message: /specify the cloud/ });
     const still = { set: [{ ...toGoogle, bytesPerSecond: 0 }] };
     await assert.rejects(client.call(methods.changePrices, still), { code: "invalid" });
   }));

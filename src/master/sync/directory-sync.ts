@@ -1,8 +1,7 @@
 /**
- * Takes one directory of an under store into the namespace: page after page is compared with what is known, what differs
- * becomes `sync-rows`, what the listing did not show becomes `sync-end`. Memory is that of a page; between pages and
- * commands everybody else has his turn. A directory that is being listed is not listed twice at the same time: whoever
- * wants it too waits for the same listing, and when the last of them gives up, the listing stops.
+ * Syncs one under store directory into the namespace, page by page. Differences become `sync-rows` commands, and names
+ * missing from the listing become `sync-end`. It holds one page in memory and yields between pages. Concurrent callers
+ * share one listing, which stops when the last of them cancels.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -26,7 +25,7 @@ export function noCounts(): SyncCounts {
 
 export type SyncedDirectory = {
   readonly counts: Readonly<SyncCounts>;
-  /** Names of the directories in it, as its store has them; undefined: too many to be kept. */
+  /** Names of its subdirectories in the under store; undefined if there are too many. */
   readonly directories: readonly string[] | undefined;
 };
 
@@ -43,7 +42,7 @@ export class DirectorySync {
   readonly #storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   readonly #slices: TimeSlices;
   readonly #flights = new Map<InodeId, Flight>();
-  /** Names that the last listing of a directory left out; only of those where it did. */
+  /** The number of names that each directory's last listing skipped, if any. */
   readonly #leftOut = new Map<Path, number>();
   #rowCount = 0;
   #listingCount = 0;
@@ -60,12 +59,12 @@ export class DirectorySync {
     this.#slices = dependencies.slices;
   }
 
-  /** Rows that were journaled, in all. */
+  /** Total rows journaled. */
   get rowCount(): number {
     return this.#rowCount;
   }
 
-  /** Names at or below `path` that the namespace cannot express, as far as this master has listed. */
+  /** Names at or below `path` that the namespace cannot represent, in this master's listings so far. */
   leftOutBelow(path: Path): number {
     let sum = 0;
     for (const [directory, count] of this.#leftOut) {
@@ -74,7 +73,7 @@ export class DirectorySync {
     return sum;
   }
 
-  /** Listings that were begun, in all. */
+  /** Total listings started. */
   get listingCount(): number {
     return this.#listingCount;
   }
@@ -84,8 +83,8 @@ export class DirectorySync {
   }
 
   /**
-   * Resolves when the whole directory is taken in. `onProgress` is called after each page with the counts of this listing,
-   * also by one that somebody else began.
+   * Resolves when the whole directory is synced. `onProgress` gets the listing's counts after each page, even if
+   * another caller started the listing.
    */
   async run(
     mount: SyncedMount,
@@ -96,9 +95,9 @@ export class DirectorySync {
   ): Promise<SyncedDirectory> {
     signal?.throwIfAborted();
     const running = this.#flights.get(directoryId);
-    // One that was given up may take a while to end: whoever comes now has nothing to do with that.
-    const isGivenUp = running?.controller.signal.aborted !== false;
-    const flight = isGivenUp ? this.#begin(mount, directory, directoryId) : running;
+    // A cancelled listing may take a while to end, so a new caller starts a new one.
+    const isCancelled = running?.controller.signal.aborted !== false;
+    const flight = isCancelled ? this.#begin(mount, directory, directoryId) : running;
     flight.waiters++;
     const leave = (): void => {
       flight.waiters--;
@@ -122,7 +121,7 @@ export class DirectorySync {
 
   close(): void {
     for (const { controller } of this.#flights.values()) {
-      controller.abort(new HeadpondError("cancelled", "this master leads no more, or is closing"));
+      controller.abort(new HeadpondError("cancelled", "this master is no longer the leader, or is closing"));
     }
   }
 
@@ -146,7 +145,7 @@ export class DirectorySync {
     signal: AbortSignal,
   ): Promise<SyncedDirectory> {
     const store = await this.#storeOf(this.#view.mount(mount.id) ?? mount);
-    // The root and the version of one moment: what was listed below another root is told by it.
+    // Read the root and the version together: the version identifies rows that were listed below an older root.
     const key = keyOf(this.#view.mount(mount.id) ?? mount, directory);
     const listingBeganVersion = this.#view.version;
     this.#listingCount++;
@@ -154,11 +153,11 @@ export class DirectorySync {
     let continuation: string | undefined;
     let gone: string[] = [];
     const directories: string[] = [];
-    let isWhole = true;
+    let isComplete = true;
     do {
       const page = await listPage(store, key, { isMount: directory === mount.path, continuation, signal });
       signal.throwIfAborted();
-      if (page.partial === true) isWhole = false;
+      if (page.partial === true) isComplete = false;
       const { rows, goneNames } = merge.page(page.entries);
       for (const entry of page.entries) {
         if (entry.kind === "file") counts.files++;
@@ -180,18 +179,18 @@ export class DirectorySync {
         counts.changed += done.changed;
         counts.removed += done.removed;
       }
-      if (isWhole) gone.push(...goneNames);
-      // Only after their page's rows: a file that became a directory is changed by its row, not removed for its old self.
+      if (isComplete) gone.push(...goneNames);
+      // Remove only after the page's rows, so that a file that became a directory is changed, not removed.
       if (gone.length >= syncRowsMax) {
         await this.#removeGone(directoryId, listingBeganVersion, gone.splice(0, syncRowsMax), false, counts);
       }
       for (const report of this.#reporters) report();
-      // A store and a journal that never make anybody wait must not keep the thread to themselves.
+      // Yield even if the store and the journal never block.
       await this.#slices.pause(signal);
       continuation = page.next;
     } while (continuation !== undefined);
-    // What a store does not tell whole is never taken to be known: each name is looked up by itself.
-    while (isWhole) {
+    // A partial listing never marks the directory as synced, so its names are looked up individually.
+    while (isComplete) {
       const more = merge.rest(syncRowsMax - gone.length);
       gone.push(...more);
       if (more.length === 0) break;
@@ -200,7 +199,7 @@ export class DirectorySync {
       gone = [];
       await this.#slices.pause(signal);
     }
-    if (isWhole) await this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
+    if (isComplete) await this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
     if (counts.skipped === 0) this.#leftOut.delete(directory);
     else if (this.#leftOut.size < leftOutDirectoriesMax) this.#leftOut.set(directory, counts.skipped);
     return { counts, directories: directories.length > directoriesMax ? undefined : directories };
@@ -226,11 +225,11 @@ export class DirectorySync {
   }
 }
 
-/** Names of directories that are kept of one listing. */
+/** Subdirectory names remembered per listing. */
 const directoriesMax = 1000;
-/** Directories whose left-out names are remembered: what is beyond is only in the log and the metrics. */
+/** Directories whose skipped names are counted here. The rest appear only in the log and metrics. */
 const leftOutDirectoriesMax = 10_000;
-/** Bytes of rows in one command, about: journals take commands of 1 MiB. */
+/** Approximate size of the rows in one command. Journals accept commands of up to 1 MiB. */
 const rowsBytesMax = 256 * 1024;
 
 /** Parts of at most `syncRowsMax` rows and about `rowsBytesMax` bytes. */
@@ -251,7 +250,7 @@ function* commandSized(rows: readonly ListedRow[]): Generator<readonly ListedRow
   if (part.length > 0) yield part;
 }
 
-/** A directory that vanished from the store is empty: its children go, and whoever lists its parent sees that it is gone. */
+/** A directory that vanished from the store lists as empty. The next listing of its parent removes it. */
 async function listPage(
   store: UnderStore,
   key: string,
@@ -268,7 +267,7 @@ async function listPage(
       ...(continuation === undefined ? {} : { continuation }),
     });
   } catch (error) {
-    // The root of a mount is another matter: a bucket that is gone must not look like an empty one.
+    // Except at the root of a mount: a deleted bucket must not look like an empty one.
     if (!isMount && continuation === undefined && isHeadpondError(error, "not-found"))
       return { entries: [], skipped: 0 };
     throw error;

@@ -1,9 +1,10 @@
 /**
- * Digests of whole contents, where an under store tells them of one object at a time and its listings leave them out (S3). Files are asked
- * for once each, before they are loaded or shown to anybody: what is to be compared at the end has to be known at the beginning, and the
- * name that Hub clients give a content must not change.
+ * Fetches file digests from under stores that return them per object but not in listings (S3). Each file is queried
+ * once, before it is loaded or listed: verification needs the digest from the start, and the name that Hub clients give
+ * the content must not change.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
@@ -14,35 +15,35 @@ import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import type { SyncedMount } from "./view.ts";
 
-/** Questions under way for one caller. */
-const questionsAtOnce = 32;
-/** A caller with more files does not wait for the rest, which are checked block by block only. */
-const questionsMax = 10_000;
-/** Contents remembered as asked for; one that is forgotten is asked for again. */
+/** Concurrent requests per caller. */
+const requestsAtOnce = 32;
+/** Files per call and mount. The rest are verified only block by block. */
+const requestsMax = 10_000;
+/** File versions remembered as queried. An evicted one is queried again. */
 const askedMax = 200_000;
-/** After a store failed, nobody waits for its digests for so long. */
+/** An under store is skipped for this long after a failure. */
 const pauseMs = 30_000;
 
 export type ListedDigestsDependencies = {
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
-  /** Looks at one name in its store and takes in what is new, the digest, too. */
+  /** Looks up one name in its under store and applies the result, including the digest. */
   readonly lookUp: (path: Path, mount: SyncedMount) => Promise<void>;
-  /** How long one question may take. */
-  readonly patienceMs: number;
+  /** Per request. */
+  readonly timeoutMs: number;
   readonly clock: Clock;
   readonly logger: Logger;
 };
 
 export class ListedDigests {
   readonly #deps: ListedDigestsDependencies;
-  readonly #asked = new Set<FileVersionId>();
+  readonly #asked = new BoundedMap<FileVersionId, true>({ entriesMax: askedMax });
   readonly #pausedUntilMs = new Map<MountId, number>();
 
   constructor(dependencies: ListedDigestsDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Resolves with whether the namespace may know more now. A store that fails is left alone: a file can do without. */
+  /** Returns whether the namespace may have new digests. Under store failures are only logged: digests are optional. */
   async ask(
     files: readonly FileDescriptor[],
     mountOf: (id: MountId) => SyncedMount | undefined,
@@ -61,12 +62,12 @@ export class ListedDigests {
         const asked = ofMount.filter(({ sizeBytes }) => sizeBytes >= digestsByHeadBytesMin);
         if (!digestsByHead || asked.length === 0) continue;
         hasAsked = true;
-        const queue = asked.slice(0, questionsMax).values();
-        await Promise.all(Array.from({ length: questionsAtOnce }, () => this.#askAll(queue, mount, signal)));
+        const queue = asked.slice(0, requestsMax).values();
+        await Promise.all(Array.from({ length: requestsAtOnce }, () => this.#askAll(queue, mount, signal)));
       } catch (error) {
         signal?.throwIfAborted();
         this.#pausedUntilMs.set(mountId, clock.monotonicMs() + pauseMs);
-        logger.warn("an under store was asked for digests in vain", { mount: mount.path, error });
+        logger.warn("could not fetch digests from the under store", { mount: mount.path, error });
       }
     }
     return hasAsked;
@@ -76,19 +77,14 @@ export class ListedDigests {
     for (const { id, path } of queue) {
       signal?.throwIfAborted();
       await this.#lookUp(path, mount);
-      this.#asked.add(id);
-      if (this.#asked.size <= askedMax) continue;
-      for (const oldest of this.#asked) {
-        this.#asked.delete(oldest);
-        break;
-      }
+      this.#asked.set(id, true);
     }
   }
   async #lookUp(path: Path, mount: SyncedMount): Promise<void> {
-    const { clock, lookUp, patienceMs } = this.#deps;
+    const { clock, lookUp, timeoutMs } = this.#deps;
     const late = new AbortController();
-    const timer = clock.timer(patienceMs, () => {
-      late.abort(new HeadpondError("timeout", `${path}: its store did not answer for ${patienceMs} ms`));
+    const timer = clock.timer(timeoutMs, () => {
+      late.abort(new HeadpondError("timeout", `${path}: the under store did not respond within ${timeoutMs} ms`));
     });
     try {
       await untilAborted(lookUp(path, mount), late.signal);

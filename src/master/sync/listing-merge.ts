@@ -1,28 +1,27 @@
 /**
- * Compares a listing of an under store, page by page, with the children that the namespace has: which rows are new or
- * different, and which children the listing did not show. One pass over both, in memory proportional to a page, so a
- * directory of a million objects that has not changed costs a million comparisons and no command at all.
+ * Merges an under store listing, page by page, with the namespace's children to find new, changed and missing names. It
+ * makes one pass in memory proportional to a page, so an unchanged directory of a million objects costs a million
+ * comparisons and no commands.
  *
- * The two are ordered differently: the namespace by names, stores by keys in which a directory's name ends with a slash
- * (`a-b` comes before `a/`, but `a` before `a-b`). A directory is held back until its key's turn; those that wait at one
- * time are prefixes of each other, so there are few.
+ * The namespace sorts by name; stores sort by key, where a directory ends with a slash (`a-b` precedes `a/`, but `a`
+ * precedes `a-b`). A directory is therefore deferred until its key is next. Deferred names are prefixes of each other,
+ * so there are few.
  */
 
 import type { ListedRow } from "../../base/file.ts";
 import { compareCodePoints, type ListEntry, lastName } from "../../under-store/under-store.ts";
 
-/** What the namespace knows of one child. */
 export type KnownChild = {
   readonly name: string;
   readonly kind: "file" | "directory";
   readonly sizeBytes: number;
   readonly etag: string;
   readonly hasDigest: boolean;
-  /** False while it is being written to the store: no listing can tell anything about it. */
+  /** False while the file is being written to the store. Listings do not apply to it then. */
   readonly complete: boolean;
 };
 
-/** At most `limit` children behind `afterName` (undefined: from the first on), in the order of names. */
+/** At most `limit` children after `afterName` (or from the start), in name order. */
 export type ChildrenSource = (afterName: string | undefined, limit: number) => readonly KnownChild[];
 
 const childrenPerRead = 1000;
@@ -73,14 +72,14 @@ export class ListingMerge {
   }
 }
 
-/** Children in the order of stores. */
+/** Iterates over children in the stores' key order. */
 class ChildrenCursor {
   readonly #source: ChildrenSource;
   #chunk: readonly KnownChild[] = [];
   #at = 0;
   #lastName: string | undefined;
   #exhausted = false;
-  /** Directories whose key has not had its turn, in the order of their keys. */
+  /** Deferred directories, in key order. */
   readonly #waiting: KnownChild[] = [];
 
   constructor(source: ChildrenSource) {
@@ -134,7 +133,7 @@ export function rowOf(entry: ListEntry): ListedRow {
   };
 }
 
-/** The etag names the content; the size is compared besides. A time alone is no change: the content is the same. */
+/** Compares etag and size. A new modification time alone is not a change. */
 export function differs(child: KnownChild, row: ListedRow): boolean {
   if (child.kind !== row.kind) return true;
   if (row.kind === "directory" || !child.complete) return false;

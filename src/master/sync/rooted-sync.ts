@@ -1,7 +1,7 @@
 /**
- * Metadata sync of mounts whose store has a current root (`UnderStore.currentRoot`): what lies below one never changes, so nothing there is
- * looked at twice; the root itself is followed as often as the mount says. When it moves, `move-root` shows the new one at once and as a
- * whole, and directories that were known before are listed anew by themselves. Whoever was looking something up meanwhile looks again.
+ * Metadata sync for mounts whose under store has a current root (`UnderStore.currentRoot`). Contents below a root are
+ * immutable and never refreshed; the root itself is polled at the mount's interval. When it moves, `move-root` switches
+ * atomically, previously known directories are listed again, and lookups in progress restart.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -14,21 +14,21 @@ import { MetadataSync, type MetadataSyncDependencies, type TreeAge } from "./syn
 import type { Tree } from "./tree-sync.ts";
 import type { SyncedInode, SyncedMount } from "./view.ts";
 
-/** Roots that may pass by while something is looked up. */
+/** Root changes tolerated during one lookup. */
 const movesMax = 10;
-/** A store that did not tell its root is left alone for so long, unless somebody wants to know. */
+/** Background polling of a root pauses for this long after a failure. */
 const pauseMs = 30_000;
 
 export type RootedSyncDependencies = MetadataSyncDependencies & {
-  /** Whether a directory below the last root of a mount was known. */
+  /** Whether a directory was known below the mount's previous root. */
   readonly wasKnown: (mountId: MountId, relative: string) => boolean;
 };
 
 export class RootedSync extends MetadataSync {
   readonly #deps: RootedSyncDependencies;
-  readonly #looks = new Map<MountId, Promise<void>>();
+  readonly #rootChecks = new Map<MountId, Promise<void>>();
   readonly #pausedUntilMs = new Map<MountId, number>();
-  /** By row of the mount: what `MetadataSync` is told of it. */
+  /** Per mount row: the variant that is passed to `MetadataSync`. */
   readonly #below = new WeakMap<SyncedMount, SyncedMount>();
   #onMoved: (mount: SyncedMount) => void = () => {};
   #leading = new AbortController();
@@ -38,21 +38,21 @@ export class RootedSync extends MetadataSync {
     this.#deps = dependencies;
   }
 
-  /** Hears of each mount that shows another root, once its directories are known again. */
+  /** The listener is called after a mount's root has moved and its directories are listed again. */
   onMoved(listener: (mount: SyncedMount) => void): void {
     this.#onMoved = listener;
   }
 
-  /** Looks in the background at the roots that are due. To be called now and then by a leader. */
+  /** Polls the roots that are due, in the background. The leader calls this periodically. */
   followRoots(mounts: readonly SyncedMount[]): void {
     const nowMs = this.#deps.clock.monotonicMs();
     for (const mount of mounts) {
       if (mount.root === undefined || policyOf(mount).kind !== "interval" || this.#isSeen(mount)) continue;
-      if (this.#looks.has(mount.id) || (this.#pausedUntilMs.get(mount.id) ?? 0) > nowMs) continue;
-      this.#look(mount).catch((error: unknown) => {
+      if (this.#rootChecks.has(mount.id) || (this.#pausedUntilMs.get(mount.id) ?? 0) > nowMs) continue;
+      this.#checkRoot(mount).catch((error: unknown) => {
         this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + pauseMs);
         if (isHeadpondError(error, "cancelled", "not-leader")) return;
-        this.#deps.logger.warn("an under store did not tell its current root: what is known is served", {
+        this.#deps.logger.warn("could not get the under store's current root; using cached metadata", {
           mount: mount.path,
           error,
         });
@@ -67,7 +67,7 @@ export class RootedSync extends MetadataSync {
   ): Promise<void> | undefined {
     if (mount.root === undefined) return super.beforeRead(path, mount, inode);
     if (policyOf(mount).kind !== "always" && inode !== undefined) return undefined;
-    return this.#steadily(mount, async (at) => super.beforeRead(path, at));
+    return this.#atStableRoot(mount, async (at) => super.beforeRead(path, at));
   }
 
   override isFresh(path: Path, mount: SyncedMount, inode: Pick<SyncedInode, "kind" | "complete"> | undefined): boolean {
@@ -82,10 +82,10 @@ export class RootedSync extends MetadataSync {
 
   override async beforeList(path: Path, mount: SyncedMount, signal?: AbortSignal): Promise<void> {
     if (mount.root === undefined) return super.beforeList(path, mount, signal);
-    return this.#steadily(mount, (at) => super.beforeList(path, at, signal));
+    return this.#atStableRoot(mount, (at) => super.beforeList(path, at, signal));
   }
 
-  /** The root is looked at first, whatever the mount says. */
+  /** Checks the root first, regardless of the mount's sync option. */
   override async *sync(
     path: Path,
     mount: SyncedMount,
@@ -93,7 +93,7 @@ export class RootedSync extends MetadataSync {
     signal: AbortSignal,
     choice: Pick<Tree, "isWanted"> = {},
   ): AsyncGenerator<SyncProgress> {
-    if (mount.root !== undefined) await untilAborted(this.#look(mount), signal);
+    if (mount.root !== undefined) await untilAborted(this.#checkRoot(mount), signal);
     for (let moves = 0; ; moves++) {
       const { root } = this.#now(mount);
       try {
@@ -114,9 +114,9 @@ export class RootedSync extends MetadataSync {
     if (mount.root === undefined) return super.ensureTree(path, mount, signal, age);
     const { proposer } = this.#deps;
     const beganMs = proposer.nowMs();
-    await this.#steadily(mount, (at) => super.ensureTree(path, at, signal, age));
+    await this.#atStableRoot(mount, (at) => super.ensureTree(path, at, signal, age));
     if (policyOf(mount).kind === "always") return beganMs;
-    // What is below a root is as new as the root.
+    // Contents are as fresh as their root.
     return proposer.nowMs() - proposer.ageMs(this.#now(mount).rootMs ?? 0);
   }
 
@@ -132,35 +132,36 @@ export class RootedSync extends MetadataSync {
   }
 
   override close(): void {
-    this.#leading.abort(new HeadpondError("cancelled", "this master leads no more, or is closing"));
+    this.#leading.abort(new HeadpondError("cancelled", "this master is no longer the leader, or is closing"));
     this.#leading = new AbortController();
     super.close();
   }
 
-  /** `work` below the root that the mount shows; again when that has moved meanwhile. */
-  async #steadily<T>(mount: SyncedMount, work: (below: SyncedMount) => Promise<T>): Promise<T> {
-    if (policyOf(mount).kind === "always") await this.#look(mount);
+  /** Runs `work` below the mount's current root, and repeats it if the root moved meanwhile. */
+  async #atStableRoot<T>(mount: SyncedMount, work: (below: SyncedMount) => Promise<T>): Promise<T> {
+    if (policyOf(mount).kind === "always") await this.#checkRoot(mount);
     for (let moves = 0; ; moves++) {
       const now = this.#now(mount);
       try {
         const done = await work(this.#belowRoot(now));
         if (this.#now(mount).root === now.root) return done;
-        if (moves >= movesMax) throw new HeadpondError("unavailable", `${mount.path} shows one root after the other`);
+        if (moves >= movesMax)
+          throw new HeadpondError("unavailable", `${mount.path}: the root keeps changing; try again`);
       } catch (error) {
         if (this.#now(mount).root === now.root || moves >= movesMax) throw error;
       }
     }
   }
 
-  /** Single-flight. Rejects with what the store says. */
-  #look(mount: SyncedMount): Promise<void> {
-    const running = this.#looks.get(mount.id);
+  /** Single-flight. Rejects with the under store's error. */
+  #checkRoot(mount: SyncedMount): Promise<void> {
+    const running = this.#rootChecks.get(mount.id);
     if (running !== undefined) return running;
-    const look = untilAborted(this.#followRoot(mount), this.#leading.signal).finally(() =>
-      this.#looks.delete(mount.id),
+    const check = untilAborted(this.#followRoot(mount), this.#leading.signal).finally(() =>
+      this.#rootChecks.delete(mount.id),
     );
-    this.#looks.set(mount.id, look);
-    return look;
+    this.#rootChecks.set(mount.id, check);
+    return check;
   }
 
   async #followRoot({ id: mountId, path, uri }: SyncedMount): Promise<void> {
@@ -183,18 +184,18 @@ export class RootedSync extends MetadataSync {
     const { moved } = await proposer.propose({ kind: "move-root", mountId, root, timeMs: proposer.nowMs() });
     if (!moved) return;
     this.forgetAbsent();
-    this.#deps.logger.info("a mount shows another root of its store", { mount: path, from: mount.root, to: root });
-    void this.#takeIn(this.#now(mount), signal);
+    this.#deps.logger.info("mount moved to a new root", { mount: path, from: mount.root, to: root });
+    void this.#relistKnown(this.#now(mount), signal);
   }
 
-  /** Lists what was known below the last root, so that what the caches have of it stays. Never rejects. */
-  async #takeIn(mount: SyncedMount, signal: AbortSignal): Promise<void> {
+  /** Lists the directories known below the previous root, so that their cached data stays valid. Never rejects. */
+  async #relistKnown(mount: SyncedMount, signal: AbortSignal): Promise<void> {
     const isWanted = (relative: string): boolean => this.#deps.wasKnown(mount.id, relative);
     try {
       if (isWanted("")) await this.ensureTree(mount.path, mount, signal, { isWanted });
     } catch (error) {
       if (signal.aborted) return;
-      this.#deps.logger.warn("a new root could not be listed yet: it is, when somebody asks", {
+      this.#deps.logger.warn("could not list the new root; it will be listed on demand", {
         mount: mount.path,
         error,
       });
@@ -218,7 +219,7 @@ export class RootedSync extends MetadataSync {
     return below;
   }
 
-  /** Whether the root was found to be the current one lately enough. */
+  /** Whether the root was confirmed recently enough. */
   #isSeen(mount: SyncedMount): boolean {
     const policy = policyOf(mount);
     if (policy.kind !== "interval") return policy.kind === "never";

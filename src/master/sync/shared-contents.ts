@@ -1,10 +1,11 @@
 /**
- * Files of different repositories with the same digest share what the caches have. The namespace joins those of one by itself; of others a
- * listing may tell the digest of bytes that its repository never had, and readers of the one would get what only readers of the other may
- * have. So both stores are asked first (`UnderStore.confirm`), once for each file, and only where there is something to share: blocks that the
- * caches have of the other file, and more of them than of the file itself.
+ * Deduplicates cached files with equal digests across repositories; the namespace already does so within one. A listing
+ * could claim the digest of content that its repository never had, and so expose another repository's data. Both under
+ * stores must therefore confirm the file first (`UnderStore.confirm`). They are asked once per file, and only if more
+ * of the other file is cached than of this one.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
@@ -21,14 +22,14 @@ import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { SyncedMount } from "./view.ts";
 
-/** Questions under way for one caller. */
-const questionsAtOnce = 32;
-/** Files whose stores have answered; one that is forgotten is asked for again. */
-const answersMax = 100_000;
-/** After a store failed, nobody waits for its answers for so long. */
+/** Concurrent requests per caller. */
+const requestsAtOnce = 32;
+/** Cached confirmations. An evicted one is requested again. */
+const confirmationsMax = 100_000;
+/** An under store is skipped for this long after a failure. */
 const pauseMs = 30_000;
-/** Files of a content that are looked through for one of a certain repository. */
-const placesMax = 1000;
+/** Paths of one content that are searched for a given repository. */
+const pathsMax = 1000;
 
 export type SharedContentsDependencies = {
   readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf">;
@@ -36,34 +37,34 @@ export type SharedContentsDependencies = {
   readonly proposer: Proposer;
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
-  /** How long a store may take for one answer. */
+  /** Per request to an under store. */
   readonly patienceMs: number;
   readonly slices: TimeSlices;
   readonly clock: Clock;
   readonly logger: Logger;
 };
 
-/** The caches have more of the same bytes under another id. */
+/** A file whose content is more fully cached under another id. */
 type Twin = { readonly file: FileDescriptor; readonly other: KnownContent };
 
 export class SharedContents {
   readonly #deps: SharedContentsDependencies;
   /** By mount, key and etag. */
-  readonly #answers = new Map<string, boolean>();
+  readonly #confirmations = new BoundedMap<string, boolean>({ entriesMax: confirmationsMax });
   readonly #pausedUntilMs = new Map<MountId, number>();
 
   constructor(dependencies: SharedContentsDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Before files are loaded or shown. Resolves with whether some of them are cached under another id now. */
+  /** Call before files are loaded or listed. Returns whether any of them now has another id. */
   async join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
     const twins: Twin[] = [];
-    const look = (file: FileDescriptor): void => {
+    const findTwin = (file: FileDescriptor): void => {
       const twin = file.digest === undefined ? undefined : this.#twinOf(file);
       if (twin !== undefined) twins.push(twin);
     };
-    await this.#deps.slices.forEach(files, look, signal);
+    await this.#deps.slices.forEach(files, findTwin, signal);
     if (twins.length === 0) return false;
     const shared: ShareContents["files"][number][] = [];
     const queue = twins.values();
@@ -74,11 +75,11 @@ export class SharedContents {
           shared.push({ path: twin.file.path, id: twin.file.id, as: twin.other.id });
       }
     };
-    await Promise.all(Array.from({ length: questionsAtOnce }, askAll));
+    await Promise.all(Array.from({ length: requestsAtOnce }, askAll));
     return this.#share(shared);
   }
 
-  /** Who cannot be joined now is cached by itself: nobody who wants to read hears of it. */
+  /** A file that cannot be deduplicated now is cached separately. Readers see no error. */
   async #share(files: ShareContents["files"]): Promise<boolean> {
     const { proposer, logger } = this.#deps;
     let isChanged = false;
@@ -90,13 +91,13 @@ export class SharedContents {
       }
     } catch (error) {
       if (!isHeadpondError(error)) throw error;
-      logger.warn("files with the same bytes could not be joined now", { files: files.length, error });
+      logger.warn("could not deduplicate files with identical content", { files: files.length, error });
     }
     return isChanged;
   }
 
   #twinOf(file: FileDescriptor): Twin | undefined {
-    // What is nowhere but on workers goes by its own id, which they are told to keep.
+    // A `workers://` file keeps its own id, because workers pin it by that id.
     const isKept = (id: MountId): boolean => isWorkerStorage(this.#deps.mountOf(id));
     if (isKept(file.mountId)) return undefined;
     const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !isKept(mountId));
@@ -111,7 +112,7 @@ export class SharedContents {
     let bestBytes = heldBytes(file.id);
     for (const other of known) {
       const bytes = other.id === file.id || bestBytes === file.sizeBytes ? 0 : heldBytes(other.id);
-      // The same id may be known of several repositories: of the file's own there is nothing to ask.
+      // Several repositories may have the same id. Prefer the file's own, which needs no confirmation.
       const isNearer = best?.id === other.id && own !== undefined && isSame(own, other);
       if (bytes <= bestBytes && !isNearer) continue;
       best = other;
@@ -126,7 +127,7 @@ export class SharedContents {
     if (own === undefined) return false;
     if (isSame(own, other)) return true;
     const findOther = (): FileDescriptor | undefined =>
-      namespace.places(other.id, placesMax).find((place) => {
+      namespace.places(other.id, pathsMax).find((place) => {
         const repository = namespace.repositoryOf(place);
         return repository !== undefined && isSame(repository, other);
       });
@@ -135,7 +136,7 @@ export class SharedContents {
     );
   }
 
-  /** A store that fails has not vouched: the file is cached by itself, and asked for again later. */
+  /** False if the under store fails: the file is cached separately and checked again later. */
   async #isConfirmed(
     mountId: MountId,
     find: () => FileDescriptor | undefined,
@@ -150,16 +151,15 @@ export class SharedContents {
       const file = find();
       if (file === undefined) return false;
       const name = JSON.stringify([mountId, file.key, file.etag]);
-      const known = this.#answers.get(name);
+      const known = this.#confirmations.get(name);
       if (known !== undefined) return known;
-      const answer = await this.#ask(store, file);
-      this.#answers.set(name, answer);
-      if (this.#answers.size > answersMax) this.#answers.delete(this.#answers.keys().next().value as string);
-      return answer;
+      const isConfirmed = await this.#ask(store, file);
+      this.#confirmations.set(name, isConfirmed);
+      return isConfirmed;
     } catch (error) {
       signal?.throwIfAborted();
       this.#pausedUntilMs.set(mountId, clock.monotonicMs() + pauseMs);
-      logger.warn("an under store did not say whether it has what it lists: its files are cached by themselves", {
+      logger.warn("under store did not confirm its listing; its files are cached without deduplication", {
         mount: mount.path,
         error,
       });
@@ -168,10 +168,10 @@ export class SharedContents {
   }
 
   async #ask(store: UnderStore, { path, key, etag }: FileDescriptor): Promise<boolean> {
-    const { clock, patienceMs } = this.#deps;
+    const { clock, patienceMs: timeoutMs } = this.#deps;
     const late = new AbortController();
-    const timer = clock.timer(patienceMs, () => {
-      late.abort(new HeadpondError("timeout", `${path}: its store did not answer for ${patienceMs} ms`));
+    const timer = clock.timer(timeoutMs, () => {
+      late.abort(new HeadpondError("timeout", `${path}: the under store did not respond within ${timeoutMs} ms`));
     });
     try {
       const asked = store.confirm?.(key, etag, late.signal) ?? Promise.resolve(true);

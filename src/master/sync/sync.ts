@@ -1,13 +1,12 @@
 /**
- * Metadata sync: the namespace below a mount follows its under store. A name that nobody asked for yet is looked up by one
- * `head`, a directory that was never listed is listed when somebody lists it, and what is older than the mount's interval
- * is looked at anew before it is served (master/state/mount-options.ts). On demand, a whole tree is synced, with progress, as long as somebody
- * wants it.
+ * Metadata sync: keeps the namespace below a mount up to date with its under store. An unknown name is looked up with
+ * one `head`, a directory is listed on first use, and metadata older than the mount's interval is refreshed before it
+ * is served (master/state/mount-options.ts). A whole tree can be synced on demand, with progress.
  *
- * When the under store cannot be reached, or takes too long, what is known is still served; only what is not known fails, with the
- * store's error.
+ * If the under store is unreachable or slow, known metadata is still served. Only unknown paths fail, with its error.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
@@ -27,19 +26,19 @@ import { type Tree, TreeSync } from "./tree-sync.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
 
 export type SyncLimits = {
-  /** Names known to be absent, and files looked at lately. */
+  /** Size of each cache of absent names and recently checked paths. */
   readonly rememberedMax: number;
-  /** How long a name that was absent is taken to be so. */
+  /** Lifetime of a negative lookup result. */
   readonly absentMs: number;
-  /** After a store failed, background work leaves it alone for so long. */
+  /** Background work skips an under store for this long after a failure. */
   readonly pauseAfterFailureMs: number;
-  /** Directories of one tree that are listed at the same time. */
+  /** Concurrent listings per tree. */
   readonly listingsAtOnce: number;
-  /** Looks in the background at one time; beyond, stale answers stay stale for a while longer. */
+  /** Concurrent background refreshes. Beyond this, stale metadata is served for longer. */
   readonly backgroundMax: number;
-  /** How long somebody waits for a store that is looked at anew; then what is known is served, and the look goes on. */
-  readonly stalePatienceMs: number;
-  /** How long somebody waits for a store that is asked for a digest; then it goes without. */
+  /** Time that a request waits for a refresh. Stale metadata is then served while the refresh continues. */
+  readonly staleTimeoutMs: number;
+  /** Time that a request waits for a digest before it continues without one. */
   readonly digestPatienceMs: number;
 };
 
@@ -49,24 +48,24 @@ export const syncLimits: SyncLimits = {
   pauseAfterFailureMs: 5000,
   listingsAtOnce: 8,
   backgroundMax: 32,
-  stalePatienceMs: 2500,
+  staleTimeoutMs: 2500,
   digestPatienceMs: 3000,
 };
 
-/** For so long at most a directory that was found fresh is not looked at again: reads of its children are the hot path. */
+/** Maximum time to cache a directory's freshness check. Reads of its children are the hot path. */
 const freshMs = 500;
-/** Times that one name is looked up while others beside it are removed. */
+/** Attempts to look up one name while its siblings are being removed. */
 const lookupsMax = 20;
 
-/** A look at something that is known already, at its store. */
-type Look = {
+/** A running refresh of known metadata. */
+type Refresh = {
   readonly done: Promise<void>;
-  /** Somebody has waited for it in vain: others are served at once. */
+  /** A request has timed out waiting for it, so later requests do not wait. */
   isSlow: boolean;
 };
 
 export type TreeAge = Pick<Tree, "isWanted"> & {
-  /** How old the listing of a directory may be at `nowMs` (of the state's time; absent: now). */
+  /** Maximum age of a directory's listing at `nowMs` (cluster time; default: now). */
   readonly maxAgeMs?: number;
   readonly nowMs?: number;
 };
@@ -85,18 +84,18 @@ export class MetadataSync {
   readonly #deps: MetadataSyncDependencies;
   readonly #limits: SyncLimits;
   readonly #directories: DirectorySync;
-  /** To be asked before files are loaded or shown. */
+  /** Consulted before files are loaded or listed. */
   readonly digests: ListedDigests;
   readonly #policies = new WeakMap<object, SyncPolicy>();
-  /** Monotonic times up to which names are absent. */
-  readonly #absent = new Map<Path, number>();
-  /** Monotonic times when single files were looked at. */
-  readonly #checked = new Map<Path, number>();
-  /** Monotonic times up to which the children of a directory are taken to be fresh without a look at it. */
-  readonly #fresh = new Map<Path, number>();
+  /** Monotonic expiry times of negative lookups. */
+  readonly #absent: BoundedMap<Path, number>;
+  /** Monotonic times when single files were last checked. */
+  readonly #checked: BoundedMap<Path, number>;
+  /** Monotonic times until which a directory's children count as fresh. */
+  readonly #fresh: BoundedMap<Path, number>;
   /** By path and root of the mount. */
   readonly #lookups = new Map<string, Promise<void>>();
-  readonly #looks = new Map<Path, Look>();
+  readonly #refreshes = new Map<Path, Refresh>();
   readonly #pausedUntilMs = new Map<MountId, number>();
   #background = 0;
   #closing = new AbortController();
@@ -104,16 +103,20 @@ export class MetadataSync {
   constructor(dependencies: MetadataSyncDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...syncLimits, ...dependencies.limits };
+    const size = { entriesMax: this.#limits.rememberedMax };
+    this.#absent = new BoundedMap(size);
+    this.#checked = new BoundedMap(size);
+    this.#fresh = new BoundedMap(size);
     this.#directories = new DirectorySync(dependencies);
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
-    this.digests = new ListedDigests({ ...dependencies, lookUp, patienceMs: this.#limits.digestPatienceMs });
+    this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestPatienceMs });
   }
 
   get rowCount(): number {
     return this.#directories.rowCount;
   }
 
-  /** Names at or below `path` that the namespace cannot express, as far as this master has listed. */
+  /** Names at or below `path` that the namespace cannot represent, in this master's listings so far. */
   leftOutBelow(path: Path): number {
     return this.#directories.leftOutBelow(path);
   }
@@ -122,7 +125,7 @@ export class MetadataSync {
     return this.#directories.listingCount;
   }
 
-  /** Before a `stat` or `open` of a path under a mount. Undefined: what is known may be served at once. */
+  /** Call before a `stat` or `open` under a mount. Returns undefined if the known metadata can be served at once. */
   beforeRead(
     path: Path,
     mount: SyncedMount,
@@ -138,18 +141,18 @@ export class MetadataSync {
     const nowMs = this.#deps.clock.monotonicMs();
     if ((this.#fresh.get(parent) ?? 0) > nowMs) return undefined;
     const listed = this.#deps.view.inode(parent);
-    // One listing refreshes all children; a file whose directory was never listed is looked at alone.
+    // One listing refreshes all children. A file in a directory that was never listed is checked individually.
     if (listed === undefined || listed.syncedMs === 0) {
       return inode.kind === "file" ? this.#recheckFile(path, mount, policy.intervalMs) : undefined;
     }
     if (!this.#isStale(listed, policy.intervalMs)) {
-      this.#remember(this.#fresh, parent, nowMs + Math.min(freshMs, policy.intervalMs));
+      this.#fresh.set(parent, nowMs + Math.min(freshMs, policy.intervalMs));
       return undefined;
     }
     return this.#relist(parent, listed, mount);
   }
 
-  /** Whether what is known of a path may be served by a master that looks at no store: nothing is due to be looked at. */
+  /** Whether no refresh of the path is due, so that a master can serve it without contacting the under store. */
   isFresh(path: Path, mount: SyncedMount, inode: Pick<SyncedInode, "kind" | "complete"> | undefined): boolean {
     if (inode === undefined) return false;
     const policy = this.#policyOf(mount);
@@ -157,7 +160,7 @@ export class MetadataSync {
     return policy.kind === "interval" && this.#isListedWithin(parentPath(path) as Path, policy.intervalMs);
   }
 
-  /** As `isFresh`, of the children of a directory. */
+  /** Like `isFresh`, for the children of a directory. */
   isListingFresh(path: Path, mount: SyncedMount): boolean {
     const inode = this.#deps.view.inode(path);
     if (inode?.kind !== "directory") return this.isFresh(path, mount, inode);
@@ -166,7 +169,7 @@ export class MetadataSync {
     return policy.kind === "interval" && this.#isListedWithin(path, policy.intervalMs);
   }
 
-  /** Before a directory under a mount is listed. */
+  /** Call before listing a directory under a mount. */
   async beforeList(path: Path, mount: SyncedMount, signal?: AbortSignal): Promise<void> {
     await this.beforeRead(path, mount);
     const inode = this.#deps.view.inode(path);
@@ -179,7 +182,7 @@ export class MetadataSync {
     }
   }
 
-  /** One path, or all below it, as the store has it now. Ends with `done: true`. */
+  /** Syncs one path or its whole subtree now. Ends with `done: true`. */
   async *sync(
     path: Path,
     mount: SyncedMount,
@@ -205,7 +208,7 @@ export class MetadataSync {
     return new TreeSync({ view, slices, directories: this.#directories, listingsAtOnce }, tree).run();
   }
 
-  /** As `sync` of all below `path`, to the end. When the store fails, what was synced before has to do. */
+  /** Syncs the whole subtree. If the under store fails transiently, falls back to previously synced metadata. */
   async freshen(path: Path, mount: SyncedMount, signal: AbortSignal, isWanted?: TreeAge["isWanted"]): Promise<void> {
     try {
       for await (const _ of this.sync(path, mount, true, signal, isWanted === undefined ? {} : { isWanted }));
@@ -214,13 +217,13 @@ export class MetadataSync {
       const known = this.#deps.view.inode(path);
       const isKnown = known !== undefined && (known.kind === "file" || known.syncedMs > 0);
       if (signal.aborted || !error.retryable || !isKnown) throw error;
-      this.#deps.logger.warn("an under store cannot be reached, what is known of it is used", { path, error });
+      this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
     }
   }
 
   /**
-   * Lists those directories at or below `path` that were never listed, or not since `sinceMs` (of the state's time) where the mount
-   * follows its store by itself. Resolves with the time of the oldest listing that now stands.
+   * Lists the directories at or below `path` that were never listed or, if the mount syncs automatically, not since
+   * `sinceMs` (cluster time). Returns the time of the oldest listing in effect.
    */
   async ensureTree(
     path: Path,
@@ -245,15 +248,15 @@ export class MetadataSync {
     return oldestMs;
   }
 
-  /** How old what is known may be, as the mount says. */
+  /** The maximum metadata age that the mount allows. */
   maxAgeMs(mount: SyncedMount): number {
     const policy = this.#policyOf(mount);
     return policy.kind === "interval" ? policy.intervalMs : policy.kind === "always" ? 0 : Number.POSITIVE_INFINITY;
   }
 
   /**
-   * Makes what is known of a tree as new as the mount promises, and as `age` wants it. Resolves with the time of the oldest listing that now
-   * stands; undefined: a store that follows by an interval failed or takes long, and what is known has to do.
+   * Makes a tree as fresh as both the mount and `age` require. Returns the time of the oldest listing in effect, or
+   * undefined if an interval-synced store failed or is slow and stale metadata must be used.
    */
   async followTree(
     path: Path,
@@ -264,35 +267,35 @@ export class MetadataSync {
     const { nowMs = this.#deps.proposer.nowMs(), maxAgeMs = Number.POSITIVE_INFINITY, ...choice } = age;
     const policy = this.#policyOf(mount);
     if (policy.kind === "never") return Number.POSITIVE_INFINITY;
-    // What was listed in this very millisecond may have been listed before the store changed.
+    // A listing from this same millisecond may predate the change.
     if (policy.kind === "always") return this.ensureTree(path, mount, signal, { sinceMs: nowMs + 1, ...choice });
     const sinceMs = nowMs - Math.min(maxAgeMs, policy.intervalMs);
     return this.#renewTree(path, mount, signal, { sinceMs, ...choice });
   }
 
-  /** Forgets that a name was absent: somebody has made it through Headpond. */
+  /** Drops the negative lookup of a name that was created through Headpond. */
   nameMade(path: Path): void {
     this.#absent.delete(path);
   }
 
-  /** Forgets that names were absent: something else is mounted, or shows another root. */
+  /** Drops all negative lookups after a mount or its root has changed. */
   forgetAbsent(): void {
     this.#absent.clear();
   }
 
-  /** One path as its store has it now, and not when somebody else began to ask. */
+  /** Looks up one path now, without joining a lookup that started earlier. */
   async lookAgain(path: Path, mount: SyncedMount): Promise<void> {
     await this.#lookups.get(this.#lookupName(path, mount))?.catch(() => {});
     await this.#lookUp(path, mount);
   }
 
-  /** Looks at one name in the background: its store may know more of it than the change that was just made. */
+  /** Looks up a just-changed name in the background, because the under store may have more metadata for it. */
   refreshLater(path: Path, mount: SyncedMount): void {
     void this.#inBackground(mount, () => this.#lookUp(path, mount));
   }
 
   close(): void {
-    this.#closing.abort(new HeadpondError("cancelled", "this master leads no more, or is closing"));
+    this.#closing.abort(new HeadpondError("cancelled", "this master is no longer the leader, or is closing"));
     this.#closing = new AbortController();
     this.#directories.close();
     this.#absent.clear();
@@ -301,8 +304,8 @@ export class MetadataSync {
   }
 
   /**
-   * As `ensureTree`, of a tree that is known: a store that fails or takes long leaves what is known, and a long look goes on for those
-   * who ask later.
+   * Like `ensureTree`, for a known tree. If the under store fails or is slow, the known metadata stays in use and a
+   * slow refresh continues in the background.
    */
   async #renewTree(
     path: Path,
@@ -312,11 +315,11 @@ export class MetadataSync {
   ): Promise<number | undefined> {
     if (this.#isPaused(mount)) return undefined;
     let oldestMs: number | undefined;
-    // Many that ask at once wait for the same listings of its directories.
+    // Concurrent callers share the directory listings.
     const listed = this.ensureTree(path, mount, this.#closing.signal, age).then((timeMs) => {
       oldestMs = timeMs;
     });
-    await untilAborted(this.#waitAWhile({ done: this.#orPause(mount, listed), isSlow: false }), signal);
+    await untilAborted(this.#waitBriefly({ done: this.#orPause(mount, listed), isSlow: false }), signal);
     return oldestMs;
   }
 
@@ -324,7 +327,7 @@ export class MetadataSync {
     const nowMs = this.#deps.clock.monotonicMs();
     if ((this.#absent.get(path) ?? 0) > nowMs) return undefined;
     if (policy.kind === "never") {
-      // A directory that was taken in as a whole has no other names until it is synced on demand.
+      // A fully listed directory gains no names until it is synced on demand.
       const parent = parentPath(path);
       const listed = parent === undefined ? undefined : this.#deps.view.inode(parent);
       if (listed !== undefined && listed.syncedMs > 0) return undefined;
@@ -342,7 +345,7 @@ export class MetadataSync {
   }
 
   #relist(directory: Path, { inodeId }: SyncedInode, mount: SyncedMount): Promise<void> | undefined {
-    return this.#lookAnew(directory, mount, async () => {
+    return this.#refresh(directory, mount, async () => {
       await this.#directories.run(mount, directory, inodeId);
     });
   }
@@ -350,41 +353,41 @@ export class MetadataSync {
   #recheckFile(path: Path, mount: SyncedMount, intervalMs: number): Promise<void> | undefined {
     const nowMs = this.#deps.clock.monotonicMs();
     const checkedMs = this.#checked.get(path);
-    if (checkedMs === undefined) this.#remember(this.#checked, path, nowMs);
-    else if (nowMs - checkedMs >= intervalMs) return this.#lookAnew(path, mount, () => this.#lookUp(path, mount));
+    if (checkedMs === undefined) this.#checked.set(path, nowMs);
+    else if (nowMs - checkedMs >= intervalMs) return this.#refresh(path, mount, () => this.#lookUp(path, mount));
     return undefined;
   }
 
-  /** Undefined: what is known has to do. Never rejects. */
-  #lookAnew(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
-    let look = this.#looks.get(path);
-    if (look === undefined) {
+  /** Returns undefined if stale metadata must be served. Never rejects. */
+  #refresh(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
+    let refresh = this.#refreshes.get(path);
+    if (refresh === undefined) {
       const done = this.#inBackground(mount, work);
       if (done === undefined) return undefined;
-      look = { done: done.finally(() => this.#looks.delete(path)), isSlow: false };
-      this.#looks.set(path, look);
+      refresh = { done: done.finally(() => this.#refreshes.delete(path)), isSlow: false };
+      this.#refreshes.set(path, refresh);
     }
-    return look.isSlow ? undefined : this.#waitAWhile(look);
+    return refresh.isSlow ? undefined : this.#waitBriefly(refresh);
   }
 
-  async #waitAWhile(look: Look): Promise<void> {
+  async #waitBriefly(refresh: Refresh): Promise<void> {
     const over = new AbortController();
-    const patience = this.#deps.clock.sleep(this.#limits.stalePatienceMs, over.signal).then(
+    const timeout = this.#deps.clock.sleep(this.#limits.staleTimeoutMs, over.signal).then(
       () => {
-        look.isSlow = true;
+        refresh.isSlow = true;
       },
       () => {},
     );
-    await Promise.race([look.done, patience]);
+    await Promise.race([refresh.done, timeout]);
     over.abort();
   }
 
-  /** Single-flight `head` of one path; its result becomes rows, or the end of an inode. */
+  /** Single-flight `head` of one path. The result adds, updates or removes the inode. */
   #lookUp(path: Path, mount: SyncedMount): Promise<void> {
     const name = this.#lookupName(path, mount);
     let lookup = this.#lookups.get(name);
     if (lookup === undefined) {
-      lookup = this.#ask(path, mount).finally(() => this.#lookups.delete(name));
+      lookup = this.#head(path, mount).finally(() => this.#lookups.delete(name));
       this.#lookups.set(name, lookup);
     }
     return lookup;
@@ -394,16 +397,19 @@ export class MetadataSync {
     return `${path}\0${this.#deps.view.mount(mount.id)?.root ?? ""}`;
   }
 
-  /** Throws `unavailable` when the state cannot take in what the store has: it would be said not to be there. */
-  async #ask(path: Path, mount: SyncedMount): Promise<void> {
-    // The root of a mount is there as long as the mount is.
+  /** Throws `unavailable` if the result cannot be applied, because an existing file would otherwise appear missing. */
+  async #head(path: Path, mount: SyncedMount): Promise<void> {
+    // The root of a mount exists as long as the mount does.
     if (path === mount.path) return;
-    for (let attempts = 0; attempts < lookupsMax; attempts++) if (await this.#askOnce(path, mount)) return;
-    throw new HeadpondError("unavailable", `${path}: names beside it are being removed all the time: ask again`);
+    for (let attempts = 0; attempts < lookupsMax; attempts++) if (await this.#headOnce(path, mount)) return;
+    throw new HeadpondError(
+      "unavailable",
+      `${path}: the lookup keeps conflicting with removals in its directory: try again`,
+    );
   }
 
-  /** False: a name beside it was removed meanwhile, and it could have been this one for all that the state knows; or the root is another. */
-  async #askOnce(path: Path, mount: SyncedMount): Promise<boolean> {
+  /** Returns false if the mount's root moved, or a concurrent removal in the directory may have affected this name. */
+  async #headOnce(path: Path, mount: SyncedMount): Promise<boolean> {
     const { view, clock } = this.#deps;
     const store = await this.#deps.storeOf(view.mount(mount.id) ?? mount);
     const now = view.mount(mount.id) ?? mount;
@@ -421,25 +427,25 @@ export class MetadataSync {
         ...(error.details === undefined ? {} : { details: error.details }),
       });
     }
-    this.#remember(this.#checked, path, clock.monotonicMs());
-    // Of another root nothing is known any more.
+    this.#checked.set(path, clock.monotonicMs());
+    // The result is for an outdated root.
     if (view.mount(mount.id)?.root !== now.root) return false;
     if (entry === undefined) {
-      await this.#takeAway(path, listingBeganVersion);
+      await this.#applyAbsence(path, listingBeganVersion);
       return true;
     }
     try {
-      await this.#takeIn(path, mount, entry, listingBeganVersion);
+      await this.#applyEntry(path, mount, entry, listingBeganVersion);
     } catch (error) {
-      // Its directory went.
+      // Its directory was removed.
       if (!isHeadpondError(error, "not-found")) throw error;
     }
-    // What a change under way makes or removes is there when that ends.
+    // A change in progress will set the path's state when it completes.
     return view.inode(path) !== undefined || view.isChanging(path);
   }
 
-  /** Makes what is missing of the way to `path`, then the entry itself. */
-  async #takeIn(path: Path, mount: SyncedMount, entry: ListEntry, listingBeganVersion: number): Promise<void> {
+  /** Creates the missing ancestors of `path`, then the entry itself. */
+  async #applyEntry(path: Path, mount: SyncedMount, entry: ListEntry, listingBeganVersion: number): Promise<void> {
     const { view, proposer } = this.#deps;
     this.#absent.delete(path);
     const names = relativePath(path, mount.path).split("/");
@@ -466,9 +472,9 @@ export class MetadataSync {
     }
   }
 
-  async #takeAway(path: Path, listingBeganVersion: number): Promise<void> {
+  async #applyAbsence(path: Path, listingBeganVersion: number): Promise<void> {
     const { view, proposer, clock } = this.#deps;
-    this.#remember(this.#absent, path, clock.monotonicMs() + this.#limits.absentMs);
+    this.#absent.set(path, clock.monotonicMs() + this.#limits.absentMs);
     const inode = view.inode(path);
     const parent = parentPath(path);
     if (inode === undefined || !inode.complete || parent === undefined) return;
@@ -484,21 +490,21 @@ export class MetadataSync {
     });
   }
 
-  /** Undefined: the store is left alone for now. Never rejects. */
+  /** Returns undefined if the under store is paused or too many refreshes are running. Never rejects. */
   #inBackground(mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
     if (this.#background >= this.#limits.backgroundMax || this.#isPaused(mount)) return undefined;
     this.#background++;
     return this.#orPause(mount, work()).finally(() => this.#background--);
   }
 
-  /** Never rejects: what is known has to do. */
+  /** Never rejects: after a failure, the known metadata stays in use. */
   async #orPause(mount: SyncedMount, work: Promise<unknown>): Promise<void> {
     try {
       await work;
     } catch (error) {
       if (isHeadpondError(error, "cancelled")) return;
       this.#pause(mount);
-      const message = "an under store was looked at anew in vain, what is known of it is used";
+      const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });
     }
   }
@@ -518,16 +524,5 @@ export class MetadataSync {
       this.#policies.set(mount, policy);
     }
     return policy;
-  }
-
-  /** The oldest entries go first. */
-  #remember(map: Map<Path, number>, path: Path, timeMs: number): void {
-    map.delete(path);
-    map.set(path, timeMs);
-    if (map.size <= this.#limits.rememberedMax) return;
-    for (const oldest of map.keys()) {
-      map.delete(oldest);
-      break;
-    }
   }
 }

@@ -1,7 +1,6 @@
 /**
- * Syncs a directory and all below it that is of the same mount: a few listings at a time, depth first. What is still to be
- * listed is a path of cursors into directories that are taken in already, so memory is that of the tree's depth, not of its
- * size.
+ * Syncs a directory tree within one mount, depth first, with a few concurrent listings. Pending work is a stack of
+ * cursors into synced directories, so memory use depends on the tree's depth, not its size.
  */
 
 import type { InodeId } from "../../base/ids.ts";
@@ -12,8 +11,8 @@ import { type DirectorySync, noCounts } from "./directory-sync.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
 
 const childrenPerRead = 1000;
-/** Directories that cost no I/O are passed so many at a time. */
-const skippedPerTurn = 64;
+/** Yield to the event loop after skipping this many directories. */
+const skippedPerSlice = 64;
 
 export type TreeSyncDependencies = {
   readonly slices: TimeSlices;
@@ -28,13 +27,13 @@ export type Tree = {
   readonly directoryId: InodeId;
   readonly recursive: boolean;
   readonly signal: AbortSignal;
-  /** Directories that need no listing of their own, only a look at what is below them. */
+  /** Selects directories that need no listing. Their subdirectories are still visited. */
   readonly skip?: (directory: SyncedInode) => boolean;
-  /** Whether a directory and all below it are looked at, by its path below the root of the tree. */
+  /** Selects the subtrees to visit, by path relative to the root. */
   readonly isWanted?: (relative: string) => boolean;
 };
 
-/** `isWhole`: `names` are all that there are. */
+/** `isWhole`: `names` is the complete list. */
 type Cursor = { readonly path: Path; names: string[]; afterName: string | undefined; readonly isWhole: boolean };
 type Directory = Pick<Tree, "path" | "directoryId">;
 type Counts = ReturnType<typeof noCounts>;
@@ -45,7 +44,7 @@ export class TreeSync {
   readonly #stop = new AbortController();
   readonly #signal: AbortSignal;
   readonly #total = { ...noCounts(), directories: 0 };
-  /** Of the listings that run. */
+  /** Counts of the running listings. */
   readonly #underWay = new Set<Counts>();
   readonly #cursors: Cursor[] = [];
   #first: Directory | undefined;
@@ -61,7 +60,7 @@ export class TreeSync {
     this.#signal = AbortSignal.any([tree.signal, this.#stop.signal]);
   }
 
-  /** Yields what is done so far whenever that changed and the reader is ready; the last one says `done`. To be called once. */
+  /** Yields progress when it has changed and the consumer is ready; the last item has `done`. Call only once. */
   async *run(): AsyncGenerator<SyncProgress> {
     const runners = Array.from({ length: this.#tree.recursive ? this.#deps.listingsAtOnce : 1 }, () => this.#runner());
     let isOver = false;
@@ -87,13 +86,13 @@ export class TreeSync {
       if (failure !== undefined) throw failure as Error;
       yield this.#progress(true);
     } finally {
-      // The reader has left, or everything is over: nobody lists on.
+      // Stop all listings, also if the consumer left early.
       this.#stop.abort();
       await Promise.allSettled(runners);
     }
   }
 
-  /** Takes one directory after the other; over when there is none left and nobody lists any more. */
+  /** Lists directories until none is pending and no other listing is running. */
   async #runner(): Promise<void> {
     for (;;) {
       const directory = this.#take();
@@ -112,7 +111,7 @@ export class TreeSync {
       const known = view.inode(path);
       if (known !== undefined && skip?.(known) === true) {
         if (recursive) this.#cursors.push({ path, names: [], afterName: undefined, isWhole: false });
-        if (++this.#skipped % skippedPerTurn === 0) await slices.pause(this.#signal);
+        if (++this.#skipped % skippedPerSlice === 0) await slices.pause(this.#signal);
         return;
       }
       const synced = await directories.run(mount, path, directoryId, this.#signal, (now) => {

@@ -1,4 +1,4 @@
-/** What the metadata sync reads of the namespace, and the adapter that reads it there. */
+/** The read-only view of the namespace that metadata sync uses, and its implementation. */
 
 import type { FileStatus } from "../../base/file.ts";
 import type { InodeId, MountId } from "../../base/ids.ts";
@@ -12,7 +12,7 @@ export type SyncedMount = {
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
   readonly readOnly: boolean;
-  /** The directory of its store that is shown, and when that was last found to be so (the state's time). */
+  /** The under store directory that the mount exposes, and the cluster time when that was last confirmed. */
   readonly root?: string;
   readonly rootMs?: number;
 };
@@ -20,24 +20,24 @@ export type SyncedMount = {
 export type SyncedInode = {
   readonly inodeId: InodeId;
   readonly kind: "file" | "directory";
-  /** False: it is being written through Headpond, and no listing can tell anything about it. */
+  /** False while the file is being written through Headpond. Listings do not apply to it then. */
   readonly complete: boolean;
-  /** Of a directory: the state's time when a listing was last taken in as a whole; 0: never. */
+  /** For a directory: cluster time of its last complete listing, or 0. */
   readonly syncedMs: number;
-  /** What is at and below it comes from another store than its siblings. */
+  /** The inode is a mount point, so its subtree comes from another under store. */
   readonly isMount: boolean;
 };
 
 export interface SyncView {
   /** Counts applied commands. */
   readonly version: number;
-  /** As it is now. */
+  /** The mount's current state. */
   mount(id: MountId): SyncedMount | undefined;
   inode(path: Path): SyncedInode | undefined;
-  /** A change of the path, or of a directory above it, is under way in the store: listings do not tell of it. */
+  /** Whether a change to the path or an ancestor is in progress in the under store, which makes listings unreliable. */
   isChanging(path: Path): boolean;
   child(directory: Path, name: string): KnownChild | undefined;
-  /** At most `limit` children behind `afterName`, in the order of names. Throws `not-found` when the directory has gone. */
+  /** At most `limit` children after `afterName`, in name order. Throws `not-found` if the directory is gone. */
   children(directory: Path, afterName: string | undefined, limit: number): readonly KnownChild[];
 }
 

@@ -1,4 +1,4 @@
-/** Metadata sync where some mounts have no store (base/worker-storage.ts): what the namespace says of those is true, and nobody is asked. */
+/** Skips metadata sync for `workers://` mounts (base/worker-storage.ts), where the namespace is authoritative. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
