@@ -51,18 +51,3 @@ test("a download that names its content goes on with it, without a question", as
   assert.equal(answers.length, 2, "what was forgotten is asked for");
   answers[1]?.();
 });
-
-test("requests that begin together share one question, and those that come later none of it", async () => {
-  const { opener, answers, content } = makeOpener();
-  const departure = {};
-  const together = Array.from({ length: 20 }, () => opener.open(path, undefined, departure));
-  content.etag = "b-2";
-  const later = [opener.open(path, undefined, {}), opener.open(path, undefined)];
-  assert.equal(answers.length, 1);
-  answers[0]?.();
-  for (const file of await Promise.all(together)) assert.equal(file.descriptor.etag, "a-1");
-  await new Promise((resolve) => setImmediate(resolve));
-  assert.equal(answers.length, 2);
-  answers[1]?.();
-  for (const file of await Promise.all(later)) assert.equal(file.descriptor.etag, "b-2");
-});

@@ -1,6 +1,6 @@
 /**
  * Objects opened for many requests at once. Engines read one file with thousands of ranges: each of them asks what the path holds *now*, but
- * those that come while a question is on its way share the next one, and those that begin together (`departures.ts`) the first. So no answer is older than
+ * those that come while a question is on its way share the next one. So no answer is older than
  * the request that it serves, and a master gets from each worker no more than one question at a time for each path.
  *
  * A client that names the ETag of the rest that it has already wants that content and no other: for a while it gets it without a question.
@@ -10,7 +10,6 @@ import type { Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import type { Departure } from "./departures.ts";
 import { objectEtag } from "./object-facts.ts";
 
 /** Within it, a download goes on with the content that it began with, though the path may have another one by now. */
@@ -18,8 +17,6 @@ const rememberedMs = 10_000;
 const rememberedMax = 10_000;
 
 type Question = {
-  /** Whose requests had all come before it was asked. */
-  readonly departure: Departure | undefined;
   readonly answer: Promise<HeadpondFile>;
   /** The next one may begin. */
   readonly over: Promise<void>;
@@ -42,14 +39,13 @@ export class ObjectOpener {
   }
 
   /** `ifMatch`: the header of the request. Throws as the client's `open`. */
-  async open(path: Path, ifMatch: string | undefined, departure?: Departure): Promise<HeadpondFile> {
+  async open(path: Path, ifMatch: string | undefined): Promise<HeadpondFile> {
     const known = ifMatch === undefined ? undefined : this.#known.get(path);
     if (known?.etag === ifMatch && known !== undefined && this.#clock.monotonicMs() - known.atMs < rememberedMs) {
       return known.file;
     }
     const question = this.#questions.get(path);
-    if (question === undefined) return this.#ask(path, departure);
-    if (departure !== undefined && question.departure === departure) return question.answer;
+    if (question === undefined) return this.#ask(path);
     question.next ??= question.over.then(() => this.#ask(path));
     return question.next;
   }
@@ -59,13 +55,13 @@ export class ObjectOpener {
     this.#known.delete(path);
   }
 
-  #ask(path: Path, departure?: Departure): Promise<HeadpondFile> {
+  #ask(path: Path): Promise<HeadpondFile> {
     const answer = this.#client.open(path, { timeoutMs: this.#timeoutMs });
     const over = answer.then(
       (file) => this.#remember(path, file),
       () => {},
     );
-    const question: Question = { departure, answer, over, next: undefined };
+    const question: Question = { answer, over, next: undefined };
     this.#questions.set(path, question);
     void question.over.then(() => {
       // Otherwise the next question takes its place.

@@ -17,7 +17,6 @@ import { contentType } from "../content-type.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { RefusedEnds } from "../refused-ends.ts";
 import { sendFile } from "../send-file.ts";
-import type { Departure, Departures } from "./departures.ts";
 import { checksumHeaders, emptyEtag, objectEtag } from "./object-facts.ts";
 import { headersOf } from "./object-notes.ts";
 import type { ObjectOpener } from "./object-opener.ts";
@@ -30,7 +29,6 @@ const headWithinMs = 400;
 export type ObjectReadingParts = {
   readonly client: GatewayClient;
   readonly opener: ObjectOpener;
-  readonly departures: Departures;
   readonly clock: Clock;
   readonly refused: RefusedEnds;
   /** How long to go on while no worker gives a byte. */
@@ -43,12 +41,11 @@ export async function readObject(
   path: Path,
   request: HttpRequest,
   response: HttpResponse,
-  departure?: Departure,
 ): Promise<void> {
   const ifMatch = quoted(request.headers["if-match"]);
   const part = partOf(request);
   const tryNow = async (): Promise<void> => {
-    const opening = parts.opener.open(path, ifMatch, departure);
+    const opening = parts.opener.open(path, ifMatch);
     const [file, notes] = await Promise.all([opening, notesFor(parts, path, request)]);
     const { contentVersion } = file.descriptor;
     await answer(
@@ -83,7 +80,7 @@ async function notesFor(
 }
 
 async function answer(
-  { clock, departures, refused, patienceMs, sender }: ObjectReadingParts,
+  { clock, refused, patienceMs, sender }: ObjectReadingParts,
   file: HeadpondFile,
   notes: HttpHeaders,
   part: number | undefined,
@@ -125,7 +122,6 @@ async function answer(
       const { position, length } = verdict.kind === "part" ? verdict : { position: 0, length: sizeBytes };
       const range = isPart ? { "content-range": `bytes ${position}-${position + length - 1}/${sizeBytes}` } : {};
       const wantsChecksum = headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED" && length === sizeBytes;
-      const endBody = request.method === "GET" ? departures.beginBody() : undefined;
       await sendFile(request, response, {
         file,
         position,
@@ -144,7 +140,7 @@ async function answer(
         headWithinMs,
         refused,
         sender,
-      }).finally(endBody);
+      });
     }
   }
 }

@@ -98,10 +98,10 @@ export class ObjectRequests {
     return true;
   }
 
-  async #read({ request, response, bucketPath, key, departure }: S3Exchange): Promise<void> {
+  async #read({ request, response, bucketPath, key }: S3Exchange): Promise<void> {
     const path = objectPath(bucketPath, key);
     if (path === undefined) throw noSuchKey(key);
-    if (!key.endsWith("/")) return readObject(this.#parts.reading, path, request, response, departure);
+    if (!key.endsWith("/")) return readObject(this.#parts.reading, path, request, response);
     const { kind, modifiedMs } = await this.#parts.client.stat(path, { signal: request.signal });
     if (kind !== "directory") throw noSuchKey(key);
     answerDirectory(request, response, modifiedMs);

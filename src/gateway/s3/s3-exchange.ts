@@ -4,7 +4,6 @@ import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { CheckedRequest } from "./authentication.ts";
-import type { Departure } from "./departures.ts";
 
 export type S3Exchange = {
   readonly request: HttpRequest;
@@ -15,8 +14,6 @@ export type S3Exchange = {
   readonly bucketPath: Path;
   /** "" for the bucket itself. */
   readonly key: string;
-  /** Undefined: it began by itself. */
-  readonly departure: Departure | undefined;
 };
 
 export function sendXml(response: HttpResponse, document: string): void {

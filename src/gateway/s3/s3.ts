@@ -22,7 +22,6 @@ import { requireAccess } from "./access.ts";
 import { joinRepeated, queryHeaders } from "./amz-headers.ts";
 import { Authentication } from "./authentication.ts";
 import { BucketRequests } from "./bucket-requests.ts";
-import { type Departure, Departures } from "./departures.ts";
 import { sendError } from "./error-answer.ts";
 import type { S3Keys } from "./keys.ts";
 import { ownerElement } from "./listing.ts";
@@ -83,7 +82,6 @@ export class S3Gateway {
   readonly #serversFor: (client: GatewayClient) => Servers;
   readonly #servers = new WeakMap<GatewayClient, Servers>();
   readonly #requestIds = new RequestIds();
-  readonly #departures: Departures;
 
   constructor(parts: S3GatewayParts) {
     const { client, clock, keys, http } = parts;
@@ -94,8 +92,6 @@ export class S3Gateway {
     this.#authentication = new Authentication({ keys, clock });
     this.#root = root;
     this.#domain = (parts.domain ?? "localhost").toLowerCase();
-    const departures = new Departures(clock);
-    this.#departures = departures;
     const relay = new UploadRelay({ client, http, self: parts.worker, clock });
     const refused = new RefusedEnds(clock);
     const completed: CompletedUploads = new Map();
@@ -103,7 +99,7 @@ export class S3Gateway {
       const writer = new ObjectWriter({ client: of, clock });
       const uploads = new MultipartUploads({ store: parts.uploads, relay, writer, clock, completed });
       const opener = new ObjectOpener({ client: of, clock, timeoutMs: metadataTimeoutMs });
-      const reading = { client: of, opener, departures, clock, patienceMs, refused, sender: parts.sender };
+      const reading = { client: of, opener, clock, patienceMs, refused, sender: parts.sender };
       const storing = { client: of, clock, writer };
       return {
         buckets: new BucketRequests({ client: of, root, uploads }),
@@ -113,13 +109,12 @@ export class S3Gateway {
   }
 
   readonly handle = async (request: HttpRequest, response: HttpResponse): Promise<void> => {
-    const departure = request.headers["range"] === undefined ? undefined : await this.#departures.next();
     const requestId = this.#requestIds.next();
     response.set({ "x-amz-request-id": requestId });
     let target: S3Target | undefined;
     try {
       target = readTarget(request.path, request.headers["host"], this.#domain);
-      await this.#serve(target, request, response, departure);
+      await this.#serve(target, request, response);
     } catch (thrown) {
       if (response.headSent) throw thrown;
       const error = toS3Error(await this.#absence(thrown, target, request));
@@ -135,7 +130,6 @@ export class S3Gateway {
     target: S3Target,
     request: HttpRequest,
     response: HttpResponse,
-    departure: Departure | undefined,
   ): Promise<void> {
     joinRepeated(request);
     const checked = await this.#authentication.check(request, target.canonicalPath);
@@ -155,7 +149,7 @@ export class S3Gateway {
     requireAccess(checked.caller, request, path, key);
     let servers = this.#servers.get(client);
     if (servers === undefined) this.#servers.set(client, (servers = this.#serversFor(client)));
-    const exchange = { request, response, checked, bucket, bucketPath: path, key, departure };
+    const exchange = { request, response, checked, bucket, bucketPath: path, key };
     return key === "" ? servers.buckets.serve(exchange) : servers.objects.serve(exchange);
   }
 
