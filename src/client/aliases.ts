@@ -1,4 +1,4 @@
-/** Names that lead to a version of a model, and to another one for everybody at once when somebody, or a policy, says so. */
+/** SDK for aliases: names that point to a model version and switch atomically for all readers. */
 
 import type { Alias } from "../base/models/aliases.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -6,13 +6,13 @@ import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
 const { methods } = masterService;
 
-/** Of `Aliases.set`. */
+/** Options of `Aliases.set`. */
 export type SetAliasOptions = CallOptions & {
-  /** Of what was overwritten at `target`: at least 7 of its digits. Absent: what is there now. */
+  /** Select an overwritten revision of `target` by at least 7 digits of its commit. Default: the current one. */
   readonly commit?: string;
-  /** Only if nobody has switched it since (`Alias.version`; 0: if there is none), else `version-mismatch`. */
+  /** Fail with `version-mismatch` unless `Alias.version` equals this value. Use 0 to require a new alias. */
   readonly ifVersion?: number;
-  /** Not before the version is READY where the present one is. */
+  /** Defer the switch until the new version is READY wherever the current version is. */
   readonly whenReady?: boolean;
 };
 
@@ -30,7 +30,10 @@ export class Aliases {
     this.#masters = masters;
   }
 
-  /** All of them, or those at or below a path or of a model there; `historyMax`: with so many of their last switches. */
+  /**
+   * Lists all aliases, or those at or below `path` or of a model there. `historyMax` is the number of recent switches
+   * to include for each.
+   */
   async list(
     options: CallOptions & { readonly path?: string; readonly historyMax?: number } = {},
   ): Promise<readonly Alias[]> {
@@ -39,7 +42,7 @@ export class Aliases {
     return (await this.#masters.call(methods.aliases, request, { ...options, readOnly: true })).aliases;
   }
 
-  /** Where it leads from now on, at all doors; `target` is a directory with a model, or another alias. */
+  /** Points the alias `path` to `target`, a model directory or another alias, on all gateways. */
   set(path: string, target: string, options: SetAliasOptions = {}): Promise<Alias> {
     const { commit, ifVersion, whenReady, ...call } = options;
     const request = {
@@ -49,11 +52,11 @@ export class Aliases {
       ...(ifVersion === undefined ? {} : { ifVersion }),
       ...(whenReady === undefined ? {} : { whenReady }),
     };
-    // Switched twice to the same version is switched once.
+    // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setAlias, request, { ...call, retryUnknown: true });
   }
 
-  /** The versions stay. `not-found`: there is none. */
+  /** Removes the alias but not its versions. Throws `not-found` if it does not exist. */
   async remove(path: string, options: CallOptions = {}): Promise<void> {
     await this.#masters.call(methods.removeAlias, { path }, options);
   }

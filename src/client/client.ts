@@ -1,9 +1,8 @@
 /**
- * What a program does with a Headpond cluster. The client finds the leader, retries safely and reads bytes from the nearest
- * worker; `connect.ts` makes one.
+ * The SDK client, created by `connect.ts`. It finds the leader, retries safely and reads from the nearest worker.
  *
- * Promises: a change is made exactly once, however often it is sent; one whose fate is not known fails with
- * `unknown-outcome` and nothing else; reads are linearizable unless asked otherwise; a read never mixes two contents.
+ * A change is applied exactly once, however often it is sent. If its outcome is not known, it fails with
+ * `unknown-outcome` and no other code. Reads are linearizable by default and never mix two versions of a file.
  */
 
 import type { Credential, Identification } from "../base/auth/access.ts";
@@ -42,7 +41,7 @@ import { Aliases } from "./aliases.ts";
 import type { DataPort } from "./data-port.ts";
 import { Egress } from "./egress.ts";
 import { HeadpondFile } from "./file.ts";
-import { FileSource, type Whereabouts } from "./file-source.ts";
+import { type FileLocations, FileSource } from "./file-source.ts";
 import { Hooks } from "./hooks.ts";
 import { LoadJob, watchJob } from "./job.ts";
 import { listRows } from "./listing.ts";
@@ -52,7 +51,7 @@ import { MetadataCache } from "./metadata-cache.ts";
 import { Permissions } from "./permissions.ts";
 import { Policies } from "./policies.ts";
 import { PriceList } from "./prices.ts";
-import { type ReadOptions, readFields, told } from "./read-options.ts";
+import { type ReadOptions, readFields, reportReadInfo } from "./read-options.ts";
 import { Session } from "./session.ts";
 import { type WatchOptions, watchChanges } from "./watch.ts";
 import { chooseWorkers } from "./worker-choice.ts";
@@ -62,86 +61,86 @@ import { type WriteBody, type WrittenFile, writeFile } from "./writer.ts";
 
 const methods = masterService.methods;
 
-/** Of every change. */
+/** Options of every call that changes the namespace. */
 export type ChangeOptions = CallOptions & {
-  /** Unique in the cluster; a retry with it, also by another process, is applied once and gets the first result. */
+  /** Cluster-wide idempotency key. A retry with the same key, from any process, returns the first result. */
   readonly requestId?: string;
 };
-/** Of `mount`. */
+/** Options of `mount`. */
 export type MountOptions = ChangeOptions & {
   /** Nothing below the mount can be written, renamed or removed. Default false. */
   readonly readOnly?: boolean;
-  /** Of the under store, e.g. `{ region: "eu-west-1" }` (docs/under-stores.md). */
+  /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/under-stores.md). */
   readonly options?: Readonly<Record<string, string>>;
 };
-/** Of `list`. */
+/** Options of `list`. */
 export type ListOptions = ReadOptions & {
-  /** The whole tree, depth first. Default false: children only. */
+  /** List the whole tree, depth first. Default false: children only. */
   readonly recursive?: boolean;
-  /** Children whose names come after this one (UTF-8 order). */
+  /** List only children whose names sort after this one (UTF-8 order). */
   readonly afterName?: string;
-  /** At most so many entries. Default: all. */
+  /** Maximum number of entries. Default: no limit. */
   readonly limit?: number;
 };
-/** Of `create`. */
+/** Options of `create`. */
 export type CreateOptions = ChangeOptions & {
-  /** Fail with `already-exists` if there is such a file. Default false. */
+  /** Fail with `already-exists` if the file exists. Default false. */
   readonly exclusive?: boolean;
-  /** Make missing parents. Default false: `not-found`. */
+  /** Create missing parent directories. Default false: a missing parent fails with `not-found`. */
   readonly recursive?: boolean;
   /** POSIX permission bits, e.g. `0o644`. */
   readonly mode?: number;
   readonly attributes?: Attributes;
 };
-/** Of `mkdir`. */
+/** Options of `mkdir`. */
 export type MakeDirectoryOptions = Omit<CreateOptions, "exclusive">;
-/** Of `remove`. */
+/** Options of `remove`. */
 export type RemoveOptions = ChangeOptions & {
-  /** With all that is below it. Default false: `not-empty`. */
+  /** Remove a directory with its contents. Default false: a non-empty directory fails with `not-empty`. */
   readonly recursive?: boolean;
-  /** Remove nothing else: `is-a-directory`, `not-a-directory`. */
+  /** Fail with `is-a-directory` or `not-a-directory` unless the path is of this kind. */
   readonly expect?: FileKind;
-  /** Only if the inode's version is this one (`stat`), else `version-mismatch`. */
+  /** Fail with `version-mismatch` unless the inode has this `version` (see `stat`). */
   readonly ifVersion?: number;
 };
-/** What is absent stays as it is. */
+/** Changes for `setAttributes`. Omitted fields are left unchanged. */
 export type AttributeChanges = {
   readonly set?: Attributes;
-  /** Names of attributes that go. */
+  /** Names of the attributes to remove. */
   readonly remove?: readonly string[];
   /** POSIX permission bits, e.g. `0o644`. */
   readonly mode?: number;
   readonly owner?: string;
   readonly group?: string;
-  /** Milliseconds since 1970. */
+  /** Modification time, in milliseconds since the Unix epoch. */
   readonly modifiedMs?: number;
 };
-/** Of `write`. */
+/** Options of `write`. */
 export type WriteOptions = ChangeOptions & {
-  /** Of a body that comes in pieces; a body of another length is refused. */
+  /** Expected size of a streamed body. The write fails if the body has a different size. */
   readonly sizeBytes?: number;
-  /** Fail with `already-exists` if there is such a file. */
+  /** Fail with `already-exists` if the file exists. */
   readonly exclusive?: boolean;
   /**
-   * Replace this content only (`etag` of `stat`): else `version-mismatch`, also while somebody else replaces it under such a condition. Writers
-   * without one take no turns.
+   * Fail with `version-mismatch` unless the file has this `etag` (see `stat`), or if another conditional write of it is
+   * in progress. Unconditional writes are not serialized with conditional ones.
    */
   readonly ifEtag?: string;
-  /** Make missing parents; default true. */
+  /** Create missing parent directories. Default true. */
   readonly recursive?: boolean;
 };
-/** Of `load` and `planLoad`. */
+/** Options of `load` and `planLoad`. */
 export type LoadOptions = ChangeOptions & {
-  /** `all`, a number of workers, a place selector such as `zone=a`, or `worker=w1|w2`. Default `all`. */
+  /** Target workers: `all` (default), a count, a location selector such as `zone=a`, or `worker=w1|w2`. */
   readonly to?: string;
-  /** 0 (least) to 9. Default 5. */
+  /** 0 (lowest) to 9 (highest). Default 5. */
   readonly priority?: number;
-  /** Keep the bytes against eviction. Default false. */
+  /** Protect the loaded files from eviction. Default false. */
   readonly pin?: boolean;
 };
 
 /**
- * What the client is made of; `connect` fills it with the real world.
+ * The client's dependencies, supplied by `connect`.
  * @internal
  */
 export type ClientParts = {
@@ -150,19 +149,21 @@ export type ClientParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly place?: Place | undefined;
-  /** Asked before all other workers, and when no master tells of any: a gateway's own. */
+  /** The worker to try first, and the fallback when no master lists any. A gateway passes its own worker. */
   readonly preferredWorker?: WorkerAddress | undefined;
   readonly staleOnUnavailable?: boolean | undefined;
   readonly clientName?: string | undefined;
 };
 
-/** The list of workers as last told by a master, and how that one names it. */
+/** The last worker list received from a master, with that master's tag for it. */
 type KnownWorkers = { readonly list: WorkerList; readonly tag?: string | undefined };
 
 /**
- * A connection to a cluster, made by `connect`. Calls fail with `HeadpondError`: `code` says what happened, `retryable` whether the
- * same call may succeed later, and `outcome` whether a change may have taken effect all the same. Any call can end as `unavailable`
- * (no master answers), `timeout` or `cancelled`; a change also as `unknown-outcome`. Times are in milliseconds, sizes in bytes.
+ * A connection to a cluster, created by `connect`. Times are in milliseconds and sizes in bytes.
+ *
+ * Calls throw `HeadpondError`: `code` identifies the error, `retryable` says whether the same call may succeed later,
+ * and `outcome` whether a change may have been applied anyway. Any call can fail with `unavailable` (no master
+ * responds), `timeout` or `cancelled`. A change can also fail with `unknown-outcome`.
  *
  * @example
  * await using client = connect({ masters: "m1:7070" });
@@ -172,7 +173,7 @@ export class HeadpondClient implements AsyncDisposable {
   readonly #parts: ClientParts;
   readonly #session: Session;
   readonly #health: WorkerHealth;
-  readonly #lastAnswers: MetadataCache | undefined;
+  readonly #metadataCache: MetadataCache | undefined;
   #workers: KnownWorkers = { list: { version: 0, workers: [] } };
 
   /** @internal */
@@ -181,14 +182,14 @@ export class HeadpondClient implements AsyncDisposable {
     this.#masters = parts.masters;
     this.#session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
     this.#health = new WorkerHealth(parts);
-    if (parts.staleOnUnavailable === true) this.#lastAnswers = new MetadataCache(parts);
+    if (parts.staleOnUnavailable === true) this.#metadataCache = new MetadataCache(parts);
   }
 
   // Mounts.
 
   /**
-   * Shows an under store below `path`, which is made if it is missing. `already-exists`: there is a mount; `not-empty`: the directory
-   * has children. The answer has no secrets.
+   * Mounts the under store `uri` at `path`, creating the directory if needed. Returns the mount without its secrets.
+   * Throws `already-exists` if a mount is there, and `not-empty` if the directory has children.
    *
    * @example
    * await client.mount("/models", "s3://weights/prod", { readOnly: true });
@@ -203,19 +204,19 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Takes the mount and all that it shows out of the namespace; the under store keeps everything.
+   * Removes a mount and its files from the namespace. The under store is not changed.
    *
    * @example
    * await client.unmount("/models");
    */
   async unmount(path: string, options: ChangeOptions & { readonly force?: boolean } = {}): Promise<void> {
-    // An older master knows no such word.
+    // Older masters do not know `force`.
     const request = { path, ...(options.force === true ? { force: true } : {}), ...requested(options) };
     await this.#session.change(methods.unmount, request, options);
   }
 
   /**
-   * Whether the under store of a path really has the bytes of this content, whose digest it tells.
+   * Checks that the under store really has the bytes of this file version, whose digest it reports.
    * @internal
    */
   async confirm(path: string, etag: string, options: CallOptions = {}): Promise<boolean> {
@@ -223,7 +224,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Follows the clusters that are mounted at or below `path`; `passed` are those before this one. Returns which cluster this is.
+   * Follows the clusters mounted at or below `path` and returns this cluster's identity. `passed` lists the clusters
+   * already visited.
    * @internal
    */
   checkChain(path: string, passed: readonly ClusterLink[], options: CallOptions = {}): Promise<ClusterLink> {
@@ -231,7 +233,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * All mounts.
+   * Lists all mounts.
    *
    * @example
    * for (const { path, uri } of await client.mounts()) console.log(path, uri);
@@ -239,14 +241,15 @@ export class HeadpondClient implements AsyncDisposable {
   async mounts(options: ReadOptions = {}): Promise<readonly MountInfo[]> {
     return this.#lastKnown(
       "mounts",
-      async () => told(await this.#read(methods.mounts, readFields(options), options), options).mounts,
+      async () => reportReadInfo(await this.#read(methods.mounts, readFields(options), options), options).mounts,
     );
   }
 
   // The namespace.
 
   /**
-   * An empty file, or (without `exclusive`) the one that is there: a lock, a marker. Bytes come by `write`.
+   * Creates an empty file, such as a lock or a marker. Returns an existing file unless `exclusive` is set. Use `write`
+   * to store data.
    *
    * @example
    * await client.create("/locks/job-7", { exclusive: true, attributes: { owner: "me" } });
@@ -258,7 +261,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * What is at a path; `not-found` if nothing is.
+   * Returns the metadata of a file or directory. Throws `not-found` if the path does not exist.
    *
    * @example
    * const { sizeBytes, cachedBytes } = await client.stat("/models/acme/tiny/config.json");
@@ -266,12 +269,12 @@ export class HeadpondClient implements AsyncDisposable {
   stat(path: string, options: ReadOptions = {}): Promise<FileStatus> {
     const request = { path, ...readFields(options) };
     const ask = (): Promise<FileStatus> =>
-      this.#read(methods.stat, request, options).then((reply) => told(reply, options).status);
-    return this.#lastAnswers === undefined ? ask() : this.#lastAnswers.answer(`stat ${path}`, ask);
+      this.#read(methods.stat, request, options).then((reply) => reportReadInfo(reply, options).status);
+    return this.#metadataCache === undefined ? ask() : this.#metadataCache.answer(`stat ${path}`, ask);
   }
 
   /**
-   * Children in the order of their names, or the whole tree, depth first. A file is its own listing.
+   * Lists a directory's children in name order, or its whole tree depth first. Listing a file yields that file.
    *
    * @example
    * for await (const { path, sizeBytes } of client.list("/models", { recursive: true })) console.log(path, sizeBytes);
@@ -283,7 +286,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * A directory. `already-exists` if there is one, unless `recursive`.
+   * Creates a directory. Throws `already-exists` if it exists, unless `recursive` is set.
    *
    * @example
    * await client.mkdir("/runs/7", { recursive: true });
@@ -295,8 +298,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Removes a file or directory, below a mount also from the under store. `not-empty`: a directory has children, and `recursive` was not
-   * asked for.
+   * Removes a file or directory. Below a mount, it is also deleted from the under store. Throws `not-empty` if a
+   * directory has children and `recursive` is not set.
    *
    * @example
    * await client.remove("/runs/7", { recursive: true });
@@ -308,7 +311,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Moves a file or directory in one step. Replaces a file at `to` unless `replace` is false. `unsupported` between two mounts.
+   * Moves a file or directory in one step. Replaces a file at `to` unless `replace` is false. Throws `unsupported` for
+   * a move between two mounts.
    *
    * @example
    * await client.rename("/out/part", "/out/done", { replace: false });
@@ -319,7 +323,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Changes attributes, mode, owner or times. With `ifVersion`: only if the inode's version is this one, else `version-mismatch`.
+   * Changes attributes, mode, owner, group or modification time. With `ifVersion`, throws `version-mismatch` unless the
+   * inode has that version.
    *
    * @example
    * await client.setAttributes("/locks/job-7", { set: { owner: "you" } }, { ifVersion: version });
@@ -336,7 +341,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Pinned bytes are not evicted. A directory stands for all that is below it.
+   * Protects a file, or all files below a directory, from eviction. Pass `false` to unpin.
    *
    * @example
    * await client.pin("/models/acme/tiny");
@@ -346,7 +351,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * After `ttlMs` the cached bytes are freed (default), or the file is deleted. `undefined` takes the TTL away.
+   * Sets a time to live. After `ttlMs` the cached data is freed (default) or the file is deleted. Pass `undefined` to
+   * remove the TTL.
    *
    * @example
    * await client.ttl("/runs/7", 24 * 3600 * 1000, { action: "delete" });
@@ -361,7 +367,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * How many workers hold whole copies: the masters make missing ones and free those above `max`.
+   * Sets how many workers cache a complete copy. The masters add replicas up to `min` and free those above `max`.
    *
    * @example
    * await client.replicas("/models/acme/tiny", { min: 2, max: 4 });
@@ -375,10 +381,11 @@ export class HeadpondClient implements AsyncDisposable {
     return this.#session.change(methods.replicas, { path, min, max, ...requested(options) }, options);
   }
 
-  // Bytes.
+  // File data.
 
   /**
-   * The present content of a file. It stays readable through this object when the path gets another one. `not-found`, `is-a-directory`.
+   * Opens the current version of a file. The result keeps reading that version if the path is replaced later. Throws
+   * `not-found` or `is-a-directory`.
    *
    * @example
    * await using file = await client.open("/models/acme/tiny/model.safetensors");
@@ -389,14 +396,14 @@ export class HeadpondClient implements AsyncDisposable {
     const { file, holders, workers, ticket } = await this.#lastKnown(`open ${path}`, async () => {
       const known = this.#workers;
       const reply = await this.#read(methods.open, { ...request, ...defined({ workersTag: known.tag }) }, options);
-      const { workersTag, ...answer } = told(reply, options);
+      const { workersTag, ...answer } = reportReadInfo(reply, options);
       return { ...answer, workers: this.#learn(known, answer.workers, workersTag) };
     });
     return this.#file(file, { holders, workers: workers.workers, ticket });
   }
 
   /**
-   * A content that is known already, e.g. from a `revision`. No master is asked as long as a worker can serve it.
+   * Opens a known file version, e.g. from `revision`. Contacts no master as long as a worker can serve it.
    *
    * @example
    * const { files } = await client.revision("/models/acme/tiny");
@@ -407,7 +414,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Which live workers hold anything of this content. `not-found` when the masters do not know it any more.
+   * Returns the live workers that cache any block of this file version. Throws `not-found` if the masters no longer
+   * know the version.
    *
    * @example
    * const workers = await client.holders(file.descriptor.id);
@@ -418,7 +426,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Writes a file through to the under store that is mounted there, whole or not at all. `no-mount`: there is none; `read-only`.
+   * Writes a file through to the mounted under store, completely or not at all. Throws `no-mount` if the path is not
+   * below a mount, and `read-only` if the mount is read-only.
    *
    * @example
    * await client.write("/models/acme/new/config.json", Buffer.from("{}"));
@@ -454,17 +463,17 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * A file's present content, and which workers hold how much of it.
+   * Returns a file's current version, and how much of it each worker caches.
    *
    * @example
    * const { holders } = await client.location("/models/acme/tiny/model.safetensors");
    */
   async location(path: string, options: ReadOptions = {}): Promise<FileLocation> {
-    return told(await this.#read(methods.location, { path, ...readFields(options) }, options), options);
+    return reportReadInfo(await this.#read(methods.location, { path, ...readFields(options) }, options), options);
   }
 
   /**
-   * The live workers, with their addresses and places.
+   * Lists the live workers with their addresses and locations.
    *
    * @example
    * const { workers } = await client.workers();
@@ -478,7 +487,7 @@ export class HeadpondClient implements AsyncDisposable {
   // Jobs and models.
 
   /**
-   * What a `load` would do, and how long it must take at least; changes nothing.
+   * Returns the plan of a `load` without starting it. `boundSeconds` is the minimum load time.
    *
    * @example
    * const { originBytes, boundSeconds, problems } = await client.planLoad("/models/acme/tiny");
@@ -489,8 +498,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Starts to bring a tree onto workers; `job.progress()` tells how it goes. What a plan calls a problem is an
-   * error here: `not-found`, `unavailable` (no such workers) or `no-space`.
+   * Starts a job that loads a file or tree into worker caches; follow it with `job.progress()`. The problems that
+   * `planLoad` reports are thrown here: `not-found`, `unavailable` (no matching workers) or `no-space`.
    *
    * @example
    * const job = await client.load("/models/acme/tiny", { to: "zone=a" });
@@ -504,18 +513,18 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Drops the cached bytes of a tree from all workers, pinned ones excepted. The files stay.
+   * Evicts a file or tree from all workers, except pinned files. The files remain in the namespace.
    *
    * @example
    * const { bytes } = await client.free("/models/acme/old");
    */
   free(path: string, options: CallOptions = {}): Promise<FreedBytes> {
-    // Freed twice is freed once.
+    // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.free, { path }, { ...options, retryUnknown: true });
   }
 
   /**
-   * Loads that run or have ended, the newest first.
+   * Lists running and finished load jobs, newest first.
    *
    * @example
    * const [newest] = await client.jobs({ limit: 1 });
@@ -525,7 +534,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * One job; `not-found` when the masters have forgotten it.
+   * Returns a job's status. Throws `not-found` if the masters no longer retain the job.
    *
    * @example
    * const { state, bytesDone } = await client.job(job.id);
@@ -535,7 +544,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Where a job is, about every `intervalMs`, until it has ended; the last status is the final one.
+   * Yields a job's status about every `intervalMs` until the job ends. The last item is the final status.
    *
    * @example
    * for await (const { bytesDone, bytesTotal } of client.watchJob(job.id)) console.log(bytesDone / bytesTotal);
@@ -548,7 +557,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Ends a job; what it has brought stays cached.
+   * Cancels a job. Data that it has already loaded stays cached.
    *
    * @example
    * await client.cancelJob(job.id);
@@ -558,7 +567,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Starts a job again that failed, wholly or partly.
+   * Restarts a job that failed completely or partly.
    *
    * @example
    * await client.retryJob(job.id);
@@ -568,7 +577,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Empties a worker without losing what is whole on it only; asking again tells how far that is. `cancel`: it is filled again.
+   * Drains a worker: copies files that are cached only there to other workers. Call it again to get the progress.
+   * `cancel` returns the worker to service.
    *
    * @example
    * const { state } = await client.drain("worker-3");
@@ -583,7 +593,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Workers that are being emptied.
+   * Lists the workers that are draining or drained.
    *
    * @example
    * const busy = (await client.drains()).filter(({ state }) => state === "draining");
@@ -593,7 +603,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * The models (directories with weights) below `path`, or all, and which workers hold them; `readyOn`: those that are READY there.
+   * Lists all models (directories with weights), or those below `path`, with the workers that cache them. `readyOn`
+   * selects the models that are READY on that worker.
    *
    * @example
    * const ready = (await client.models()).filter((model) => model.places.some(({ state }) => state === "READY"));
@@ -610,7 +621,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * The files of a tree now (`main`), or at a commit that is still known; else `not-found`.
+   * Returns the files of a tree, currently (`main`) or at a commit. Throws `not-found` for an unknown commit.
    *
    * @example
    * const { commit, files } = await client.revision("/models/acme/tiny");
@@ -628,7 +639,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Names that lead to a version of a model, at all doors at once: `/models/acme/chat@prod`.
+   * Aliases: names such as `/models/acme/chat@prod` that point to a model version on all gateways.
    *
    * @example
    * await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat/v12");
@@ -638,7 +649,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * What becomes of models that are published, without a person or a script.
+   * Policies: rules that load, alias and retire published model versions automatically.
    *
    * @example
    * await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
@@ -648,8 +659,8 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Whether whoever shows `token` may have the names or the bytes at a path, as its under store judges: else `unauthenticated`, `denied` or
-   * `not-found`. Returns what the store says of the place, e.g. its licence.
+   * Checks whether the under store lets the holder of `token` list (`names`) or read (`bytes`) a path. Returns the
+   * store's notes on the path, e.g. its licence. Throws `unauthenticated`, `denied` or `not-found`.
    *
    * @example
    * const { license } = await client.authorize("/hub/models--acme--tiny", { to: "bytes", token: "hf_..." });
@@ -665,7 +676,8 @@ export class HeadpondClient implements AsyncDisposable {
   // Access.
 
   /**
-   * Who this client is to the cluster, and what it may do; or, of a credential, whose that is: `unauthenticated` if it is nobody's.
+   * Returns the identity and grants of this client, or of `credential`. Throws `unauthenticated` if the credential is
+   * not valid.
    *
    * @example
    * const { isOn, caller, grants } = await client.identify();
@@ -675,7 +687,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Who may do what, and the tokens and keys that prove who somebody is.
+   * Access control: grants, tokens and keys.
    *
    * @example
    * const { isOn, grants, credentials } = await client.permissions.state();
@@ -685,7 +697,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Webhooks: those that stores call when something has changed, and those that this cluster calls.
+   * Webhooks, incoming (a store reports a change) and outgoing (the cluster reports an event).
    *
    * @example
    * for (const { name, state } of await client.hooks.list()) console.log(name, state);
@@ -695,7 +707,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * What moved between places, what it cost, and the budgets of it.
+   * Egress: traffic between locations, its cost and its budgets.
    *
    * @example
    * const { total } = await client.egress.report({ by: ["day"] });
@@ -705,7 +717,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * What bytes cost between regions and clouds.
+   * Transfer prices between regions and clouds.
    *
    * @example
    * const { links, places } = await client.prices.state();
@@ -717,8 +729,8 @@ export class HeadpondClient implements AsyncDisposable {
   // Changes, and the cluster.
 
   /**
-   * Changes below `path` from `fromIndex` on; without it from now. Goes on by index when a master fails. `compacted` when the
-   * changes are not kept any more.
+   * Yields the changes below `path`, from `fromIndex` or from now. Resumes without gaps after a master fails. Throws
+   * `compacted` if the requested changes are no longer retained.
    *
    * @example
    * for await (const { index, kind, path } of client.watch("/models")) console.log(index, kind, path);
@@ -728,7 +740,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Brings the namespace below `path` up to date with its under store; the last item says what was done.
+   * Syncs the namespace below `path` with its under store and yields progress. The last item has the totals.
    *
    * @example
    * for await (const { done, added, removed } of client.sync("/models")) if (done) console.log(added, removed);
@@ -738,7 +750,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Masters, workers and counts, as one master knows them.
+   * Returns the masters, workers and counters, as seen by the responding master.
    *
    * @example
    * const { leader, workers } = await client.cluster();
@@ -748,7 +760,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * The masters, and what operators do with them.
+   * Administration of the masters: membership and leadership.
    *
    * @example
    * const { members } = await client.membership.members();
@@ -758,7 +770,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Software, clock and disk of the master that answers.
+   * Returns the software version, clock and disk state of the responding master.
    *
    * @example
    * const { version } = await client.serverInfo();
@@ -768,7 +780,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Where the journal of the master that answers is.
+   * Returns the journal state of the responding master.
    *
    * @example
    * const { lastIndex, appliedIndex } = await client.journalStatus();
@@ -778,13 +790,13 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Makes a checkpoint now, which the next start begins with.
+   * Writes a checkpoint now. The next start recovers from it.
    *
    * @example
    * const { index } = await client.journalCheckpoint();
    */
   journalCheckpoint(options: CallOptions = {}): Promise<CheckpointResult> {
-    // Once more makes one more checkpoint, and does no harm.
+    // A retry only writes one more checkpoint.
     return this.#masters.call(methods.journalCheckpoint, {}, { ...options, retryUnknown: true, isLong: true });
   }
 
@@ -799,7 +811,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * A backup of the journal in pieces (`headpond journal backup` keeps it); from a master of one's choice.
+   * Streams a journal backup in pieces, as `headpond journal backup` stores it. `from` selects the master.
    *
    * @example
    * for await (const { about, entries } of client.journalBackup({})) console.log(about ?? entries?.length);
@@ -812,7 +824,7 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Ends the session and all connections.
+   * Closes the session and all connections.
    *
    * @example
    * await client.close();
@@ -837,13 +849,13 @@ export class HeadpondClient implements AsyncDisposable {
     return this.#masters.call(method, request, callOptions);
   }
 
-  #file(file: FileDescriptor, whereabouts: Whereabouts): HeadpondFile {
+  #file(file: FileDescriptor, locations: FileLocations): HeadpondFile {
     const { dataPort, clock, place, preferredWorker } = this.#parts;
     const source = new FileSource({
       file,
-      whereabouts,
+      locations,
       locate: (signal) => this.#locate(file.id, signal),
-      gone: () => this.#lookAgain(file.path),
+      gone: () => this.#resync(file.path),
       dataPort,
       health: this.#health,
       clock,
@@ -853,17 +865,17 @@ export class HeadpondClient implements AsyncDisposable {
     return new HeadpondFile(source);
   }
 
-  /** The under store has other bytes than the masters know of: they look at it now, and not in some minutes. */
-  async #lookAgain(path: string): Promise<void> {
+  /** The file changed in its under store: makes the masters sync it now instead of at the next interval. */
+  async #resync(path: string): Promise<void> {
     const signal = AbortSignal.timeout(locateTimeoutMs);
     try {
       for await (const _ of this.sync(path, { timeoutMs: locateTimeoutMs, signal }));
     } catch (error) {
-      this.#parts.logger.debug("the masters could not look at a changed file again", { path, error });
+      this.#parts.logger.debug("failed to sync a changed file", { path, error });
     }
   }
 
-  async #locate(id: FileVersionId, signal: AbortSignal | undefined): Promise<Whereabouts> {
+  async #locate(id: FileVersionId, signal: AbortSignal | undefined): Promise<FileLocations> {
     const options = { timeoutMs: locateTimeoutMs, ...defined({ signal }) };
     const [{ holders, ticket }, { workers }] = await Promise.all([
       this.#read(methods.describe, { id }, options),
@@ -884,36 +896,36 @@ export class HeadpondClient implements AsyncDisposable {
     });
   }
 
-  /** `known` is what the master was told that we have: it sends nothing of it again. */
+  /** `known` is the list whose tag was in the request. If it is still current, the master omits the workers. */
   #learn(known: KnownWorkers, list: WorkerList, tag: string | undefined): WorkerList {
     const isKnown = tag !== undefined && tag === known.tag;
     this.#workers = { list: isKnown ? { ...list, workers: known.list.workers } : list, tag };
     return this.#workers.list;
   }
 
-  /** An intent that is left open is given up by the masters in time. */
+  /** Best effort: the masters eventually abort an intent that is left open. */
   async #abandon(inodeId: InodeId, contentVersion: number): Promise<void> {
     const options = { timeoutMs: locateTimeoutMs, retryUnknown: true };
     try {
       await this.#masters.call(methods.abandon, { inodeId, contentVersion }, options);
     } catch (error) {
-      this.#parts.logger.debug("a write that failed could not be given up", { inodeId, contentVersion, error });
+      this.#parts.logger.debug("failed to abort a failed write", { inodeId, contentVersion, error });
     }
   }
 
   #lastKnown<T>(key: string, ask: (last: T | undefined) => Promise<T>, weigh?: (value: T) => number): Promise<T> {
-    return this.#lastAnswers === undefined ? ask(undefined) : this.#lastAnswers.answer(key, ask, weigh);
+    return this.#metadataCache === undefined ? ask(undefined) : this.#metadataCache.answer(key, ask, weigh);
   }
 }
 
 const readOnly: MasterCallOptions = Object.freeze({ readOnly: true });
 
-/** For questions on the way of something else, which goes on without the answer. */
+/** Timeout of auxiliary requests, whose failure does not stop the main operation. */
 const locateTimeoutMs = 3000;
 
 type Defined<T> = { [Key in keyof T]?: Exclude<T[Key], undefined> };
 
-/** Without the fields that are `undefined`: a message has no such thing. */
+/** Drops `undefined` fields, which the wire format cannot represent. */
 function defined<T extends Record<string, unknown>>(fields: T): Defined<T> {
   const result: Record<string, unknown> = {};
   for (const name in fields) {

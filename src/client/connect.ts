@@ -1,9 +1,6 @@
-/**
- * The package's entry: `connect`, and by name every type that a client takes or gives. The real world is chosen here, too:
- * from the options to the parts of a client.
- */
+/** Package entry point: `connect`, which builds a client from its options, and every type in the client's API. */
 
-// `await using` of a client or a file, for programs that are compiled for an older language.
+// Declares `await using` support for programs that compile to an older ECMAScript target.
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { parseMasterAddresses } from "../base/address.ts";
@@ -119,47 +116,48 @@ export type { ReadOptions } from "./read-options.ts";
 export type { WatchOptions } from "./watch.ts";
 export type { WriteBody, WrittenFile } from "./writer.ts";
 
-/** Only `masters` is needed. */
+/** Options of `connect`. Only `masters` is required. */
 export type ConnectOptions = {
-  /** `host:port` of the masters' RPC, in any order; or all of them in one text, separated by commas. */
+  /** RPC addresses of the masters (`host:port`) in any order, as an array or a comma-separated string. */
   readonly masters: readonly string[] | string;
   /**
-   * Who this program is, where access is on: `hp_…`, or a JWT that the cluster trusts. Without TLS whoever listens on the network learns it. A function is asked
-   * for it before each connection, and again when it is refused: for tokens that change, as those of Kubernetes do each hour.
+   * Credential for a cluster with access control: an `hp_…` token, or a JWT that the cluster trusts. Without TLS it is
+   * sent in plain text. Pass a function for rotating tokens, such as those of Kubernetes: it is called before each
+   * connection, and again when the token is rejected.
    */
   readonly token?: string | (() => string | Promise<string>);
-  /** For a cluster that speaks TLS: a certificate of its authority, to show and to check the others' by. */
+  /** For a cluster with TLS: a certificate from the cluster's CA, and the CA to verify servers with. */
   readonly tls?: TlsOptions;
-  /** Where this program runs, `cloud/region/zone/host`: its own host's worker is asked first, then near ones. */
+  /** This program's location, `cloud/region/zone/host`. Reads prefer a worker on the same host, then nearby ones. */
   readonly place?: string;
-  /** False: talk to the first master only and follow no redirect (tools, tests). */
+  /** Set to false to use only the first master and follow no redirects. Default true. */
   readonly follow?: boolean;
-  /** When no master can be reached, answer reads from the last known answers instead of failing. Off by default. */
+  /** Serve cached metadata instead of failing when no master is reachable. Default false. */
   readonly staleOnUnavailable?: boolean;
-  /** This worker before all others: a gateway's own. */
+  /** The worker to try first. A gateway passes its own worker. */
   readonly preferredWorker?: WorkerAddress;
-  /** How long a call may take, all attempts included, unless it says otherwise. Default 30 s. */
+  /** Default timeout of a call in milliseconds, including retries. Default 30,000. */
   readonly timeoutMs?: number;
-  /** Bytes of `preferredWorker` without a socket in between: the worker of the same process. */
+  /** Reads from `preferredWorker` without a socket, when that worker runs in this process. */
   readonly localReader?: LocalReader;
-  /** What the masters call this client in their logs. */
+  /** This client's name in the masters' logs. Default `headpond-sdk`. */
   readonly clientName?: string;
   /**
-   * Called while a call waits for the masters, again and again: why (`HeadpondError`), and for how long it is still tried (ms). For
-   * programs with a person in front of them.
+   * Called repeatedly while a call waits for the masters, with the reason and the milliseconds left until it times out.
+   * Useful for interactive programs.
    */
   readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
-  /** Where the client logs. Default: nowhere. */
+  /** Receives the client's logs. Default: no logging. */
   readonly logger?: Logger;
-  /** For tests: another time. */
+  /** Replaces the clock, for tests. */
   readonly clock?: Clock;
-  /** For tests: another network. */
+  /** Replaces the network, for tests. */
   readonly network?: Network;
 };
 
 /**
- * A client of the cluster. It returns at once and sends nothing: the first call opens connections. Throws `invalid` or
- * `unsupported` (`HeadpondError`) when the options cannot be followed.
+ * Creates a client. Returns immediately: the first call opens the connections. Throws a `HeadpondError` with code
+ * `invalid` or `unsupported` for unusable options.
  *
  * @example
  * const client = connect({ masters: ["m1:7070", "m2:7070"] });
@@ -183,9 +181,9 @@ function connectParts(options: ConnectOptions): ClientParts {
   const network = options.network ?? new TcpNetwork({ tls });
   const { localReader, preferredWorker } = options;
   if (localReader !== undefined && preferredWorker === undefined) {
-    throw new HeadpondError("invalid", "localReader needs preferredWorker: whose bytes it reads");
+    throw new HeadpondError("invalid", "localReader requires preferredWorker, the worker that it reads from");
   }
-  // Not a part of `Network`, whose types programs see.
+  // `guard` is not in `Network`, because that type is public.
   const guard = network instanceof TcpNetwork ? network.guard : undefined;
   const others = new WorkerDataPort({
     http: new HttpClient({ clock, parts: network.tls, guard }),
@@ -209,7 +207,7 @@ function connectParts(options: ConnectOptions): ClientParts {
         service: masterService,
         mastersMethod: masterService.methods.masters,
         self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
-        // Files that hold a token end with a line end.
+        // Token files usually end with a newline.
         token: changing && (async () => checkedToken((await changing()).trim())),
         clock,
         logger,
@@ -227,5 +225,5 @@ function connectParts(options: ConnectOptions): ClientParts {
 
 function checkedToken(token: string): string {
   if (/^[!-~]+$/.test(token)) return token;
-  throw new HeadpondError("invalid", "token is no token: it has spaces, line ends or other characters that none has");
+  throw new HeadpondError("invalid", "invalid token: it must be printable ASCII without spaces or line breaks");
 }

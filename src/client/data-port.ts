@@ -1,4 +1,4 @@
-/** What the SDK needs of a worker's data port (rpc/worker-service.ts): `worker-data-port.ts` is the real one. */
+/** The SDK's interface to a worker's data port (rpc/worker-service.ts), implemented by `worker-data-port.ts`. */
 
 import { HeadpondError } from "../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../base/file.ts";
@@ -10,7 +10,7 @@ export type DataRange = {
   readonly file: FileDescriptor;
   readonly position: number;
   readonly length: number;
-  /** Of the master that opened the file, where access is on. */
+  /** Issued by the master that opened the file, if access control is on. */
   readonly ticket?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 };
@@ -19,7 +19,7 @@ export type ObjectPut = {
   readonly address: string;
   readonly mountId: MountId;
   readonly key: string;
-  /** What the object will be: the worker keeps its bytes. */
+  /** The file version that the object will become. The worker caches the bytes under it. */
   readonly file: FileVersionId;
   readonly ifAbsent: boolean;
   readonly ticket?: string | undefined;
@@ -28,7 +28,7 @@ export type ObjectPut = {
   readonly signal?: AbortSignal | undefined;
 };
 
-/** The object as its under store has it now. */
+/** The object's metadata in the under store after the write. */
 export type WrittenObject = {
   readonly sizeBytes: number;
   readonly etag: string;
@@ -38,36 +38,38 @@ export type WrittenObject = {
 
 export type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
 
-/** Where bytes go, in order, at the pace of whoever takes them: a response. */
+/** An ordered destination for bytes that applies backpressure, such as an HTTP response. */
 export type ByteSink = {
-  /** Resolves when the bytes are gone and their memory may be used again; called before earlier promises resolved. */
+  /** Resolves when the buffer may be reused. May be called before earlier writes have resolved. */
   write(bytes: Uint8Array): Promise<void>;
   /**
-   * Takes a range of a file of this machine by its descriptor, after all writes have resolved; resolves with how many bytes are gone.
-   * Absent: bytes only.
+   * Sends a range of a local file by descriptor and resolves with the number of bytes sent. Called only after all
+   * writes have resolved. If absent, all data goes through `write`.
    */
   readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
-  /** As `write`, by a thread, for bytes in a shared buffer (`io/system/shared-buffers.ts`); nothing else is on its way meanwhile. */
+  /** Like `write`, but sends a shared buffer from another thread. No other write is in flight meanwhile. */
   readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
 };
 
 export interface DataPort {
   /**
-   * Verified bytes in order; of a whole file whose store gave a digest, the last block only after the digest matched. A chunk is only valid until the next one is asked for. Ends early without an error never;
-   * rejects with `unavailable` when the worker cannot be reached or cuts, `not-found` when it does not know the version,
-   * `compacted` when the content is no longer to be had, `overloaded` with `retryAfterMs` when it is busy.
+   * Yields verified bytes in order, and never ends early without an error. A chunk is valid only until the next one is
+   * requested. For a whole file with a store digest, the last block follows only after the digest matched.
+   *
+   * Throws `unavailable` (worker unreachable or connection lost), `not-found` (unknown version), `compacted` (content
+   * no longer available) or `overloaded` with `retryAfterMs`.
    */
   stream(range: DataRange): AsyncIterable<Uint8Array>;
-  /** As `stream`, into `sink`; rejects also with what the sink does. A worker of this process may give it whole files. */
+  /** Like `stream`, but writes to `sink` and rethrows its errors. An in-process worker may use `sendFile`. */
   send(range: DataRange, sink: ByteSink): Promise<void>;
-  /** At most `smallReadBytesMax` bytes, over framed RPC. The bytes belong to the caller. */
+  /** Reads at most `smallReadBytesMax` bytes over framed RPC. The caller owns the buffer. */
   read(range: DataRange): Promise<Uint8Array>;
-  /** Writes one object through to its under store. Takes nothing of `body` before the worker has been reached. */
+  /** Writes one object through to its under store. Does not consume `body` until the worker is connected. */
   put(object: ObjectPut): Promise<WrittenObject>;
   close(): Promise<void>;
 }
 
-/** A worker says of content that it can have no more that its version does not match, and that it is gone. */
+/** Converts a worker's `version-mismatch` with `details.gone` (content no longer available) to `compacted`. */
 export function asGone(error: HeadpondError): HeadpondError {
   if (error.code !== "version-mismatch" || error.details?.["gone"] !== true) return error;
   return new HeadpondError("compacted", error.message, { cause: error });

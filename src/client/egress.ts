@@ -1,4 +1,4 @@
-/** What moved between places, what it cost, and the budgets of it. */
+/** SDK for egress: traffic between locations, its cost and its budgets. */
 
 import type { BudgetStatus, EgressBudget } from "../base/egress/budget.ts";
 import type { EgressGrouping, EgressStatement } from "../base/egress/egress.ts";
@@ -11,9 +11,9 @@ const methods = masterService.methods;
 export type EgressQuestion = {
   readonly by?: readonly EgressGrouping[];
   readonly sinceMs?: number;
-  /** Before this. */
+  /** End of the period (exclusive), in milliseconds since the Unix epoch. */
   readonly untilMs?: number;
-  /** Models and mounts at or below it. */
+  /** Include only models and mounts at or below this path. */
   readonly path?: string;
 };
 
@@ -27,7 +27,7 @@ export class Egress {
   }
 
   /**
-   * This month by model, if nothing else is asked for.
+   * Reports traffic and cost. Defaults to the current month, grouped by model.
    *
    * @example
    * const { total } = await client.egress.report({ by: ["day"] });
@@ -37,17 +37,17 @@ export class Egress {
     return this.#masters.call(methods.egress, request, { ...options, readOnly: true });
   }
 
-  /** With what is spent of each. */
+  /** Lists the budgets and the amount spent of each. */
   async budgets(options: CallOptions = {}): Promise<readonly BudgetStatus[]> {
     return (await this.#masters.call(methods.egressBudgets, {}, { ...options, readOnly: true })).budgets;
   }
 
-  /** In the place of the budget of that name, if there is one. Throws `invalid`, `not-found`. */
+  /** Creates a budget or replaces the one with the same name. Throws `invalid` or `not-found`. */
   setBudget(budget: EgressBudget, options: CallOptions = {}): Promise<BudgetStatus> {
     return this.#session.change(methods.setEgressBudget, budget, options);
   }
 
-  /** Throws `not-found`. */
+  /** Removes a budget. Throws `not-found` if it does not exist. */
   async removeBudget(name: string, options: CallOptions = {}): Promise<void> {
     await this.#session.change(methods.removeEgressBudget, { name }, options);
   }

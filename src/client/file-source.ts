@@ -1,10 +1,10 @@
 /**
- * The bytes of one file version, from whichever workers can give them. A read that one worker fails goes on at another
- * at the exact offset; because every worker is asked for the same immutable version, bytes of two contents never mix.
- * The list of holders is taken from the answer that opened the file and asked for again when all of them have failed.
+ * Reads one file version, with failover between workers. A failed read resumes on another worker at the exact offset.
+ * Versions are immutable, so two contents never mix. The holders come from the `open` response, and are refreshed after
+ * all of them have failed.
  *
- * A whole file whose store gave a digest is released by its worker only when the digest matched: the worker holds the
- * last block back, and cuts when it did not match. Such a cut is passed on, not repaired by another worker.
+ * For a whole file with a store digest, the worker withholds the last block and closes the connection if the digest
+ * does not match. That failure goes to the caller and is not retried on another worker.
  */
 
 import type { WorkerAddress } from "../base/cluster.ts";
@@ -18,27 +18,27 @@ import type { ByteSink, DataPort } from "./data-port.ts";
 import { chooseWorkers } from "./worker-choice.ts";
 import type { WorkerHealth } from "./worker-health.ts";
 
-/** Who may have the bytes. */
-export type Whereabouts = {
+/** The workers that may serve the file. */
+export type FileLocations = {
   readonly holders: readonly WorkerId[];
   readonly workers: readonly WorkerAddress[];
-  /** Where access is on, workers want to see it. It expires. */
+  /** Required by workers if access control is on. It expires. */
   readonly ticket?: string | undefined;
 };
 
 export type FileSourceParts = {
   readonly file: FileDescriptor;
-  readonly whereabouts: Whereabouts;
-  /** Asked when every known worker has failed. */
-  readonly locate: (signal?: AbortSignal) => Promise<Whereabouts>;
-  /** Told once nobody can give this content any more, before the reader is: so that to open the file again helps. */
+  readonly locations: FileLocations;
+  /** Called when every known worker has failed. */
+  readonly locate: (signal?: AbortSignal) => Promise<FileLocations>;
+  /** Called when the content is no longer available, before the read fails, so that reopening gets the new version. */
   readonly gone: () => Promise<void>;
   readonly dataPort: DataPort;
   readonly health: WorkerHealth;
   readonly clock: Clock;
   readonly place: Place | undefined;
   readonly preferred?: WorkerAddress | undefined;
-  /** How long to go on without a single byte of progress. */
+  /** Timeout without any progress. */
   readonly patienceMs?: number | undefined;
 };
 
@@ -49,23 +49,23 @@ export type ByteRange = {
   readonly patienceMs?: number | undefined;
 };
 
-const patienceMsDefault = 20_000;
-/** Waits between rounds over all workers: doubled each time. */
+const idleTimeoutMsDefault = 20_000;
+/** Backoff between rounds over all workers; doubles each round. */
 const roundPauseFirstMs = 50;
 const roundPauseMaxMs = 2000;
 
 export class FileSource {
   readonly file: FileDescriptor;
   readonly #parts: FileSourceParts;
-  #whereabouts: Whereabouts;
+  #locations: FileLocations;
 
   constructor(parts: FileSourceParts) {
     this.file = parts.file;
     this.#parts = parts;
-    this.#whereabouts = parts.whereabouts;
+    this.#locations = parts.locations;
   }
 
-  /** Bytes in order; a chunk is only valid until the next one is asked for. The range must lie within the file. */
+  /** Yields bytes in order. A chunk is valid until the next one is requested. The range must lie within the file. */
   async *stream(range: ByteRange): AsyncGenerator<Uint8Array, void, undefined> {
     const { file, dataPort } = { file: this.file, dataPort: this.#parts.dataPort };
     const end = range.position + range.length;
@@ -75,11 +75,11 @@ export class FileSource {
     while (offset < end) {
       const worker = await attempts.next();
       try {
-        const { ticket } = this.#whereabouts;
+        const { ticket } = this.#locations;
         const rest = { address: worker.data, file, position: offset, length: end - offset, ticket };
         for await (const chunk of dataPort.stream({ ...rest, signal: range.signal })) {
           if (chunk.length > end - offset) {
-            throw new HeadpondError("corrupt", `worker ${worker.id} sent more of ${file.path} than was asked for`);
+            throw new HeadpondError("corrupt", `worker ${worker.id} sent more of ${file.path} than was requested`);
           }
           offset += chunk.length;
           attempts.progress(worker);
@@ -95,7 +95,7 @@ export class FileSource {
     }
   }
 
-  /** As `stream`, into `sink`, which may take what lies on this machine as files. Throws also what the sink throws. */
+  /** Like `stream`, but writes to `sink`, which may take local data as file ranges. Rethrows the sink's errors. */
   async send(range: ByteRange, sink: ByteSink): Promise<void> {
     const { file } = this;
     const end = range.position + range.length;
@@ -104,7 +104,7 @@ export class FileSource {
     const attempts = this.#attempts(range);
     while (offset < end) {
       const worker = await attempts.next();
-      // No other worker can do anything about a reader that has left.
+      // A sink failure is final: another worker would not help.
       let sinkFailure: { readonly error: unknown } | undefined;
       const failed = (error: unknown): never => {
         sinkFailure ??= { error };
@@ -132,7 +132,7 @@ export class FileSource {
             }),
       };
       try {
-        const { ticket } = this.#whereabouts;
+        const { ticket } = this.#locations;
         const rest = {
           address: worker.data,
           file,
@@ -152,7 +152,7 @@ export class FileSource {
     }
   }
 
-  /** Up to `smallReadBytesMax` bytes at once, in a buffer that belongs to the caller. */
+  /** Reads the range into a buffer that the caller owns. Up to `smallReadBytesMax` bytes take a single RPC. */
   async read(range: ByteRange): Promise<Uint8Array> {
     if (range.length > smallReadBytesMax) return collect(this.stream(range), range.length);
     const attempts = this.#attempts(range);
@@ -165,7 +165,7 @@ export class FileSource {
           file: this.file,
           position,
           length,
-          ticket: this.#whereabouts.ticket,
+          ticket: this.#locations.ticket,
           signal,
         });
         if (bytes.length !== length) {
@@ -179,7 +179,7 @@ export class FileSource {
     }
   }
 
-  /** Whether a break here may be the worker's refusal to release the end of a file whose digest did not match. */
+  /** Whether a failure at `offset` may mean that the worker withheld the last block after a digest mismatch. */
   #isHeldBack(offset: number): boolean {
     const { digest, sizeBytes, blockSizeBytes } = this.file;
     if (digest === undefined || offset === 0) return false;
@@ -196,10 +196,10 @@ export class FileSource {
     return new Attempts({
       ...this.#parts,
       signal: range.signal,
-      patienceMs: range.patienceMs ?? this.#parts.patienceMs ?? patienceMsDefault,
-      whereabouts: () => this.#whereabouts,
+      patienceMs: range.patienceMs ?? this.#parts.patienceMs ?? idleTimeoutMsDefault,
+      locations: () => this.#locations,
       relocate: async () => {
-        this.#whereabouts = await this.#parts.locate(range.signal);
+        this.#locations = await this.#parts.locate(range.signal);
       },
     });
   }
@@ -208,29 +208,29 @@ export class FileSource {
 type AttemptsParts = Pick<FileSourceParts, "file" | "gone" | "health" | "clock" | "place" | "preferred"> & {
   readonly signal: AbortSignal | undefined;
   readonly patienceMs: number;
-  readonly whereabouts: () => Whereabouts;
+  readonly locations: () => FileLocations;
   readonly relocate: () => Promise<void>;
 };
 
-/** The order of workers of one read: each once a round, then a pause and newer whereabouts, until patience ends. */
+/** Worker order for one read: each worker once per round, then backoff and fresh locations, until the timeout. */
 class Attempts {
   readonly #parts: AttemptsParts;
   #queue: WorkerAddress[];
-  /** Only the first to ask has been chosen: most reads end where they begin. */
-  #isBegun: boolean;
-  #giveUpMs: number;
+  /** Only the preferred worker is queued so far. Most reads need no other, so ranking is deferred. */
+  #isPreferredOnly: boolean;
+  #deadlineMs: number;
   #pauseMs = roundPauseFirstMs;
   /** Errors of this round. */
   #errors: HeadpondError[] = [];
-  /** The version was gone everywhere in the last round already, before the master was asked again. */
+  /** Every worker already reported the version gone in the previous round, before the locations were refreshed. */
   #goneBefore = false;
 
   constructor(parts: AttemptsParts) {
     this.#parts = parts;
     const { preferred, health } = parts;
-    this.#isBegun = preferred !== undefined && !health.isAvoided(preferred.id);
-    this.#queue = preferred !== undefined && this.#isBegun ? [preferred] : this.#choose();
-    this.#giveUpMs = parts.clock.monotonicMs() + parts.patienceMs;
+    this.#isPreferredOnly = preferred !== undefined && !health.isAvoided(preferred.id);
+    this.#queue = preferred !== undefined && this.#isPreferredOnly ? [preferred] : this.#choose();
+    this.#deadlineMs = parts.clock.monotonicMs() + parts.patienceMs;
   }
 
   async next(): Promise<WorkerAddress> {
@@ -238,32 +238,32 @@ class Attempts {
       if (this.#parts.signal?.aborted === true) throw cancellation(this.#parts.signal);
       const worker = this.#queue.shift();
       if (worker !== undefined) return worker;
-      if (this.#isBegun) {
-        this.#isBegun = false;
+      if (this.#isPreferredOnly) {
+        this.#isPreferredOnly = false;
         this.#queue = this.#choose().filter(({ id }) => id !== this.#parts.preferred?.id);
       } else await this.#nextRound();
     }
   }
 
   progress(worker: WorkerAddress): void {
-    this.#giveUpMs = this.#parts.clock.monotonicMs() + this.#parts.patienceMs;
+    this.#deadlineMs = this.#parts.clock.monotonicMs() + this.#parts.patienceMs;
     this.#pauseMs = roundPauseFirstMs;
     this.#goneBefore = false;
     this.#parts.health.succeeded(worker.id);
   }
 
-  /** Notes the error; throws it when no other worker could do better. */
+  /** Records the error, or throws it if another worker would not help. */
   failed(worker: WorkerAddress, error: unknown): void {
     if (this.#parts.signal?.aborted === true) throw cancellation(this.#parts.signal);
     const failure = toHeadpondError(error);
-    // The next round begins with a new ticket; all workers would say the same to this one.
-    if (isOldTicket(failure)) {
+    // Every worker would reject this ticket. The next round gets a new one.
+    if (isExpiredTicket(failure)) {
       this.#errors.push(failure);
       this.#queue = [];
-      this.#isBegun = false;
+      this.#isPreferredOnly = false;
       return;
     }
-    // Each worker would wait for the same under store, one after the other.
+    // If the under store is unresponsive, every other worker would wait for it too.
     const isStoreSilent = failure.details?.["storeSilent"] === true;
     if (isStoreSilent || isHeadpondError(failure, "invalid", "denied", "unauthenticated", "cancelled")) throw failure;
     if (!isGone(failure)) this.#parts.health.failed(worker.id);
@@ -278,16 +278,16 @@ class Attempts {
     if (allGone && this.#goneBefore) throw await this.#gone(errors);
     this.#goneBefore = allGone;
     const busy = errors.find((error) => error.code === "overloaded");
-    const askedPauseMs = Number(busy?.details?.["retryAfterMs"] ?? 0);
-    const pauseMs = Math.max(this.#pauseMs, askedPauseMs);
+    const retryAfterMs = Number(busy?.details?.["retryAfterMs"] ?? 0);
+    const pauseMs = Math.max(this.#pauseMs, retryAfterMs);
     this.#pauseMs = Math.min(this.#pauseMs * 2, roundPauseMaxMs);
-    if (clock.monotonicMs() + pauseMs >= this.#giveUpMs) throw this.#giveUp(errors, busy);
-    const isWithoutTicket = errors.some(isOldTicket) && this.#pauseMs <= roundPauseFirstMs * 2;
+    if (clock.monotonicMs() + pauseMs >= this.#deadlineMs) throw this.#finalError(errors, busy);
+    const isWithoutTicket = errors.some(isExpiredTicket) && this.#pauseMs <= roundPauseFirstMs * 2;
     if (!allGone && !isWithoutTicket && errors.length > 0) await clock.sleep(pauseMs, signal).catch(() => {});
     try {
       await this.#parts.relocate();
     } catch (error) {
-      // With no master, the workers known so far are asked again; a version that the master does not know is gone.
+      // Without a master, retry the known workers. A version that the master does not know is gone.
       if (isHeadpondError(error, "denied", "unauthenticated")) throw error;
       if (isGone(toHeadpondError(error))) throw await this.#gone([toHeadpondError(error)]);
     }
@@ -300,12 +300,12 @@ class Attempts {
   async #gone(causes: readonly HeadpondError[]): Promise<HeadpondError> {
     const { path, id } = this.#parts.file;
     await this.#parts.gone();
-    return new HeadpondError("compacted", `${path}: its content ${id} is no longer to be had: open it again`, {
+    return new HeadpondError("compacted", `${path}: version ${id} is no longer available: open it again`, {
       cause: causes[0],
     });
   }
 
-  #giveUp(errors: readonly HeadpondError[], busy: HeadpondError | undefined): HeadpondError {
+  #finalError(errors: readonly HeadpondError[], busy: HeadpondError | undefined): HeadpondError {
     if (busy !== undefined) return busy;
     const cause = errors.find((error) => !isGone(error)) ?? errors[0];
     if (cause !== undefined) return cause;
@@ -314,7 +314,7 @@ class Attempts {
 
   #choose(): WorkerAddress[] {
     const { file, place, preferred, health } = this.#parts;
-    const { holders, workers } = this.#parts.whereabouts();
+    const { holders, workers } = this.#parts.locations();
     const others = workers.filter((worker) => worker.id !== preferred?.id);
     return [
       ...chooseWorkers({
@@ -329,7 +329,7 @@ class Attempts {
   }
 }
 
-function isOldTicket({ code, details }: HeadpondError): boolean {
+function isExpiredTicket({ code, details }: HeadpondError): boolean {
   return code === "unauthenticated" && details?.["ticket"] === true;
 }
 
@@ -337,7 +337,7 @@ function isGone(error: HeadpondError): boolean {
   return error.code === "not-found" || error.code === "compacted";
 }
 
-/** All of `chunks` in one buffer. */
+/** Concatenates `chunks`. */
 async function collect(chunks: AsyncIterable<Uint8Array>, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   let filled = 0;

@@ -1,4 +1,4 @@
-/** An open file: one immutable content. What happens to its path afterwards (replaced, renamed, removed) does not touch it. */
+/** An open file: one immutable version, unaffected if its path is later replaced, renamed or removed. */
 
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
@@ -6,27 +6,28 @@ import type { ByteSink } from "./data-port.ts";
 import type { FileSource } from "./file-source.ts";
 import { ReadAhead } from "./read-ahead.ts";
 
-/** A range, in bytes. */
+/** A byte range. */
 export type ReadRequest = {
   readonly position: number;
-  /** Less is answered only at the end of the file. */
+  /** Number of bytes. The result is shorter only at the end of the file. */
   readonly length: number;
   readonly signal?: AbortSignal;
 };
 
-/** A range, in bytes; by default the whole file. */
+/** A byte range; by default the whole file. */
 export type StreamRequest = {
-  /** Default: the start. */
+  /** Offset in bytes. Default 0. */
   readonly position?: number;
-  /** Default: to the end. */
+  /** Number of bytes. Default: to the end of the file. */
   readonly length?: number;
   readonly signal?: AbortSignal;
-  /** How long to wait for a byte when workers fail or are busy. */
+  /** How long to retry without receiving a byte while workers fail or are busy, in milliseconds. Default 20,000. */
   readonly patienceMs?: number;
 };
 
 /**
- * One content of a file, open for reading. Reads fail with `compacted` when nobody has these bytes any more: open the path again.
+ * One version of a file, open for reading. Reads throw `compacted` if that version is no longer available (open the
+ * path again), and `invalid` for a negative or fractional range or after `close`.
  *
  * @example
  * await using file = await client.open("/models/acme/tiny/model.safetensors");
@@ -49,31 +50,31 @@ export class HeadpondFile implements AsyncDisposable {
     return this.descriptor.sizeBytes;
   }
 
-  /** The bytes of the range, cut at the end of the file; the buffer belongs to the caller. */
+  /** Reads a range, truncated at the end of the file. The caller owns the returned buffer. */
   async read(request: ReadRequest): Promise<Uint8Array> {
     const { position, length } = this.#clip(request.position, request.length);
     if (length === 0) return new Uint8Array(0);
     return this.#readAhead.read(position, length, request.signal);
   }
 
-  /** The bytes of the range in order, in chunks that belong to the caller. */
+  /** Yields a range in order. The caller owns the chunks. */
   async *stream(request: StreamRequest = {}): AsyncGenerator<Uint8Array, void, undefined> {
     for await (const chunk of this.borrowedStream(request)) yield new Uint8Array(chunk);
   }
 
-  /** As `stream`, without copying: a chunk is only valid until the next one is asked for. */
+  /** Like `stream`, but without copying: a chunk is valid only until the next one is requested. */
   borrowedStream(request: StreamRequest = {}): AsyncGenerator<Uint8Array, void, undefined> {
     const range = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
     return this.#source.stream({ ...range, signal: request.signal, patienceMs: request.patienceMs });
   }
 
-  /** The bytes of the range in order into `sink`, which slows them down to its pace. Rejects also with what the sink does. */
+  /** Writes a range to `sink` in order, with backpressure. Rethrows the sink's errors. */
   async sendTo(sink: ByteSink, request: StreamRequest = {}): Promise<void> {
     const range = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
     await this.#source.send({ ...range, signal: request.signal, patienceMs: request.patienceMs }, sink);
   }
 
-  /** Stops reading ahead. Streams that are under way end by leaving their loops. */
+  /** Stops prefetching. Running streams continue until their loops exit. */
   async close(): Promise<void> {
     this.#closed = true;
     this.#readAhead.close();
@@ -90,7 +91,7 @@ export class HeadpondFile implements AsyncDisposable {
       if (Number.isSafeInteger(value) && value >= 0) continue;
       throw new HeadpondError(
         "invalid",
-        `${path}: cannot read ${length} bytes at ${position}: give whole numbers from 0`,
+        `${path}: cannot read ${length} bytes at ${position}: position and length must be non-negative integers`,
       );
     }
     const start = Math.min(position, sizeBytes);

@@ -1,4 +1,4 @@
-/** Webhooks, for those who set them up (docs/webhooks.md). */
+/** SDK for webhooks (docs/webhooks.md). */
 
 import type { HookStatus, HookTest, NewHook } from "../rpc/hook-schemas.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -27,7 +27,7 @@ export class Hooks {
     return (await this.#masters.call(methods.hooks, {}, { ...options, readOnly: true })).hooks;
   }
 
-  /** `already-exists` if there is one of this name. */
+  /** Adds a webhook. Throws `already-exists` if the name is taken. */
   async add(name: string, hook: NewHook, options: CallOptions = {}): Promise<void> {
     await this.#session.change(methods.setHook, { name, hook }, options);
   }
@@ -36,7 +36,7 @@ export class Hooks {
     await this.#session.change(methods.setHook, { name }, options);
   }
 
-  /** Sends a message to a receiver, or looks at the stores that a webhook is for. */
+  /** Sends a test message (outgoing webhook), or checks the webhook's under stores (incoming webhook). */
   test(name: string, options: CallOptions = {}): Promise<HookTest> {
     return this.#masters.call(methods.testHook, { name }, options);
   }

@@ -1,4 +1,4 @@
-/** A load job from the outside: what was planned, what it does now, how it ends. */
+/** A handle to a load job: its plan, progress and result. */
 
 import type { JobStatus, LoadPlan } from "../base/cluster.ts";
 import { HeadpondError } from "../base/errors.ts";
@@ -6,11 +6,11 @@ import type { JobId } from "../base/ids.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
-/** Watches that break (a new leader) are taken up again, so many times without a word from the master in between. */
+/** Maximum consecutive attempts to reopen a broken watch (e.g. after a leader change) without receiving a status. */
 const watchAttemptsMax = 20;
 
 /**
- * A load that was started by `load`. It goes on without this program.
+ * A job started by `load`. It keeps running if this program exits.
  *
  * @example
  * for await (const { bytesDone, etaSeconds } of job.progress()) console.log(bytesDone, etaSeconds);
@@ -18,7 +18,7 @@ const watchAttemptsMax = 20;
 export class LoadJob {
   readonly id: JobId;
   readonly plan: LoadPlan;
-  /** As the job began. */
+  /** The status when the job started. */
   readonly started: JobStatus;
   readonly #masters: MasterCalls;
 
@@ -30,24 +30,24 @@ export class LoadJob {
     this.started = started;
   }
 
-  /** Where the job is now. */
+  /** Returns the current status. */
   status(options?: CallOptions): Promise<JobStatus> {
     return this.#masters.call(masterService.methods.job, { id: this.id }, { ...options, readOnly: true });
   }
 
-  /** Where the job is, about every `intervalMs`, until it has ended; the last status is the final one. */
+  /** Yields the status about every `intervalMs` until the job ends. The last item is the final status. */
   progress(options: { readonly intervalMs?: number; readonly signal?: AbortSignal } = {}): AsyncGenerator<JobStatus> {
     return watchJob(this.#masters, this.id, options);
   }
 
-  /** Its final status. A job that did not wholly succeed is answered, not thrown. */
+  /** Waits for the final status. Does not throw if the job fails: check `state`. */
   async done(options: { readonly signal?: AbortSignal } = {}): Promise<JobStatus> {
     let last = this.started;
     for await (const status of this.progress(options)) last = status;
     return last;
   }
 
-  /** Ends the job; what it has brought stays cached. */
+  /** Cancels the job. Data that it has already loaded stays cached. */
   cancel(options?: CallOptions): Promise<JobStatus> {
     return this.#masters.call(masterService.methods.cancelJob, { id: this.id }, options);
   }
@@ -79,5 +79,8 @@ export async function* watchJob(
       if (signal?.aborted === true || !(error instanceof HeadpondError) || !error.retryable) throw error;
     }
   }
-  throw new HeadpondError("unavailable", `job ${id}: the masters do not tell its progress: ask again with jobs show`);
+  throw new HeadpondError(
+    "unavailable",
+    `job ${id}: no progress received from the masters: check it with headpond jobs show`,
+  );
 }

@@ -1,6 +1,6 @@
 /**
- * The data port of a worker in the same process, without a socket in between: for gateways, which run inside workers.
- * Half the copies of the way over loopback. All other workers are reached as ever.
+ * Data port for a worker in the same process, used by gateways. It needs no socket and half the copies of a loopback
+ * connection. Requests for other workers go over the network.
  */
 
 import { toHeadpondError } from "../base/errors.ts";
@@ -15,7 +15,7 @@ import {
 } from "./data-port.ts";
 import { Handover } from "./handover.ts";
 
-/** What a worker offers in its own process: verified bytes in order, at the pace of the sink. */
+/** A worker's in-process read interface: verified bytes in order, with backpressure from the sink. */
 export type LocalReader = {
   read(
     file: FileDescriptor,

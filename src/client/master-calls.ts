@@ -1,41 +1,42 @@
-/** What the SDK needs of the connection to the masters: calls that find the leader by themselves. `rpc/cluster-client.ts` is one. */
+/** The SDK's interface to the masters: calls that find the leader. Implemented by `rpc/cluster-client.ts`. */
 
 import { HeadpondError } from "../base/errors.ts";
 import type { ReadFrom } from "../base/masters.ts";
 import type { Method, StreamMethod } from "../rpc/method.ts";
 
-/** Of every call. */
+/** Options of every call. */
 export type CallOptions = {
-  /** Ends the call as `cancelled`; one of `AbortSignal.timeout` as `timeout`. */
+  /** Aborts the call with `cancelled`, or with `timeout` if the signal comes from `AbortSignal.timeout`. */
   readonly signal?: AbortSignal;
-  /** For the whole call, all attempts included. Default: that of `connect`, 30 s. */
+  /** Timeout in milliseconds, including retries. Default: the `timeoutMs` of `connect` (30,000). */
   readonly timeoutMs?: number;
   /**
-   * The work itself takes long: one attempt may take all the time of the call, and masters are looked for no longer than `connect` says.
+   * Marks a long operation: one attempt may use the whole timeout, while finding a master is still limited by the
+   * timeout of `connect`.
    * @internal
    */
   readonly isLong?: boolean;
 };
 
 export type MasterCallOptions = CallOptions & {
-  /** The same request may be sent again when it is not known whether it took effect. */
+  /** The request is safe to resend when its outcome is unknown. */
   readonly retryUnknown?: boolean;
-  /** It changes nothing: it may be sent again, and its outcome is never unknown. */
+  /** The request changes nothing: it is safe to resend, and never fails with `unknown-outcome`. */
   readonly readOnly?: boolean;
-  /** Of reads: which master answers. Default: the leader. */
+  /** The master that serves a read. Default: the leader. */
   readonly from?: ReadFrom;
 };
 
 export type MasterStreamOptions = CallOptions & { readonly from?: ReadFrom };
 
 export interface MasterCalls {
-  /** One request, one reply; sent again, unchanged, across reconnects and redirects. */
+  /** Sends one request and returns its reply. Resends it unchanged after reconnects and redirects. */
   call<Request, Reply>(
     method: Method<Request, Reply>,
     request: NoInfer<Request>,
     options?: MasterCallOptions,
   ): Promise<Reply>;
-  /** One request, items until the server ends. Leaving the loop cancels it. */
+  /** Sends one request and yields items until the server ends the stream. Leaving the loop cancels it. */
   openStream<Request, Item>(
     method: StreamMethod<Request, Item>,
     request: NoInfer<Request>,
@@ -44,13 +45,10 @@ export interface MasterCalls {
   close(): Promise<void>;
 }
 
-/**
- * The same calls, but a path that UTF-8 cannot carry (half of a surrogate pair) is refused: on the wire it would become the
- * path of something else.
- */
+/** Wraps `masters` to reject paths with lone surrogates, which UTF-8 encoding would turn into a different path. */
 export function withCheckedPaths(masters: MasterCalls): MasterCalls {
   return {
-    // No async function: it would cost every call two promises more.
+    // Not async: that would add two promises to every call.
     call: (method, request, options) => {
       const problem = pathProblem(request);
       return problem === undefined ? masters.call(method, request, options) : Promise.reject(problem);

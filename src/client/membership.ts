@@ -1,6 +1,6 @@
 /**
- * The masters of a cluster, for those who operate it: who they are, joining, promotion, removal, handing over. The calls that
- * change something are repeated until their outcome is known, which is harmless: the masters answer what is so already.
+ * SDK for administering masters: list, add, promote, remove and transfer leadership. Membership changes are idempotent,
+ * and are retried until their outcome is known.
  */
 
 import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
@@ -30,31 +30,31 @@ export class Membership {
     this.#masters = masters;
   }
 
-  /** As the master that answers knows them. */
+  /** Lists the members, as seen by the responding master. */
   members(options: CallOptions = {}): Promise<MemberList> {
     return this.#masters.call(methods.members, {}, { ...options, readOnly: true });
   }
 
-  /** As a learner. `address` is that of its journal. False: it is a member already. */
+  /** Adds a learner with its journal address (`host:port`). Returns false if it is already a member. */
   async add(id: string, address: string, options: CallOptions = {}): Promise<boolean> {
     return (
       await this.#masters.call(methods.addMember, { id, address }, { ...options, retryUnknown: true, isLong: true })
     ).changed;
   }
 
-  /** Waits until the learner has caught up. False: it votes already. */
+  /** Makes a learner a voter once it has caught up. Returns false if it is already a voter. */
   async promote(id: string, options: CallOptions = {}): Promise<boolean> {
     return (await this.#masters.call(methods.promoteMember, { id }, { ...options, retryUnknown: true, isLong: true }))
       .changed;
   }
 
-  /** False: there is no such member. */
+  /** Removes a member. Returns false if it does not exist. */
   async remove(id: string, options: CallOptions = {}): Promise<boolean> {
     return (await this.#masters.call(methods.removeMember, { id }, { ...options, retryUnknown: true, isLong: true }))
       .changed;
   }
 
-  /** A step of a move to another journal, of the master that answers: give the client one, and `follow: false`. */
+  /** Runs one step of a journal migration on one master. Connect to that master alone, with `follow: false`. */
   move(request: JournalMove, options: CallOptions = {}): Promise<MoveReport> {
     return this.#masters.call(methods.journalMove, request, {
       ...options,
@@ -62,12 +62,12 @@ export class Membership {
     });
   }
 
-  /** What the master that answers has recorded: the newest `limit` entries that match, the oldest first. */
+  /** Returns the newest `limit` matching entries of the responding master's audit log, oldest first. */
   async audit(query: AuditQuery, limit: number, options: CallOptions = {}): Promise<readonly RecordedEntry[]> {
     return (await this.#masters.call(methods.audit, { ...query, limit }, { ...options, readOnly: true })).entries;
   }
 
-  /** A step of a change of the keys that seal secrets, of the master that answers: give the client one, and `follow: false`. */
+  /** Runs one step of an encryption key rotation on one master. Connect to that master alone, with `follow: false`. */
   secretKeys(request: SecretKeysRequest, options: CallOptions = {}): Promise<SecretKeysReport> {
     return this.#masters.call(methods.secretKeys, request, {
       ...options,
@@ -75,7 +75,7 @@ export class Membership {
     });
   }
 
-  /** To `id`, or to the most advanced voter. Resolves with the id of who leads then, as far as the old leader knows. */
+  /** Transfers leadership to `id`, or to the most up-to-date voter. Returns the new leader's id, if known. */
   async transfer(id: string | undefined, options: CallOptions = {}): Promise<string | undefined> {
     const request = id === undefined ? {} : { id };
     return (await this.#masters.call(methods.transferLeadership, request, options)).leader;

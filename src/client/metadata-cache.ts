@@ -1,20 +1,19 @@
 /**
- * The last answers of the masters, for the time when none of them answers. It never saves a question: as long as a master
- * can be reached, everything is asked. A gateway that may serve old names rather than none turns it on
- * (`staleOnUnavailable`); bytes stay right in any case, because they belong to file versions.
+ * Fallback cache of the masters' last responses, enabled by `staleOnUnavailable`. It is used only while no master is
+ * reachable, and never saves a request otherwise. Names may be stale, but data stays correct because it belongs to
+ * immutable file versions.
  */
 
 import { type HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 
 export type MetadataCacheLimits = {
-  /** Answers kept. */
   readonly entriesMax: number;
-  /** Sum of the weights of the answers kept, e.g. of the files in a revision. */
+  /** Limit on the total weight of the entries. A revision, for example, weighs its number of files. */
   readonly weightMax: number;
-  /** After a failure, for this long, no master is asked: the last answer serves, or the last error. */
+  /** After a failure, how long to return the cached response or the last error without contacting a master. */
   readonly retryAfterMs: number;
-  /** As long as masters are thought to be down, whoever has a last answer waits no longer than this for a new one. */
+  /** While the masters are considered down, how long a request with a cached response waits for a fresh one. */
   readonly probeMs: number;
 };
 
@@ -25,10 +24,10 @@ type Entry = { readonly value: unknown; readonly weight: number };
 export class MetadataCache {
   readonly #clock: Clock;
   readonly #limits: MetadataCacheLimits;
-  /** Oldest use first. */
+  /** Least recently used first. */
   readonly #entries = new Map<string, Entry>();
   #weight = 0;
-  /** Why the masters are thought to be down, and until when they are not asked again. */
+  /** Why the masters are considered down, and when to try them again. */
   #down: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
 
   constructor(parts: { readonly clock: Clock; readonly limits?: Partial<MetadataCacheLimits> }) {
@@ -40,7 +39,7 @@ export class MetadataCache {
     return this.#entries.size;
   }
 
-  /** `ask`'s answer, which is told the last one; or, when no master can be reached, the last one that was given under `key`. */
+  /** Calls `ask` with the cached value and caches the result. Returns the cached value if no master is reachable. */
   async answer<T>(
     key: string,
     ask: (last: T | undefined) => Promise<T>,
@@ -52,22 +51,22 @@ export class MetadataCache {
       if (known === undefined) throw down.error;
       return this.#use<T>(key, known);
     }
-    const asking = this.#ask(key, () => ask(known?.value as T | undefined), weigh);
-    if (down === undefined || known === undefined) return asking;
-    const answered = new AbortController();
-    const patience = this.#clock.sleep(this.#limits.probeMs, answered.signal).then(
+    const fresh = this.#refresh(key, () => ask(known?.value as T | undefined), weigh);
+    if (down === undefined || known === undefined) return fresh;
+    const settled = new AbortController();
+    const fallback = this.#clock.sleep(this.#limits.probeMs, settled.signal).then(
       () => {
         this.#markDown(down.error);
         return this.#use<T>(key, known);
       },
-      () => asking,
+      () => fresh,
     );
-    // Whoever loses the race is not waited for; a late answer still counts for the next question.
-    patience.catch(() => {});
-    return Promise.race([asking, patience]).finally(() => answered.abort());
+    // The loser of the race is not awaited, but a late response still updates the cache.
+    fallback.catch(() => {});
+    return Promise.race([fresh, fallback]).finally(() => settled.abort());
   }
 
-  async #ask<T>(key: string, ask: () => Promise<T>, weigh: (value: T) => number): Promise<T> {
+  async #refresh<T>(key: string, ask: () => Promise<T>, weigh: (value: T) => number): Promise<T> {
     try {
       const value = await ask();
       this.#down = undefined;
@@ -75,7 +74,7 @@ export class MetadataCache {
       return value;
     } catch (error) {
       if (!isHeadpondError(error, "unavailable", "not-leader", "timeout")) {
-        // The masters answered, and the old answer is not true any more.
+        // A master responded, and the cached value is no longer valid.
         if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "unauthenticated"))
           this.#delete(key);
         throw error;

@@ -1,4 +1,4 @@
-/** Who may do what in a cluster, for those who decide it: grants, and the tokens and keys by which people and programs prove who they are. */
+/** SDK for access control: grants, and the tokens and keys that authenticate users and programs. */
 
 import type { AccessChange, AccessState } from "../rpc/access-schemas.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -23,12 +23,12 @@ export class Permissions {
     this.#session = session;
   }
 
-  /** As far as this client may see them. */
+  /** Returns the grants and credentials that this client may see. */
   state(options: CallOptions = {}): Promise<AccessState> {
     return this.#masters.call(methods.access, {}, { ...options, readOnly: true });
   }
 
-  /** All of it, or nothing. Returns the version of what is in force from then on. */
+  /** Applies the change atomically and returns the new version of the access state. */
   async change(change: AccessChange, options: CallOptions = {}): Promise<number> {
     return (await this.#session.change(methods.changeAccess, change, options)).version;
   }

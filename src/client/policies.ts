@@ -1,4 +1,4 @@
-/** What becomes of models that are published, without a person or a script: policies, and the versions that they care for. */
+/** SDK for policies, which load, alias and retire published model versions automatically. */
 
 import type { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -20,14 +20,14 @@ export class Policies {
     this.#masters = masters;
   }
 
-  /** With the number of models that each decides on, and what is the matter with it. */
+  /** Lists the policies, with each one's model count and problems. */
   async list(options: CallOptions = {}): Promise<readonly PolicyStatus[]> {
     return (await this.#masters.call(methods.policies, {}, { ...options, readOnly: true })).policies;
   }
 
   /**
-   * Makes or replaces a policy. `already-exists`: another one has the same pattern; with `ifVersion` (0: there is none) `version-mismatch` when somebody has
-   * changed it since.
+   * Creates or replaces a policy. Throws `already-exists` if another policy has the same pattern, and
+   * `version-mismatch` if `ifVersion` is not the current version (0 requires a new policy).
    */
   set(
     name: string,
@@ -36,16 +36,16 @@ export class Policies {
   ): Promise<StoredPolicy> {
     const { ifVersion, ...call } = options;
     const request = { name, ...policy, ...(ifVersion === undefined ? {} : { ifVersion }) };
-    // Set twice to the same is set once.
+    // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setPolicy, request, { ...call, retryUnknown: true });
   }
 
-  /** What it has brought onto workers stays there, and may be evicted. */
+  /** Removes a policy. The models that it loaded stay cached, but can be evicted. */
   async remove(name: string, options: CallOptions = {}): Promise<void> {
     await this.#masters.call(methods.removePolicy, { name }, options);
   }
 
-  /** What policies would do now; with one more policy, or without one. Changes nothing. */
+  /** Dry run: returns what the policies would do now, optionally with one policy added or removed. */
   plan(
     change: { readonly policy?: Policy & { readonly name: string }; readonly without?: string } = {},
     options: CallOptions = {},
@@ -53,7 +53,7 @@ export class Policies {
     return this.#masters.call(methods.planPolicies, change, { ...options, readOnly: true });
   }
 
-  /** Of the models at or below a path that policies or aliases care for, the newest of each last. */
+  /** Lists the versions that policies or aliases manage at or below `path`, oldest first for each model. */
   async versions(options: CallOptions & { readonly path?: string } = {}): Promise<readonly VersionStatus[]> {
     const { path } = options;
     const request = path === undefined ? {} : { path };

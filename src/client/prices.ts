@@ -1,4 +1,4 @@
-/** What bytes cost between places, as the cluster counts it. */
+/** SDK for the transfer prices that the cluster uses to calculate egress costs. */
 
 import { masterService } from "../rpc/master-service.ts";
 import type { PriceChange, PriceState } from "../rpc/price-schemas.ts";
@@ -8,7 +8,7 @@ import type { Session } from "./session.ts";
 const { methods } = masterService;
 
 /**
- * The operator's own prices, which come before the public ones of the clouds.
+ * Custom transfer prices, which override the clouds' list prices.
  *
  * @example
  * await client.prices.change({ set: [{ from: "aws/*", to: "gcp/*", dollarsPerGb: 0.02 }] });
@@ -27,7 +27,7 @@ export class PriceList {
     return this.#masters.call(methods.prices, {}, { ...options, readOnly: true });
   }
 
-  /** All of it, or nothing. Throws `version-mismatch` when `ifVersion` is not the table's any more. */
+  /** Applies the change atomically. Throws `version-mismatch` if `ifVersion` is not the table's current version. */
   change(change: PriceChange, options: CallOptions = {}): Promise<PriceState> {
     return this.#session.change(methods.changePrices, change, options);
   }

@@ -1,15 +1,15 @@
 /**
- * Reading ahead for a caller that reads a file piece by piece, in order: the next windows are fetched in bulk while it
- * works on the present one. Random reads are left alone. Memory is at most `windowsMax` windows a file.
+ * Prefetching for sequential reads: fetches the next windows in bulk while the caller processes the current one. Random
+ * reads bypass it. Uses at most `windowsMax` windows of memory per file.
  */
 
 import type { FileSource } from "./file-source.ts";
 
 export type ReadAheadLimits = {
   readonly windowBytes: number;
-  /** Windows kept or under way. */
+  /** Maximum number of windows buffered or in flight. */
   readonly windowsMax: number;
-  /** Reads in a row, each beginning where the last ended, after which reading ahead begins. */
+  /** Number of consecutive sequential reads that starts prefetching. */
   readonly sequentialReadsMin: number;
 };
 
@@ -29,7 +29,7 @@ export class ReadAhead {
     this.#limits = { ...defaultLimits, ...limits };
   }
 
-  /** Bytes of the range, which must lie within the file, in a buffer that belongs to the caller. */
+  /** Reads a range, which must lie within the file, into a buffer that the caller owns. */
   async read(position: number, length: number, signal: AbortSignal | undefined): Promise<Uint8Array> {
     const sequential = position === this.#nextPosition;
     this.#sequentialReads = sequential ? this.#sequentialReads + 1 : 0;
@@ -47,7 +47,7 @@ export class ReadAhead {
     for (let number = first; number <= last; number++) {
       const window = await this.#windows.get(number);
       signal?.throwIfAborted();
-      // A window that failed says nothing about this read yet: it has patience of its own.
+      // The prefetch failed. Read directly, with this read's own retries and timeout.
       if (window === undefined) return this.#direct(position, length, signal);
       const start = Math.max(position, number * windowBytes);
       const end = Math.min(position + length, number * windowBytes + window.length);

@@ -1,27 +1,29 @@
-/** How new a read must be, who answers it, and what is said of the answer. */
+/** Consistency and routing options of metadata reads. */
 
 import type { ReadFrom } from "../base/masters.ts";
 import type { Consistency, ReadInfo } from "../rpc/master-service.ts";
 import type { CallOptions } from "./master-calls.ts";
 
-/** Of every read of the namespace. */
+/** Options of every namespace read. */
 export type ReadOptions = CallOptions & {
   /**
-   * `linearizable` (default): all that was acknowledged before is seen. `stale`: the state of at most `maxStaleMs` ago. `local`: what the
-   * master that is asked has, however old.
+   * - `linearizable` (default): sees every change acknowledged before the call.
+   * - `stale`: sees a state that is at most `maxStaleMs` old.
+   * - `local`: sees the responding master's state, however old.
    */
   readonly consistency?: Consistency;
-  /** Of `stale`. Default: one second. */
+  /** Maximum age of a `stale` read, in milliseconds. Default 1,000. */
   readonly maxStaleMs?: number;
   /**
-   * Which master answers: `leader` (default), `any`, or one by its id. What only a leader can answer goes to the leader also with `any`.
+   * The master that serves the read: `leader` (default), `any`, or a master id. With `any`, requests that need the
+   * leader still go to it.
    */
   readonly from?: ReadFrom;
-  /** Is told how old the state was that answered a `stale` or `local` read. */
+  /** Called with the age of the state that served a `stale` or `local` read. */
   readonly onReadInfo?: (info: ReadInfo) => void;
 };
 
-/** The fields of a request that say how new it must be. */
+/** Returns the consistency fields of a request. */
 export function readFields({ consistency, maxStaleMs }: ReadOptions): {
   consistency?: Consistency;
   maxStaleMs?: number;
@@ -33,8 +35,8 @@ export function readFields({ consistency, maxStaleMs }: ReadOptions): {
   };
 }
 
-/** Hands on what a reply says of itself. */
-export function told<Reply extends { readonly read?: ReadInfo }>(reply: Reply, options: ReadOptions): Reply {
+/** Passes the reply's staleness information to `onReadInfo`, and returns the reply. */
+export function reportReadInfo<Reply extends { readonly read?: ReadInfo }>(reply: Reply, options: ReadOptions): Reply {
   if (reply.read !== undefined) options.onReadInfo?.(reply.read);
   return reply;
 }

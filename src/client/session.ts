@@ -1,12 +1,11 @@
 /**
- * A client's session: what makes its changes happen exactly once. Every change carries the session and a sequence
- * number that is used for nothing else; sent again after a reconnect or a failover, it is applied once and answered with
- * the first result. The session tells the masters up to which number all answers have arrived, so that they can forget
- * the results below.
+ * Client session, which makes changes exactly-once. Every change carries the session id and a unique sequence number.
+ * If it is resent after a reconnect or failover, the masters apply it once and return the first result. The session
+ * acknowledges received responses so that the masters can discard the stored results.
  *
- * It is opened by the first change and kept alive while the client lives. If it expires (the process slept, no master
- * could be reached for long), what was in flight has an unknown outcome and is never sent again; later changes get a new
- * session. Leaves out: finding the leader and resending, which is the business of the calls below it.
+ * The first change opens the session, and keep-alives renew it. If it expires (the process was suspended, or no master
+ * was reachable), changes in flight have an unknown outcome and are never resent; later changes open a new session.
+ * Finding the leader and resending are left to `MasterCalls`.
  */
 
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
@@ -19,13 +18,13 @@ import type { CallOptions, MasterCallOptions, MasterCalls } from "./master-calls
 import { Watermark } from "./watermark.ts";
 import { within } from "./within.ts";
 
-/** Results that the masters must remember for one client: further changes wait until the oldest is answered. */
+/** Maximum results that the masters store per client. Further changes wait until the oldest one completes. */
 export const outstandingChangesMax = 4096;
-/** Part of a session's life after which it is prolonged, and checked before it is used again. */
-const keepAlivePart = 1 / 3;
+/** Fraction of the session lifetime between keep-alives. */
+const keepAliveFraction = 1 / 3;
 
-/** How long a change waits for another one that is in its way, unless the call says otherwise, and between two tries. */
-const patienceMs = 30_000;
+/** Default time that a change waits for a conflicting change, and the backoff between its attempts. */
+const conflictTimeoutMs = 30_000;
 const [pauseFirstMs, pauseMaxMs] = [10, 1000];
 
 const noOptions: CallOptions = Object.freeze({});
@@ -34,8 +33,8 @@ const retryUnknown: MasterCallOptions = Object.freeze({ retryUnknown: true });
 type Opened = {
   readonly id: SessionId;
   readonly sequences: Watermark;
-  /** Monotonic time when the last answer's request was sent, and the life that the answer promised from then on. */
-  provenMs: number;
+  /** Monotonic send time of the last successful renewal. `expiresAfterMs` counts from it. */
+  renewedMs: number;
   expiresAfterMs: number;
   ended: boolean;
 };
@@ -44,19 +43,19 @@ export type SessionParts = {
   readonly masters: MasterCalls;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Shown by the masters: who this is. */
+  /** The name that the masters show for this client. */
   readonly clientName: string;
 };
 
 type ChangeRequest = { readonly origin?: Origin; readonly requestId?: string };
 type Waiting = { readonly untilMs: number; readonly pauseMs: number };
 
-/** Another change at the same place was under way in the under store. */
-function isInTheWay(error: unknown): boolean {
+/** Whether another change to the same path was in progress in the under store. */
+function isConflict(error: unknown): boolean {
   return isHeadpondError(error, "unavailable") && error.details?.["intentId"] !== undefined;
 }
 
-/** A change as callers give it: its origin is the session's business. */
+/** A change request without its `origin`, which the session adds. */
 export type Change<Request> = Omit<Request, "origin">;
 
 export class Session {
@@ -65,11 +64,11 @@ export class Session {
   readonly #logger: Logger;
   readonly #clientName: string;
   #opened: Promise<Opened> | undefined;
-  /** What `#opened` gave. */
+  /** The resolved value of `#opened`. */
   #current: Opened | undefined;
   #keepAlive: Timer | undefined;
   #checking: Promise<void> | undefined;
-  /** Who closes does not wait for masters that do not answer. */
+  /** Keeps `close` from waiting for unresponsive masters. */
   readonly #closing = new AbortController();
   #closed = false;
 
@@ -80,13 +79,15 @@ export class Session {
     this.#clientName = parts.clientName;
   }
 
-  /** Makes one change, exactly once. An error whose `outcome` is `unknown` may have taken effect; every other has not. */
+  /**
+   * Applies one change exactly once. After an error, the change may have been applied only if `outcome` is `unknown`.
+   */
   change<Request extends ChangeRequest, Reply>(
     method: Method<Request, Reply>,
     request: Change<Request>,
     options: CallOptions = noOptions,
   ): Promise<Reply> {
-    // Nearly always there is a session with room, and nothing to wait for.
+    // Fast path: a live session with a free sequence number.
     const current = this.#current;
     const number = current === undefined || !this.#isUsable(current) ? undefined : current.sequences.nextNow();
     return current !== undefined && number !== undefined
@@ -114,23 +115,23 @@ export class Session {
     const origin: Origin = { sessionId: session.id, sequence, acknowledged: session.sequences.acknowledged };
     const isPlain = options.signal === undefined && options.timeoutMs === undefined;
     const callOptions = isPlain ? retryUnknown : { ...options, retryUnknown: true };
-    // Answered or given up: either way nobody will ask for this result again, and a late copy of the request is refused.
+    // Settle on success and on failure: the result is not needed again, and a late duplicate is rejected.
     return this.#masters.call(method, { ...request, origin } as Request, callOptions).then(
       (reply) => {
         session.sequences.settle(sequence);
         return reply;
       },
       (error: unknown) => {
-        // The masters answer `unknown` to a request of an expired session: find out before the next change is sent.
+        // An expired session also causes `unknown-outcome`, so verify the session before the next change.
         if (isHeadpondError(error, "unknown-outcome")) this.#suspect(session);
         session.sequences.settle(sequence);
-        if (!isInTheWay(error) || request.requestId !== undefined) throw error;
+        if (!isConflict(error) || request.requestId !== undefined) throw error;
         return this.#sendAgain(method, request, options, error, waiting);
       },
     );
   }
 
-  /** As a new change, because the answer to the old one is remembered: it was refused, and never takes effect. */
+  /** Retries with a new sequence number, because the masters have stored the rejection under the old one. */
   async #sendAgain<Request extends ChangeRequest, Reply>(
     method: Method<Request, Reply>,
     request: Change<Request>,
@@ -140,7 +141,7 @@ export class Session {
   ): Promise<Reply> {
     const nowMs = this.#clock.monotonicMs();
     const { untilMs, pauseMs } = waiting ?? {
-      untilMs: nowMs + (options.timeoutMs ?? patienceMs),
+      untilMs: nowMs + (options.timeoutMs ?? conflictTimeoutMs),
       pauseMs: pauseFirstMs,
     };
     if (nowMs + pauseMs > untilMs) throw refusal;
@@ -150,7 +151,7 @@ export class Session {
     return this.#send(method, request, options, session, sequence, next);
   }
 
-  /** Ends the session; the masters forget its results. A master that cannot be reached lets it expire. */
+  /** Closes the session so that the masters discard its results. If no master is reachable, it expires instead. */
   async close(): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
@@ -172,7 +173,7 @@ export class Session {
     }
   }
 
-  /** A session that the masters still knew not long ago. */
+  /** Returns a recently renewed session, opening one if needed. */
   async #usable(): Promise<Opened> {
     for (;;) {
       if (this.#closed) throw new HeadpondError("cancelled", "the client is closed: connect again");
@@ -194,21 +195,21 @@ export class Session {
     }
   }
 
-  /** After a pause of the whole process the timers are late: ask before a change is risked on a dead session. */
+  /** Checks the age, because timers fire late after the process was suspended and the session may have expired. */
   #isUsable(session: Opened): boolean {
     if (session.ended || this.#closed) return false;
-    return this.#clock.monotonicMs() - session.provenMs <= session.expiresAfterMs * 2 * keepAlivePart;
+    return this.#clock.monotonicMs() - session.renewedMs <= session.expiresAfterMs * 2 * keepAliveFraction;
   }
 
   async #open(): Promise<Opened> {
-    const provenMs = this.#clock.monotonicMs();
+    const renewedMs = this.#clock.monotonicMs();
     const { openSession } = masterService.methods;
     const { sessionId, expiresAfterMs } = await this.#masters
-      // A session that nobody knows of expires by itself.
+      // Safe to retry: an orphaned session expires.
       .call(openSession, { client: this.#clientName }, { retryUnknown: true, signal: this.#closing.signal })
       .catch((error: unknown) => {
         if (!isHeadpondError(error, "timeout", "unknown-outcome")) throw error;
-        // What was wanted was never sent.
+        // The change itself was never sent.
         throw new HeadpondError("unavailable", "no master answered in time: nothing was changed, try again", {
           cause: error,
         });
@@ -216,7 +217,7 @@ export class Session {
     const session: Opened = {
       id: sessionId,
       sequences: new Watermark(outstandingChangesMax),
-      provenMs,
+      renewedMs,
       expiresAfterMs,
       ended: false,
     };
@@ -227,35 +228,35 @@ export class Session {
   #scheduleKeepAlive(session: Opened): void {
     if (this.#closed || session.ended) return;
     this.#keepAlive?.clear();
-    this.#keepAlive = this.#clock.timer(session.expiresAfterMs * keepAlivePart, () => {
+    this.#keepAlive = this.#clock.timer(session.expiresAfterMs * keepAliveFraction, () => {
       this.#check(session)
-        .catch((error: unknown) => this.#logger.debug("session could not be prolonged yet", { error }))
+        .catch((error: unknown) => this.#logger.debug("failed to renew the session", { error }))
         .finally(() => this.#scheduleKeepAlive(session));
     });
   }
 
   #suspect(session: Opened): void {
-    session.provenMs = Number.NEGATIVE_INFINITY;
+    session.renewedMs = Number.NEGATIVE_INFINITY;
   }
 
-  /** Prolongs the session, or marks it ended when the masters do not know it any more. Throws when none can be asked. */
+  /** Renews the session, or marks it ended if the masters no longer know it. Throws if no master is reachable. */
   async #check(session: Opened): Promise<void> {
     if (session.ended) return;
-    this.#checking ??= this.#prolong(session).finally(() => {
+    this.#checking ??= this.#renew(session).finally(() => {
       this.#checking = undefined;
     });
     await this.#checking;
   }
 
-  async #prolong(session: Opened): Promise<void> {
+  async #renew(session: Opened): Promise<void> {
     const sentMs = this.#clock.monotonicMs();
     try {
       const { expiresAfterMs } = await this.#masters.call(
         masterService.methods.keepSession,
         { sessionId: session.id, acknowledged: session.sequences.acknowledged },
-        { timeoutMs: Math.max(1000, session.expiresAfterMs * keepAlivePart), readOnly: true },
+        { timeoutMs: Math.max(1000, session.expiresAfterMs * keepAliveFraction), readOnly: true },
       );
-      session.provenMs = sentMs;
+      session.renewedMs = sentMs;
       session.expiresAfterMs = expiresAfterMs;
     } catch (error) {
       if (!isHeadpondError(error, "not-found", "unknown-outcome", "invalid", "compacted")) throw error;

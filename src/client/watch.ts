@@ -1,6 +1,6 @@
 /**
- * Changes as they happen, without gaps and without repetitions, across reconnects and failovers: after a break it goes on by index, at
- * whatever master answers. When that one does not have the changes any more it ends with `compacted`: then the tree has to be looked at.
+ * Streams namespace changes without gaps or duplicates. After a reconnect or failover it resumes by index. If the
+ * master no longer retains those changes, it throws `compacted` and the caller must list the tree again.
  */
 
 import { toHeadpondError } from "../base/errors.ts";
@@ -9,12 +9,12 @@ import type { Clock } from "../io/clock.ts";
 import { type ChangeEvent, masterService } from "../rpc/master-service.ts";
 import type { MasterCalls } from "./master-calls.ts";
 
-/** Of `watch`. */
+/** Options of `watch`. */
 export type WatchOptions = {
-  /** Changes from this index on; absent: from now. */
+  /** Journal index of the first change to report. Default: only new changes. */
   readonly fromIndex?: number;
   readonly signal?: AbortSignal;
-  /** Which master tells. Default: the leader. */
+  /** The master that serves the watch. Default: the leader. */
   readonly from?: ReadFrom;
 };
 

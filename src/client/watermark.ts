@@ -1,7 +1,6 @@
 /**
- * Sequence numbers of one session, from 1, each used once, and the mark up to which all of them are settled. Answers may
- * come in any order; the mark moves only over a stretch without gaps. Between the mark and the newest number there are at
- * most `outstandingMax`: who wants more, waits.
+ * Allocates a session's sequence numbers, from 1, and tracks the watermark up to which all are settled. Numbers may
+ * settle in any order. At most `outstandingMax` lie above the watermark; further callers wait.
  */
 
 export class Watermark {
@@ -22,13 +21,13 @@ export class Watermark {
     return this.#acknowledged;
   }
 
-  /** The next number; `undefined` when one has to wait for it, or the session has ended. */
+  /** Returns the next number, or `undefined` if the window is full or the session has ended. */
   nextNow(): number | undefined {
     if (this.#ended || this.#last - this.#acknowledged >= this.#outstandingMax) return undefined;
     return ++this.#last;
   }
 
-  /** The next number, at once or when there is room; `undefined` once the session has ended. */
+  /** Returns the next number, waiting while the window is full, or `undefined` once the session has ended. */
   async next(): Promise<number | undefined> {
     while (!this.#ended && this.#last - this.#acknowledged >= this.#outstandingMax) {
       await new Promise<void>((resolve) => this.#waiting.push(resolve));
@@ -45,7 +44,7 @@ export class Watermark {
     if (this.#waiting.length > 0) for (const wake of this.#waiting.splice(0, free)) wake();
   }
 
-  /** Nobody gets a number any more. */
+  /** Stops allocating numbers and wakes all waiters. */
   end(): void {
     this.#ended = true;
     for (const wake of this.#waiting.splice(0)) wake();

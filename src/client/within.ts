@@ -1,10 +1,10 @@
-/** A bound on waiting for something that cannot be cancelled itself: the wait ends, the thing goes on. */
+/** Limits the wait for an operation that cannot be cancelled. The operation itself continues. */
 
 import { cancellation, HeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 import type { CallOptions } from "./master-calls.ts";
 
-/** `promise`'s outcome, or `timeout` or `cancelled`, whichever comes first. `what` names it in the message. */
+/** Settles like `promise`, or rejects earlier with `timeout` or `cancelled`. `what` names it in the message. */
 export function within<T>(promise: Promise<T>, clock: Clock, options: CallOptions, what: string): Promise<T> {
   const { signal, timeoutMs } = options;
   if (signal === undefined && timeoutMs === undefined) return promise;

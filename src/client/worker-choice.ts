@@ -1,7 +1,7 @@
 /**
- * Which workers a reader asks, and in which order: the one on its own host first (it serves what it holds, or fetches and
- * then keeps it), then live holders by nearness, then others by nearness. Ties are broken by a hash of file and worker, so
- * that readers without a worker of their own spread, and the same file goes to the same worker.
+ * Ranks the workers for a read: the worker on the same host (which fetches and caches what it lacks), then holders by
+ * proximity, then the others by proximity. A hash of file and worker breaks ties, so that load is spread and the same
+ * file goes to the same worker.
  */
 
 import type { WorkerAddress } from "../base/cluster.ts";
@@ -9,7 +9,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../base/ids.ts";
 import { nearness, type Place } from "../base/place.ts";
 import { ownerOrder } from "../base/rendezvous.ts";
 
-/** Workers tried for one read, however many there are. */
+/** Maximum number of workers tried for one read. */
 export const candidatesMax = 8;
 
 export type WorkerChoiceRequest = {
@@ -17,13 +17,13 @@ export type WorkerChoiceRequest = {
   readonly holders: readonly WorkerId[];
   readonly workers: readonly WorkerAddress[];
   readonly place: Place | undefined;
-  /** This worker before all others: a gateway's own. */
+  /** The worker to try first. A gateway passes its own worker. */
   readonly preferred?: WorkerId | undefined;
-  /** Failed a moment ago: after all others. */
+  /** Workers that failed recently are tried last. */
   readonly isAvoided?: (worker: WorkerId) => boolean;
 };
 
-/** From the first to ask to the last; empty when there is no live worker. */
+/** Returns the candidates, best first; empty if there is no live worker. */
 export function chooseWorkers(request: WorkerChoiceRequest): readonly WorkerAddress[] {
   const holders = new Set(request.holders);
   const spread = ownerOrder(

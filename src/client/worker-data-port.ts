@@ -1,9 +1,10 @@
 /**
- * Workers' data ports (rpc/worker-service.ts): bulk over HTTP with pooled connections, small reads over framed RPC, one
- * connection a worker. Repeats nothing: which worker to ask next is the reader's business.
+ * Network client of workers' data ports (rpc/worker-service.ts). Bulk transfers use pooled HTTP connections; small
+ * reads use one framed RPC connection per worker. It does not retry: the caller chooses the next worker.
  */
 
 import { parseAddress } from "../base/address.ts";
+import { BoundedMap } from "../base/bounded-map.ts";
 import { cancellation, errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
@@ -24,14 +25,14 @@ import {
 } from "./data-port.ts";
 import { Handover } from "./handover.ts";
 
-/** Workers to which a framed connection is kept; the one used longest ago goes first. */
+/** Maximum number of RPC connections. The least recently used one is closed first. */
 const rpcClientsMax = 256;
 const errorBytesMax = 64 * 1024;
 const connectTimeoutMs = 2000;
-/** Silence of a worker that has taken a request. It may itself wait for an under store, as long as the mount allows: then it is waited for. */
+/** Idle timeout of a read. It is extended while the worker reports that it is waiting for the under store. */
 const idleTimeoutMs = 20_000;
 const aliveTimeoutMs = 2000;
-/** A worker answers a write when the under store has it, which may take long for a large object. */
+/** A worker responds to a write only after the under store has the object, which can take long. */
 const putIdleTimeoutMs = 300_000;
 const readTimeoutMs = 15_000;
 
@@ -40,8 +41,13 @@ export class WorkerDataPort implements DataPort {
   readonly #network: Network;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  /** By address, oldest use first. */
-  readonly #rpcClients = new Map<string, RpcClient>();
+  /** By address. */
+  readonly #rpcClients = new BoundedMap<string, RpcClient>({
+    entriesMax: rpcClientsMax,
+    onEvict: (unused) => {
+      unused.close().catch((error: unknown) => this.#logger.debug("closing a worker's connection failed", { error }));
+    },
+  });
 
   constructor(parts: {
     readonly http: HttpClient;
@@ -58,7 +64,7 @@ export class WorkerDataPort implements DataPort {
   async *stream(range: DataRange): AsyncGenerator<Uint8Array, void, undefined> {
     const { address, file, position, length, ticket, signal } = range;
     const { id } = file;
-    // Without a range the worker knows that this is the whole file, and checks the store's digest at its end.
+    // A request without a range makes the worker verify the store's digest at the end of the file.
     const whole = position === 0 && length === file.sizeBytes;
     const last = position + length - 1;
     const response = await translated(
@@ -73,14 +79,14 @@ export class WorkerDataPort implements DataPort {
       }),
       signal,
     );
-    if (response.status !== (whole ? 200 : 206)) throw await answeredError(response, `${id} at ${address}`);
+    if (response.status !== (whole ? 200 : 206)) throw await responseError(response, `${id} at ${address}`);
     const { etag } = response.headers;
     if (response.lengthBytes !== length || (etag !== undefined && etag !== `"${id}"`)) {
       response.destroy();
       const answer = `${response.lengthBytes} bytes of ${etag}`;
       throw new HeadpondError(
         "corrupt",
-        `worker ${address} answered ${answer} when asked for ${length} bytes of ${id}`,
+        `worker ${address} returned ${answer} to a request for ${length} bytes of ${id}`,
       );
     }
     const handover = new Handover();
@@ -122,7 +128,7 @@ export class WorkerDataPort implements DataPort {
       const isLate = isHeadpondError(error, "timeout") && signal?.aborted !== true;
       if (!isLate || !(await this.#awaits(address, id).catch(() => false))) throw asGone(toHeadpondError(error));
     }
-    // It takes longer than a framed call may: a stream is waited for.
+    // The worker needs longer than the RPC timeout. Fall back to a stream, whose timeout can be extended.
     const chunks: Uint8Array[] = [];
     for await (const chunk of this.stream(range)) chunks.push(Uint8Array.from(chunk));
     return Buffer.concat(chunks);
@@ -149,16 +155,16 @@ export class WorkerDataPort implements DataPort {
         signal,
       );
       if (response.status !== 200 && response.status !== 201)
-        throw await answeredError(response, `${key} at ${address}`);
+        throw await responseError(response, `${key} at ${address}`);
       return JSON.parse(await response.text(errorBytesMax)) as WrittenObject;
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      // Without its end the worker throws the body away; with it, only an answer could tell, and some do.
+      // The worker discards an incomplete body. After a complete one, only its response can rule out the write.
       const isKnown = !body.isSent || error.details?.["isUnwritten"] === true;
       if (isKnown || !["unavailable", "timeout", "cancelled", "corrupt"].includes(error.code)) throw error;
       throw new HeadpondError(
         "unknown-outcome",
-        `${key}: no answer of ${address} after all bytes were sent: ${error.message}`,
+        `${key}: no response from ${address} after all bytes were sent: ${error.message}`,
         {
           cause: thrown,
         },
@@ -167,12 +173,12 @@ export class WorkerDataPort implements DataPort {
   }
 
   async close(): Promise<void> {
-    const clients = [...this.#rpcClients.values()];
+    const clients = [...this.#rpcClients].map(([, client]) => client);
     this.#rpcClients.clear();
     await Promise.all([this.#http.close(), ...clients.map((client) => client.close())]);
   }
 
-  /** Whether the worker lives and itself waits for bytes of the file. */
+  /** Whether the worker is alive and is itself waiting for bytes of the file. */
   async #awaits(address: string, id: FileVersionId): Promise<boolean> {
     const response = await this.#http.request({
       method: "HEAD",
@@ -185,22 +191,17 @@ export class WorkerDataPort implements DataPort {
   }
 
   #rpcClient(address: string): RpcClient {
-    let client = this.#rpcClients.get(address);
-    this.#rpcClients.delete(address);
-    client ??= new RpcClient({
-      network: this.#network,
-      address: parseAddress(address),
-      service: workerService,
-      self: { software: "headpond", role: "client", name: "sdk" },
-      clock: this.#clock,
-      logger: this.#logger,
-    });
+    const client =
+      this.#rpcClients.get(address) ??
+      new RpcClient({
+        network: this.#network,
+        address: parseAddress(address),
+        service: workerService,
+        self: { software: "headpond", role: "client", name: "sdk" },
+        clock: this.#clock,
+        logger: this.#logger,
+      });
     this.#rpcClients.set(address, client);
-    for (const [oldest, unused] of this.#rpcClients) {
-      if (this.#rpcClients.size <= rpcClientsMax) break;
-      this.#rpcClients.delete(oldest);
-      unused.close().catch((error: unknown) => this.#logger.debug("closing a worker's connection failed", { error }));
-    }
     return client;
   }
 }
@@ -209,7 +210,7 @@ function ticketHeaders(ticket: string | undefined): Readonly<Record<string, stri
   return ticket === undefined ? {} : { [ticketHeader]: ticket };
 }
 
-/** A body on its way, which knows whether its end has been handed to the connection. */
+/** A request body that records whether its end has been passed to the connection. */
 class SentBody {
   readonly #body: AsyncIterable<Uint8Array>;
   isSent = false;
@@ -232,7 +233,7 @@ async function translated<T>(promise: Promise<T>, signal: AbortSignal | undefine
   }
 }
 
-/** What Node says of connections (`ECONNREFUSED`, ...) means that the worker cannot be reached. */
+/** Maps Node's connection errors (`ECONNREFUSED`, ...) to `unavailable`. */
 function asFailure(error: unknown, signal: AbortSignal | undefined): HeadpondError {
   if (signal?.aborted === true) return cancellation(signal);
   if (error instanceof HeadpondError) return error;
@@ -240,7 +241,7 @@ function asFailure(error: unknown, signal: AbortSignal | undefined): HeadpondErr
   return new HeadpondError("unavailable", message, { cause: error });
 }
 
-async function answeredError(response: HttpClientResponse, what: string): Promise<HeadpondError> {
+async function responseError(response: HttpClientResponse, what: string): Promise<HeadpondError> {
   const retryAfterMs = Number(response.headers["retry-after"] ?? 0) * 1000;
   let document: unknown;
   try {
