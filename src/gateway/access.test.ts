@@ -101,7 +101,7 @@ test("files: listings name what the caller may see, and the way to it", async ()
   assert.deepEqual(await names("/models"), ["/models/public"]);
 });
 
-test("files: only who may write writes, and no page of another site by his browser", async () => {
+test("files: writes need permission, and cross-site pages cannot write", async () => {
   const put = async (token: string | undefined, headers: Record<string, string> = {}): Promise<number> => {
     const init = { method: "PUT", body: "new", headers: { ...(token === undefined ? {} : bearer(token)), ...headers } };
     return (await fetch(`${world.files}/models/acme/open/new.txt`, init)).status;
@@ -152,7 +152,7 @@ test("Hub: ranges of a pinned file that a worker holds cost the masters no quest
   assert.equal(await questions(), before);
 });
 
-test("rights of the Hub and of the cluster both hold, at every door", async () => {
+test("both Hub and cluster permissions apply on every gateway", async () => {
   const repository = (name: string): string => `/hub/models--acme--${name}`;
   const path = async (name: string): Promise<string> => {
     const commit = hub.addCommit(`acme/${name}`, { "config.json": name });
@@ -247,7 +247,7 @@ test("S3: keys of the cluster are good for what their owners may, and the built-
   assert.equal((await fetch(`${world.s3}/models/acme/open/config.json`)).status, 403);
 });
 
-test("S3: an address that a key of the cluster has signed is good for whoever has it, until it ends", async () => {
+test("S3: a presigned URL works for any client until it expires", async () => {
   const presigned = (accessKeyId: string, path: string, secret = "headpond"): string => {
     const time = new Date().toISOString().replace(/[-:]|\.[0-9]{3}/g, "");
     const scope = { date: time.slice(0, 8), region: "us-east-1", service: "s3" };

@@ -31,7 +31,7 @@ async function text(url: string): Promise<string> {
   return response.text();
 }
 
-/** What `config.json` of a model is by its alias `prod`, at every door. */
+/** What `config.json` of a model is by its alias `prod`, on every gateway. */
 async function everywhere(model: string): Promise<string[]> {
   const { client, files, hub, s3 } = world;
   const path = `/models/${model}@prod/config.json`;
@@ -52,7 +52,7 @@ async function listed(rows: AsyncIterable<FileStatus>): Promise<FileStatus[]> {
   return all;
 }
 
-test("an alias switches at all doors with one change, and back", async () => {
+test("an alias switches on all gateways with one change, and back", async () => {
   const { client } = world;
   await client.aliases.set(alias, `${chat}/v1`);
   assert.deepEqual(await everywhere("acme/chat"), ["v1"]);

@@ -6,7 +6,7 @@ import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";
 import { audited } from "./audited.ts";
 
-test("a door records who did what and what came of it, without the query, and refusals of strangers, too", async () => {
+test("a gateway audits caller, action and outcome without the query, including anonymous rejections", async () => {
   const entries: AuditEntry[] = [];
   const ask = async (method: string, caller: string | undefined, status: number | HeadpondError): Promise<void> => {
     const handler = async (request: HttpRequest): Promise<void> => {

@@ -1,4 +1,4 @@
-/** Content types by the ends of names: what browsers and clients want to know, and no more. */
+/** Maps common file extensions to content types. */
 
 const types: Readonly<Record<string, string>> = {
   json: "application/json",

@@ -1,10 +1,9 @@
 /**
- * Files by their paths over plain HTTP: GET and HEAD with ranges and conditions, listings of directories as JSON or HTML,
- * PUT through to the under store. The ETag of a file is its under store's. Links and redirects are relative, so that they hold behind any
- * proxy.
+ * The plain HTTP gateway: GET and HEAD with ranges and conditions, directory listings as JSON or HTML, and PUT through
+ * to the under store. ETags are the under store's. Links and redirects are relative, so they work behind any proxy.
  *
- * Leaves out: deleting and renaming (the SDK and the command line do that), multipart ranges (answered whole), ETags of
- * directories.
+ * Not supported: delete and rename (use the SDK or the CLI), multipart ranges (the whole file is sent) and directory
+ * ETags.
  */
 
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
@@ -27,20 +26,20 @@ import { decodePath } from "./request-path.ts";
 import { sendFile } from "./send-file.ts";
 
 export type FilesGatewayLimits = {
-  /** How long a master may take for an answer. */
+  /** Timeout of a request to the masters. */
   readonly metadataTimeoutMs: number;
-  /** How long to go on while no worker gives a byte. */
-  readonly patienceMs: number;
+  /** Timeout while no worker delivers a byte. */
+  readonly idleTimeoutMs: number;
   readonly putBytesMax: number;
 };
 
 const defaultLimits: FilesGatewayLimits = {
   metadataTimeoutMs: 10_000,
-  patienceMs: 30_000,
+  idleTimeoutMs: 30_000,
   putBytesMax: 5 * 1024 ** 4,
 };
 
-/** Rows of a listing that go out in one write. */
+/** Listing rows per write. */
 const rowsPerWrite = 500;
 
 export class FilesGateway {
@@ -53,7 +52,7 @@ export class FilesGateway {
   constructor(parts: {
     readonly callers: GatewayCallers;
     readonly clock: Clock;
-    /** Sends what this machine holds past this process. */
+    /** Sends locally cached data with `sendfile`. */
     readonly sender?: FileSender | undefined;
     readonly limits?: Partial<FilesGatewayLimits>;
   }) {
@@ -76,7 +75,7 @@ export class FilesGateway {
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
     const { own, hub } = shownTokens(request.headers);
     const found = this.#callers.find(own === undefined ? {} : { token: own });
-    // Most are known; to wait for nothing would cost a turn.
+    // Most callers are cached, and an unneeded `await` costs a tick.
     const caller = found instanceof Promise ? await found : found;
     caller.enter(request);
     const client = hub === undefined ? caller.client : caller.clientWith(hub);
@@ -84,7 +83,7 @@ export class FilesGateway {
       case "GET":
       case "HEAD": {
         const path = decodePath(request.path);
-        if (caller.isStranger && !mayHaveAlias(path) && !caller.maySee(path)) throw needsToken(path);
+        if (caller.isAnonymous && !mayHaveAlias(path) && !caller.maySee(path)) throw needsToken(path);
         return this.#get(client, path, request, response);
       }
       case "PUT": {
@@ -94,7 +93,7 @@ export class FilesGateway {
         return this.#put(client, path, request, response);
       }
       default: {
-        const error = new HeadpondError("unsupported", `${request.method} is not served here: use GET, HEAD or PUT`);
+        const error = new HeadpondError("unsupported", `${request.method} is not supported: use GET, HEAD or PUT`);
         response.error(error, 405, { allow: "GET, HEAD, PUT" });
       }
     }
@@ -107,7 +106,7 @@ export class FilesGateway {
       try {
         await this.#send(await client.open(path, call), path, request, response);
       } catch (error) {
-        // The file was changed in its under store: the masters have looked at it anew by now.
+        // The file changed in its under store, and the masters have synced it by now.
         if (response.headSent || !isHeadpondError(error, "compacted")) throw error;
         await this.#send(await client.open(path, call), path, request, response);
       }
@@ -124,8 +123,8 @@ export class FilesGateway {
     const headers: HttpHeaders = { ...known, "content-type": contentType(baseName(path)) };
     const asked = this.#refused.followed(file.descriptor, request.headers);
     const verdict = judge(asked, { etag, modifiedMs, sizeBytes });
-    const { patienceMs } = this.#limits;
-    const body = { file, clock: this.#clock, patienceMs, refused: this.#refused, sender: this.#sender };
+    const { idleTimeoutMs } = this.#limits;
+    const body = { file, clock: this.#clock, idleTimeoutMs, refused: this.#refused, sender: this.#sender };
     switch (verdict.kind) {
       case "not-modified":
         response.empty(304, known);
@@ -134,7 +133,7 @@ export class FilesGateway {
         response.error(new HeadpondError("version-mismatch", `${path}: its etag is ${etag}`), 412, known);
         return;
       case "unsatisfiable": {
-        const error = new HeadpondError("invalid", `${path} has ${sizeBytes} bytes: the range lies behind its end`);
+        const error = new HeadpondError("invalid", `${path} has ${sizeBytes} bytes: the range starts past its end`);
         response.error(error, 416, { ...known, "content-range": `bytes */${sizeBytes}` });
         return;
       }
@@ -157,19 +156,22 @@ export class FilesGateway {
       if (headers[name] === undefined) continue;
       throw new HeadpondError(
         "unsupported",
-        `PUT with ${name} is not served: send the whole file, at most with if-none-match: *`,
+        `PUT with ${name} is not supported: send the whole file, optionally with if-none-match: *`,
       );
     }
     const encoding = headers["content-encoding"];
     if (encoding !== undefined && encoding !== "identity") {
       throw new HeadpondError(
         "unsupported",
-        `PUT with content-encoding ${encoding} is not served: send the bytes as they are`,
+        `PUT with content-encoding ${encoding} is not supported: send the body unencoded`,
       );
     }
     const ifNoneMatch = headers["if-none-match"]?.trim();
     if (ifNoneMatch !== undefined && ifNoneMatch !== "*") {
-      throw new HeadpondError("unsupported", "PUT with if-none-match serves only *: write if there is no such file");
+      throw new HeadpondError(
+        "unsupported",
+        "PUT supports only * in if-none-match, which writes the file unless it exists",
+      );
     }
     const exclusive = ifNoneMatch === "*";
     const sizeBytes = request.lengthBytes;
@@ -189,15 +191,15 @@ export class FilesGateway {
 
   async #list(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     const isPage = request.path.endsWith("/");
-    if (!isPage && mirrorNames.test(request.headers["user-agent"] ?? "")) {
+    if (!isPage && crawlerAgents.test(request.headers["user-agent"] ?? "")) {
       response.empty(301, { location: `${encodeURIComponent(baseName(path))}/` });
       return;
     }
     const format = listingFormat(request, isPage);
-    // What stands before each name, seen from where the client is.
+    // Link prefix, relative to the request URL.
     const base = isPage ? "" : `${encodeURIComponent(baseName(path))}/`;
     const rows = client.list(path, { signal: request.signal });
-    // The first row before the status: a directory that cannot be listed is an error, not a broken page.
+    // Fetch the first row before sending the status, so that a failed listing is an error and not a broken page.
     let next = await rows.next();
     response.head(200, { "content-type": format.contentType, "cache-control": "no-cache", vary: "accept, user-agent" });
     if (request.method === "HEAD") {
@@ -235,7 +237,7 @@ const json: ListingFormat = {
   end: "]}\n",
 };
 
-/** As wget, rclone, other web servers' tools and our own HTTP store read it: a directory's link ends with a slash. */
+/** The index format that wget, rclone and the HTTP under store parse: a directory's link ends with a slash. */
 const html: ListingFormat = {
   contentType: "text/html; charset=utf-8",
   begin: (path, base) => {
@@ -254,16 +256,16 @@ const html: ListingFormat = {
   end: "</table>\n",
 };
 
-/** Who goes through trees of web servers looks for links, and takes a redirect to the slash for the sign of a directory. */
-const mirrorNames = /^(?:wget|rclone|lftp|headpond)\b/i;
+/** Crawlers that follow links, and recognise a directory by a redirect that appends a slash. */
+const crawlerAgents = /^(?:wget|rclone|lftp|headpond)\b/i;
 
-/** `isPage`: it was asked for with a slash at the end, as the index of a web server. */
+/** `isPage`: the URL ends with a slash, like a web server's index page. */
 function listingFormat(request: HttpRequest, isPage: boolean): ListingFormat {
   const format = request.query.get("format");
   if (format === "json") return json;
   if (format === "html") return html;
   if (format !== null)
-    throw new HeadpondError("invalid", `format ${JSON.stringify(format)} is not served: use json or html`);
+    throw new HeadpondError("invalid", `format ${JSON.stringify(format)} is not supported: use json or html`);
   const accept = request.headers["accept"] ?? "";
   if (accept.includes("text/html")) return html;
   return isPage && !accept.includes("json") ? html : json;

@@ -27,7 +27,7 @@ test("a thousand requests of one caller cost the masters one question", async ()
   assert.ok(!(callers.find(alice) instanceof Promise));
 });
 
-test("who loses a right or his token is refused after the stated time, also while he asks without a pause", async () => {
+test("a revoked permission or token takes effect in the stated time, even under continuous requests", async () => {
   await callers.find(alice);
   policy.revoke("alice");
   const askFor = async (durationMs: number): Promise<void> => {
@@ -52,9 +52,9 @@ test("a wrong token is not asked for again and again, and counts a second after 
   assert.equal((await callers.find(bob)).name, "bob");
 });
 
-test("who shows nothing is nobody, and not the door that asks for him", async () => {
+test("a caller without a credential is anonymous, and does not get the gateway's identity", async () => {
   const stranger = await callers.find({});
-  assert.deepEqual([stranger.isStranger, stranger.mayDo("read", rootPath)], [true, false]);
+  assert.deepEqual([stranger.isAnonymous, stranger.mayDo("read", rootPath)], [true, false]);
   assert.throws(() => stranger.require("read", models), { code: "unauthenticated" });
 });
 
@@ -92,7 +92,7 @@ test("an issuer of tokens that cannot be reached is in nobody else's way", async
   assert.equal((await callers.find(alice)).mayDo("read", models), true);
 });
 
-test("an issuer of tokens that cannot be reached does not keep a door open when access is on", async () => {
+test("an unreachable token issuer does not leave a gateway open once access control is on", async () => {
   policy.isOn = false;
   await callers.find({});
   await clock.advance(knownMs);

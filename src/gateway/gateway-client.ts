@@ -1,9 +1,9 @@
 /**
- * What a door asks of the cluster on behalf of one caller: he gets what he may have, and hears of nothing else. What he may not see looks to him like what is
- * not there, whether it is there or not. A door that answers callers has this in place of a client, so no route can forget to ask; a method that one needs anew
- * does not compile before it is said here what right it takes.
+ * A client restricted to one caller's permissions. Paths that the caller may not see appear not to exist. Request
+ * handlers get this instead of the full client, so no route can skip the check, and a new method must be added here
+ * with its required permission before it compiles.
  *
- * Leaves out: what a door asks for itself, such as where workers are, or for all callers at once. It has a client of its own for that.
+ * Requests that a gateway makes for itself, such as listing workers, use its own unrestricted client.
  */
 
 import type { Right } from "../base/auth/access.ts";
@@ -19,18 +19,21 @@ export type GatewayClient = Pick<
   "stat" | "list" | "open" | "write" | "mkdir" | "remove" | "setAttributes"
 >;
 
-/** What somebody may do: `base/auth/access.ts` decides. */
+/** A caller's permissions, evaluated by `base/auth/access.ts`. */
 export type Rights = {
   readonly name: string;
   mayDo(right: Right, path: Path): boolean;
   maySee(path: Path): boolean;
 };
 
-/** What the Hub lets him have of what comes from there: both have to agree. */
+/** The Hub's authorization for files that come from it. Both the cluster and the Hub must allow access. */
 export type HubConsent = {
-  /** Whether anything comes from the Hub, as of some seconds ago. */
+  /** Whether any Hub mount exists. May be a few seconds stale. */
   isWanted(): Promise<boolean>;
-  /** `path`: where it really is, whatever alias leads there. `mount`: that holds it. Rejects with `not-found` or `denied`; undefined: the Hub has no say in it. */
+  /**
+   * Rejects with `not-found` or `denied`, or returns undefined if the path is not from the Hub. `path` has its aliases
+   * resolved, and `mount` contains it.
+   */
   require(path: Path, mount: MountId | Path | undefined, to: "names" | "bytes"): Promise<void> | undefined;
 };
 
@@ -39,9 +42,9 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     const path = parsePath(text);
     if (!rights.mayDo("write", path)) throw refused("write", path, rights);
   };
-  /** What is hidden and what is not there is told in the same words. */
-  const orHidden = <T>(asked: Promise<T>, path: Path): Promise<T> =>
-    asked.catch((error: unknown) => {
+  /** Reports hidden and missing paths with the same error. */
+  const orHidden = <T>(request: Promise<T>, path: Path): Promise<T> =>
+    request.catch((error: unknown) => {
       throw isHeadpondError(error, "not-found") ? hidden(path, rights) : error;
     });
   const stat: GatewayClient["stat"] = async (text, options) => {
@@ -59,7 +62,7 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     list: async function* (text, options) {
       const path = parsePath(text);
       const isMaybeAlias = mayHaveAlias(path);
-      // Everybody has a root, with nothing in it maybe.
+      // Every caller may list the root, though it may appear empty.
       if (isMaybeAlias) await stat(path);
       else if (path !== rootPath && !rights.maySee(path)) throw hidden(path, rights);
       const isOfHub = await hub.isWanted();
@@ -78,12 +81,12 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
       const path = parsePath(text);
       const isMaybeAlias = mayHaveAlias(path);
       if (!isMaybeAlias && !rights.mayDo("read", path)) {
-        // He may read something below: it is a directory if it is anything.
+        // The caller may read something below this path, so if it exists it is a directory.
         if (rights.maySee(path)) throw new HeadpondError("is-a-directory", `${path} is a directory`);
         throw hidden(path, rights);
       }
       const file = await orHidden(client.open(path, options), path);
-      // He may what he may where an alias leads, whatever it is called.
+      // The permissions of an alias are those of its target.
       if (isMaybeAlias && !rights.mayDo("read", file.descriptor.path)) throw hidden(path, rights);
       const consent = hub.require(isMaybeAlias ? file.descriptor.path : path, file.descriptor.mountId, "bytes");
       if (consent !== undefined) await orHidden(consent, path);
@@ -108,14 +111,14 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
   };
 }
 
-/** The same whether there is something or not. */
+/** The same error for hidden and for missing paths. */
 export function hidden(path: string, { name }: Pick<Rights, "name">): HeadpondError {
   return new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, as far as ${name} may see`);
 }
 
 export function refused(right: Right, path: string, { name }: Pick<Rights, "name">): HeadpondError {
-  const cure = "an administrator can allow it (headpond access grant)";
-  return new HeadpondError("denied", `${name} may not ${right} ${JSON.stringify(path)}: ${cure}`);
+  const remedy = "an administrator can allow it (headpond access grant)";
+  return new HeadpondError("denied", `${name} may not ${right} ${JSON.stringify(path)}: ${remedy}`);
 }
 
 async function isGranted(hub: HubConsent, { path, target = path, mount }: FileStatus): Promise<boolean> {

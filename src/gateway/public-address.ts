@@ -1,7 +1,7 @@
 /**
- * Under which address a client reaches this server, for the few answers that have to name it: proxies in between say so in `Forwarded`
- * (RFC 7239) or `X-Forwarded-*`, each behind what the one before it said, so the first word is the client's own. A proxy that says nothing
- * cannot be seen; so answers name no address wherever a client can do without.
+ * Determines the URL at which the client reaches this server, from `Forwarded` (RFC 7239) or `X-Forwarded-*`. Each
+ * proxy appends its value, so the first one is the client's. A proxy that sets no header is invisible, so responses
+ * avoid absolute URLs where they can.
  */
 
 type Headers = Readonly<Record<string, string | undefined>>;
@@ -9,7 +9,7 @@ type Headers = Readonly<Record<string, string | undefined>>;
 const hostPattern = /^(?:\[[0-9a-f:.]+\]|[a-z0-9._-]+)(?::[0-9]{1,5})?$/i;
 const prefixPattern = /^(?:\/[\w.~%!$&'()*+,;=:@-]+)+$/;
 
-/** `https://host:port/prefix`, without a slash at the end. */
+/** Returns `https://host:port/prefix`, without a trailing slash. */
 export function publicAddress(headers: Headers): string {
   const forwarded = parametersOf(first(headers["forwarded"]));
   const scheme = [forwarded.get("proto"), first(headers["x-forwarded-proto"]), first(headers["x-forwarded-scheme"])]
@@ -21,14 +21,14 @@ export function publicAddress(headers: Headers): string {
   return `${scheme ?? "http"}://${withPort(host ?? "localhost", headers)}${prefixOf(headers["x-forwarded-prefix"])}`;
 }
 
-/** Proxies that leave the port out of the host tell it beside. 80 and 443 say no more than the scheme. */
+/** Some proxies send the port in a separate header. 80 and 443 are implied by the scheme. */
 function withPort(host: string, headers: Headers): string {
   const port = first(headers["x-forwarded-port"]);
   if (port === undefined || !/^[0-9]{1,5}$/.test(port) || port === "80" || port === "443") return host;
   return /:[0-9]+$/.test(host.replace(/^\[.*\]/, "")) ? host : `${host}:${port}`;
 }
 
-/** Each proxy that takes a prefix away names it: the outermost comes first in the client's path. */
+/** Each proxy that strips a prefix lists it, outermost first. */
 function prefixOf(text: string | undefined): string {
   const prefixes = (text ?? "").split(",").map((part) => part.trim().replace(/\/+$/, ""));
   return prefixes.filter((prefix) => prefixPattern.test(prefix)).join("");

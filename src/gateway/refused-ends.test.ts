@@ -32,5 +32,8 @@ test("a content that is wrong again and again is an error; workers that die are 
   for (let time = 0; time < 2; time++) refused.note(file, wrong);
   assert.deepEqual(refused.followed(file, {}), {});
   refused.note(file, wrong);
-  assert.throws(() => refused.followed(file, {}), { code: "corrupt", message: /\/m\/x.*sha256.*write it there anew/ });
+  assert.throws(() => refused.followed(file, {}), {
+    code: "corrupt",
+    message: /\/m\/x.*sha256.*upload the file again/,
+  });
 });

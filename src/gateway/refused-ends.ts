@@ -1,66 +1,54 @@
 /**
- * Downloads that were cut before their last block, because the whole did not have the digest that its store vouches for. Clients come
- * back for the rest by a range and compare nothing but sizes, so the rest of a right copy would be put behind a wrong beginning: they are
- * given the whole again. A content that goes on being refused is an error in the end, and not a download for ever.
+ * Tracks downloads that were cut before the last block because of a digest mismatch. Clients resume with a range and
+ * check only sizes, which would append good data to a corrupt prefix, so they get the whole file again. After repeated
+ * mismatches the download fails instead of restarting forever.
  */
 
+import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
 
-/** Since the last refusal. Some clients take up what an earlier run has left. */
+/** Counted from the last failure. Some clients resume downloads of an earlier run. */
 const rememberedMs = 60 * 60_000;
 const versionsMax = 1000;
-/** A worker fetches a content anew when it was wrong; one that was wrong so often is wrong at its store. */
+/** A worker refetches content after a mismatch, so this many mismatches mean that the store's copy is wrong. */
 const wrongMax = 3;
 
-type Refusal = { readonly atMs: number; readonly wrongCount: number };
+type Refusal = { readonly wrongCount: number };
 
 export class RefusedEnds {
-  readonly #clock: Clock;
-  /** Oldest first. */
-  readonly #refusals = new Map<FileVersionId, Refusal>();
+  readonly #refusals: BoundedMap<FileVersionId, Refusal>;
 
   constructor(clock: Clock) {
-    this.#clock = clock;
+    const expiry = { afterMs: rememberedMs, nowMs: () => clock.monotonicMs() };
+    this.#refusals = new BoundedMap({ entriesMax: versionsMax, expiry });
   }
 
-  /** An answer with `file` broke off with `error`: the client's leaving and the like are no refusals. */
+  /** Records a failed response if the worker withheld the last block. Ignores other errors. */
   note({ id }: FileDescriptor, error: unknown): void {
     if (!isHeadpondError(error) || error.details?.["heldBack"] !== true) return;
-    // A worker that died just then looks the same from afar; only a mismatch says that the content is wrong.
+    // A worker that died at that moment looks the same. Only a mismatch proves that the content is wrong.
     const isWrong = isHeadpondError(error.cause, "corrupt");
-    const wrongCount = (this.#find(id)?.wrongCount ?? 0) + (isWrong ? 1 : 0);
-    this.#refusals.delete(id);
-    this.#refusals.set(id, { atMs: this.#clock.monotonicMs(), wrongCount });
-    for (const oldest of this.#refusals.keys()) {
-      if (this.#refusals.size <= versionsMax) break;
-      this.#refusals.delete(oldest);
-    }
+    const wrongCount = (this.#refusals.get(id)?.wrongCount ?? 0) + (isWrong ? 1 : 0);
+    this.#refusals.set(id, { wrongCount });
   }
 
-  /** Headers of a request as they are to be followed: without a range that asks for the rest of what was refused. Throws `corrupt`. */
+  /** Returns the request headers, without a range that would resume a failed download. Throws `corrupt`. */
   followed<Headers extends { readonly range?: string | undefined }>(file: FileDescriptor, headers: Headers): Headers {
-    const refusal = this.#find(file.id);
+    const refusal = this.#refusals.get(file.id);
     if (refusal === undefined) return headers;
     if (refusal.wrongCount >= wrongMax) {
       const { path, digest } = file;
-      const message = `${path}: its under store gives other bytes than those of its ${digest?.algorithm}: write it there anew`;
+      const message = `${path}: the bytes in the under store do not match their ${digest?.algorithm} digest: upload the file again`;
       throw new HeadpondError("corrupt", message);
     }
     return /^bytes=\s*[0-9]+-\s*$/i.test(headers.range ?? "") ? { ...headers, range: undefined } : headers;
   }
 
-  /** Whether the rest of it would go to somebody who may have a wrong beginning: HEAD says then that there are no ranges (llama.cpp). */
+  /** Whether a client may have a corrupt prefix of this file. HEAD then disables ranges, for llama.cpp. */
   isRefused({ id }: FileDescriptor): boolean {
-    return this.#find(id) !== undefined;
-  }
-
-  #find(id: FileVersionId): Refusal | undefined {
-    const refusal = this.#refusals.get(id);
-    if (refusal === undefined || this.#clock.monotonicMs() - refusal.atMs < rememberedMs) return refusal;
-    this.#refusals.delete(id);
-    return undefined;
+    return this.#refusals.has(id);
   }
 }

@@ -1,9 +1,9 @@
-/** Percent-encoded names in a URL's path. Decoding happens once, after splitting, so that no escape can add a part. */
+/** Percent-encoding of URL paths. Decoding happens once, after splitting, so that no escape can add a segment. */
 
 import { HeadpondError } from "../base/errors.ts";
 import { type Path, parsePath } from "../base/path.ts";
 
-/** The decoded parts of an undecoded path; a trailing slash makes no part. Throws `invalid` on bad escapes. */
+/** Splits and decodes a path, ignoring empty segments. Throws `invalid` on bad escapes. */
 export function decodeParts(path: string): readonly string[] {
   return path
     .split("/")
@@ -11,7 +11,7 @@ export function decodeParts(path: string): readonly string[] {
     .map((part) => decodePart(part));
 }
 
-/** As a Headpond path. Throws `invalid`: `..` in any spelling, NUL, an encoded slash, text that is not UTF-8. */
+/** Decodes a Headpond path. Throws `invalid` for `..` in any encoding, NUL, an encoded slash or invalid UTF-8. */
 export function decodePath(path: string): Path {
   const parts = decodeParts(path);
   for (const part of parts) {

@@ -1,7 +1,7 @@
 /**
- * A file's bytes as the body of a response. The status goes out only when the first bytes are there (or are very late), so that a file
- * that cannot be had is answered with an error and not with a broken body; what breaks later cuts the connection. The client's
- * pace is the workers' pace.
+ * Sends a file as a response body, with backpressure from the client. The status is sent only when the first bytes
+ * arrive (or are very late), so an unreadable file gets an error status instead of a truncated body. A later failure
+ * closes the connection.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -22,26 +22,26 @@ export type FileBody = {
   /** Without `content-length`, which is added. */
   readonly headers: HttpHeaders;
   readonly clock: Clock;
-  /** How long to go on while no worker gives a byte. */
-  readonly patienceMs: number;
-  /** How long the first bytes may take. Absent: as long as the under store may, as its mount says. */
+  /** Timeout while no worker delivers a byte. */
+  readonly idleTimeoutMs: number;
+  /** Timeout for the first bytes. Default: the mount's under store timeout. */
   readonly firstBytesMs?: number;
-  /** After it the status goes out without them, for clients that would take the silence for a dead server. Absent: never. */
+  /** Send the headers after this time even without data, for clients that treat silence as a dead server. */
   readonly headWithinMs?: number;
   readonly refused: RefusedEnds;
-  /** Sends what this machine holds past this process. Absent: all bytes go through it. */
+  /** Sends locally cached data with `sendfile`. If absent, all bytes are copied through this thread. */
   readonly sender?: FileSender | undefined;
 };
 
 export async function sendFile(request: HttpRequest, response: HttpResponse, body: FileBody): Promise<void> {
-  const { file, position, length, status, clock, patienceMs, firstBytesMs, sender } = body;
+  const { file, position, length, status, clock, idleTimeoutMs, firstBytesMs, sender } = body;
   const headers = { ...body.headers, "content-length": length };
   if (length === 0 || request.method === "HEAD") {
     response.head(status, headers);
     response.end();
     return;
   }
-  // Whoever waits for as long as it takes does without the signals and promises of a limit.
+  // Without a timeout, avoid the cost of its signals and promises.
   const limit = firstBytesMs === undefined ? undefined : new FirstBytesLimit(request.signal);
   const begin = (): void => {
     limit?.begin();
@@ -64,7 +64,12 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
     ...response.pastThisThread(sender, begin),
   };
   try {
-    const sending = file.sendTo(sink, { position, length, signal: limit?.signal ?? request.signal, patienceMs });
+    const sending = file.sendTo(sink, {
+      position,
+      length,
+      signal: limit?.signal ?? request.signal,
+      patienceMs: idleTimeoutMs,
+    });
     await limit?.wait(sending, clock, firstBytesMs as number, file.descriptor.path);
     await sending;
     response.end();
@@ -76,9 +81,9 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
   }
 }
 
-/** Ends a body whose first bytes take too long. */
+/** Aborts a body whose first bytes take too long. */
 class FirstBytesLimit {
-  /** Of the body; `ofRequest` fires it, too. */
+  /** Aborts the body. Also fires when the request is aborted. */
   readonly signal: AbortSignal;
   readonly #ofRequest: AbortSignal;
   readonly #stop = new AbortController();
@@ -89,19 +94,19 @@ class FirstBytesLimit {
     this.signal = AbortSignal.any([ofRequest, this.#stop.signal]);
   }
 
-  /** Throws when it is too late. */
+  /** Throws if the timeout has already expired. */
   begin(): void {
     this.#stop.signal.throwIfAborted();
     this.#begun.resolve();
   }
 
-  /** Until the first bytes are there. */
+  /** Waits for the first bytes. */
   async wait(sending: Promise<void>, clock: Clock, timeoutMs: number, path: string): Promise<void> {
     const first = Promise.race([this.#begun.promise, sending]);
     try {
       await within(first, clock, { timeoutMs, signal: this.#ofRequest }, `first bytes of ${path}`);
     } catch (error) {
-      // It may go on for a moment, and nobody waits for it.
+      // The send may continue briefly, and is not awaited.
       sending.catch(() => {});
       throw error;
     }

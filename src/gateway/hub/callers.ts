@@ -1,8 +1,9 @@
 /**
- * What the Hub lets a caller have of files that come from it, in the layout of its clients' cache or as the mount of one repository. The
- * masters ask the Hub and remember; what is remembered here saves them a question for each request.
+ * Checks whether the Hub lets a caller access files that come from it, through a mount of the whole Hub or of one
+ * repository. The masters query the Hub and cache the result; the cache here saves an RPC per request.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import { isWithin, type Path } from "../../base/path.ts";
@@ -11,9 +12,9 @@ import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { asHubAnswers } from "./error.ts";
 
-/** Who asks, and whether for names or for bytes. */
+/** The caller's Hub token, and whether it wants to list names or read bytes. */
 export type HubCaller = { readonly token: string | undefined; readonly to: "names" | "bytes" };
-/** What the Hub says of a repository: `license`, `gated`. */
+/** Repository metadata from the Hub: `license`, `gated`. */
 export type HubNotes = Readonly<Record<string, string>>;
 
 type Verdict = { readonly notes: HubNotes; readonly untilMs: number };
@@ -25,8 +26,8 @@ export class HubCallers {
   readonly #client: HeadpondClient;
   readonly #clock: Clock;
   readonly #timeoutMs: number;
-  /** Of what is public by directory, else by what is asked for, a digest of the token, and directory: oldest first. */
-  readonly #verdicts = new Map<string, Verdict>();
+  /** Keyed by directory for public repositories, otherwise by access type, token hash and directory. */
+  readonly #verdicts = new BoundedMap<string, Verdict>({ entriesMax: verdictsMax });
 
   constructor(parts: { readonly client: HeadpondClient; readonly clock: Clock; readonly timeoutMs: number }) {
     this.#client = parts.client;
@@ -34,7 +35,7 @@ export class HubCallers {
     this.#timeoutMs = parts.timeoutMs;
   }
 
-  /** The mount that shows the Hub at a path; undefined: what is there comes from elsewhere. */
+  /** Returns the Hub mount that contains `path`, if any. */
   async mountOf(path: Path): Promise<MountInfo | undefined> {
     const mounts = await this.#client.mounts({ timeoutMs: this.#timeoutMs });
     const holding = mounts.filter((mount) => isWithin(path, mount.path));
@@ -43,8 +44,8 @@ export class HubCallers {
   }
 
   /**
-   * Throws as the Hub would answer this caller; `name`: what he calls the repository. While no master can be reached, what was public stays so;
-   * nobody gets anything else without a word of the Hub.
+   * Throws the error that the Hub would return to this caller. `name` is the repository name in the request. While no
+   * master is reachable, repositories known to be public stay accessible and all others fail.
    */
   async authorize(directory: Path, name: string, { token, to }: HubCaller): Promise<HubNotes> {
     const own = `${to} ${token === undefined ? "" : digestHex("sha256", token)} ${directory}`;
@@ -63,8 +64,6 @@ export class HubCallers {
     }
     const key = isPublic(notes) ? directory : own;
     for (const former of [directory, own]) this.#verdicts.delete(former);
-    const oldest = this.#verdicts.keys().next().value;
-    if (this.#verdicts.size >= verdictsMax && oldest !== undefined) this.#verdicts.delete(oldest);
     this.#verdicts.set(key, { notes, untilMs: nowMs + verdictMs });
     return notes;
   }

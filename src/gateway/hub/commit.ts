@@ -1,11 +1,10 @@
 /**
- * One commit of a repository: its files and directories, looked up by path. It never changes, so it answers "no such
- * entry" as surely as it answers entries.
+ * An immutable index of the files and directories of one commit, by path.
  *
- * Object ids. A file whose store vouches for its SHA-256 is shown as an LFS file under that digest. Any other gets 40
- * hexadecimal digits. From the Hub they are those of Git, which its store has as ETag. Elsewhere they are derived from what identifies
- * the version at its under store: stable for ever, different when the bytes differ, but not the Git hash of its content, which nobody
- * knows without reading it.
+ * A file whose store reports its SHA-256 appears as an LFS file with that digest as its object id. Any other file gets
+ * 40 hex digits: the Git id for files from the Hub (their ETag), otherwise a hash of the version's identity in its
+ * under store. That hash is stable and changes with the content, but is not the Git hash, which would require reading
+ * the file.
  */
 
 import type { Revision } from "../../base/cluster.ts";
@@ -13,16 +12,16 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 
-/** No other store has such ETags, save web servers that name the content likewise. */
+/** Only the Hub, and web servers that name content the same way, have such ETags. */
 const gitId = /^[0-9a-f]{40}$/;
 
 export type HubFile = {
   readonly kind: "file";
   readonly path: string;
   readonly file: FileDescriptor;
-  /** What clients name the file's bytes by: 64 digits (SHA-256) or 40. */
+  /** The content id that clients use: 64 digits (SHA-256) or 40. */
   readonly oid: string;
-  /** Of a file whose digest is known. */
+  /** Set if the file's digest is known. */
   readonly sha256: string | undefined;
 };
 
@@ -32,17 +31,17 @@ export type HubEntry = HubFile | HubDirectory;
 export class HubCommit {
   readonly commit: string;
   readonly isOfHub: boolean;
-  /** Where its files are in the namespace. */
+  /** The namespace directory that contains its files. */
   readonly directory: Path;
   readonly modifiedMs: number;
-  /** In the order of their paths. */
+  /** Sorted by path. */
   readonly files: readonly HubFile[];
   readonly sizeBytes: number;
   readonly #entries = new Map<string, HubEntry>();
   /** Entries directly below a directory; `""` is the root. */
   readonly #children = new Map<string, HubEntry[]>();
 
-  /** `isOfHub`: it is the Hub's own, and so is the word on who may have it. */
+  /** `isOfHub`: the commit comes from the Hub, which also decides access to it. */
   constructor(revision: Revision, isOfHub = false) {
     this.isOfHub = isOfHub;
     this.commit = revision.commit;
@@ -56,7 +55,7 @@ export class HubCommit {
     for (const children of this.#children.values()) children.sort((a, b) => compareText(a.path, b.path));
   }
 
-  /** Entries that it keeps in memory. */
+  /** Number of entries held in memory. */
   get weight(): number {
     return this.#entries.size + 1;
   }
@@ -65,7 +64,7 @@ export class HubCommit {
     return this.#entries.get(path);
   }
 
-  /** Below a directory, in the order of paths; `undefined` if there is no such directory. */
+  /** Lists a directory, sorted by path. Returns `undefined` if it does not exist. */
   list(directory: string, recursive: boolean): readonly HubEntry[] | undefined {
     const children = this.#children.get(directory);
     if (children === undefined || !recursive) return children;
@@ -100,7 +99,7 @@ function hubFile(path: string, file: FileDescriptor): HubFile {
   return { kind: "file", path, file, oid: sha256 ?? derivedOid(file), sha256 };
 }
 
-/** Of the object that the version was read from, and of nothing that a rename or an attribute changes. */
+/** Depends only on the source object, so that renames and attribute changes do not affect it. */
 function derivedOid(file: FileDescriptor): string {
   const { mountId, key, etag, sizeBytes } = file;
   if (gitId.test(etag)) return etag;

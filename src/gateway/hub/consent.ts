@@ -1,6 +1,6 @@
 /**
- * What the Hub lets a caller have at the doors that show paths (files, S3). The mirror knows repositories and asks by their names (callers.ts); here is found out
- * which repository a path belongs to.
+ * Hub authorization for the path-based gateways (files, S3): finds the repository that a path belongs to and checks it
+ * with callers.ts.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -13,7 +13,7 @@ import type { HubConsent } from "../gateway-client.ts";
 import { type HubCaller, HubCallers } from "./callers.ts";
 import { HubError } from "./error.ts";
 
-/** Mounts that are not known are asked for at once. */
+/** How long the mount list is cached. An unknown mount refreshes it immediately. */
 const mountsMs = 5000;
 const timeoutMs = 8000;
 
@@ -21,7 +21,7 @@ export class HubConsents {
   readonly #client: HeadpondClient;
   readonly #clock: Clock;
   readonly #callers: HubCallers;
-  /** Mounts that show something else: an id is given once. */
+  /** Mounts known not to be from the Hub. Mount ids are never reused. */
   readonly #others = new Set<MountId | Path>();
   #mounts: { readonly all: Promise<readonly MountInfo[]>; readonly atMs: number } | undefined;
 
@@ -31,11 +31,11 @@ export class HubConsents {
     this.#callers = new HubCallers({ ...parts, timeoutMs });
   }
 
-  /** `token`: of the Hub, if the caller has shown one. */
+  /** `token` is the caller's Hub token, if any. */
   of(token: string | undefined): HubConsent {
     return {
       isWanted: async () => (await this.#all()).some(isOfHub),
-      // Outside mounts nothing has bytes.
+      // Files outside mounts have no data.
       require: (path, mount, to) =>
         mount === undefined || mount === 0 || this.#others.has(mount)
           ? undefined
@@ -56,7 +56,7 @@ export class HubConsents {
     }
   }
 
-  /** An id stands for one mount for ever; a path for the one that was there some seconds ago. */
+  /** Finds a mount by id, or by path. A lookup by path may be a few seconds stale. */
   async #mount(named: MountId | Path): Promise<MountInfo | undefined> {
     const isIt = ({ id, path }: MountInfo): boolean => id === named || path === named;
     const known = (await this.#all()).find(isIt);
@@ -81,10 +81,10 @@ function isOfHub({ uri }: MountInfo): boolean {
   return uri.startsWith("hf://");
 }
 
-/** The directory of the repository that a path is in; undefined: it is in none of the Hub's. */
+/** Returns the directory of the Hub repository that contains `path`, if any. */
 function repositoryAt(path: Path, mount: MountInfo): Path | undefined {
   if (!isOfHub(mount)) return undefined;
-  // The mount of one repository, or of all of them.
+  // A mount has either one repository or the whole Hub.
   if (mount.uri !== "hf://") return mount.path;
   const [name] = path === mount.path ? [] : relativePath(path, mount.path).split("/");
   return name === undefined ? undefined : joinPath(mount.path, name);
@@ -95,5 +95,5 @@ function asPathError(error: unknown, path: Path): unknown {
   if (error.status === 404 || error.code === "RepoNotFound") {
     return new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}`);
   }
-  return new HeadpondError("denied", `${path}: the Hub does not give it to this caller: ${error.message}`);
+  return new HeadpondError("denied", `${path}: the Hub denies this caller access: ${error.message}`);
 }

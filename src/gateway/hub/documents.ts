@@ -1,10 +1,10 @@
-/** The JSON that Hub clients read: no more than they need, and no hint of Xet, which would lead them past the mirror. */
+/** JSON documents for Hub clients. They never mention Xet, which would make clients bypass the mirror. */
 
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HubCommit, HubEntry, HubFile } from "./commit.ts";
 import type { Repository } from "./routes.ts";
 
-/** What Git keeps instead of an LFS file (git-lfs, docs/spec.md). */
+/** The pointer that Git stores in place of an LFS file (git-lfs, docs/spec.md). */
 function pointer(file: HubFile): string {
   return `version https://git-lfs.github.com/spec/v1\noid sha256:${file.sha256}\nsize ${file.file.sizeBytes}\n`;
 }
@@ -33,7 +33,7 @@ export function treeEntry(entry: HubEntry, commit: HubCommit, expand: boolean): 
   return { type: "file", oid: blobId(entry), size: file.sizeBytes, ...lfs(entry), path, ...lastCommit };
 }
 
-/** `notes`: what the Hub says of a repository that comes from there. */
+/** `notes`: the Hub's metadata, if the repository comes from the Hub. */
 export function repositoryDocument(
   repository: Repository,
   commit: HubCommit,
@@ -59,7 +59,7 @@ export function repositoryDocument(
   };
 }
 
-/** What a listing of repositories says of each. */
+/** One entry of a repository listing. */
 export function summaryDocument(repository: Repository): object {
   const { kind, name } = repository;
   const author = name.includes("/") ? { author: name.slice(0, name.indexOf("/")) } : {};
@@ -74,7 +74,7 @@ export function summaryDocument(repository: Repository): object {
     downloads: 0,
     likes: 0,
     tags: [],
-    // The JavaScript client wants these to be there.
+    // The JavaScript client requires these fields.
     createdAt: isoDate(0),
     lastModified: isoDate(0),
     updatedAt: isoDate(0),
@@ -99,13 +99,12 @@ export function refsDocument(
   };
 }
 
-/** The history of a directory is not known: a commit is its own. */
+/** A directory has no known history, so the list contains only this commit. */
 export function commitsDocument(commit: HubCommit): object {
   const title = "headpond";
   return [{ id: commit.commit, title, message: "", authors: [{ user: title }], date: isoDate(commit.modifiedMs) }];
 }
 
-/** Whoever shows a token. */
 export function whoamiDocument(name: string): object {
   return {
     type: "user",

@@ -1,4 +1,4 @@
-/** Errors as Hub clients read them: over plain HTTP they go by `X-Error-Code`, not by the status. */
+/** Errors in the Hub's format. Over plain HTTP, clients act on `X-Error-Code` rather than on the status. */
 
 import { errorTable, HeadpondError } from "../../base/errors.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
@@ -10,9 +10,9 @@ export class HubError extends Error {
   override readonly name = "HubError";
   readonly status: number;
   readonly code: HubErrorCode | undefined;
-  /** Told with `EntryNotFound`: clients remember the absence for this commit. */
+  /** Sent with `EntryNotFound`, because clients cache the absence for this commit. */
   readonly commit: string | undefined;
-  /** The bytes were there, and others have taken their place. */
+  /** The file existed, but its content has been replaced. */
   readonly isReplaced: boolean;
 
   constructor(status: number, message: string, code?: HubErrorCode, commit?: string, isReplaced = false) {
@@ -28,9 +28,9 @@ export function repositoryNotFound(name: string): HubError {
   return new HubError(404, `Repository not found: ${name}`, "RepoNotFound");
 }
 
-/** Also of what is not there. As the Hub answers who shows no token: clients say then that one may help. */
+/** The Hub's response to anonymous callers, also for missing repositories. Clients then suggest a token. */
 export function repositoryNeedsToken(name: string): HubError {
-  const message = `Repository not found: ${name}. If it is there, it is not for everybody: set HF_TOKEN to a token of this cluster (hp_...)`;
+  const message = `Repository not found: ${name}. If it exists, it requires authentication: set HF_TOKEN to a token of this cluster (hp_...)`;
   return new HubError(401, message, "RepoNotFound");
 }
 
@@ -38,7 +38,7 @@ export function revisionNotFound(name: string, revision: string): HubError {
   return new HubError(404, `Revision not found: ${revision} of ${name}`, "RevisionNotFound");
 }
 
-/** Bytes that the revision had are nowhere any more. */
+/** The file's content at this revision is no longer available. */
 export function fileReplaced(name: string, path: string, revision: string): HubError {
   const message = `Revision not found: ${path} of ${name} was replaced since ${revision}; download it again for the new one`;
   return new HubError(404, message, "RevisionNotFound", undefined, true);
@@ -49,8 +49,8 @@ export function entryNotFound(name: string, path: string, commit: string): HubEr
 }
 
 /**
- * An error of the store of `hf://` as the Hub itself answers a caller. What he may not see, and what is not there, look the same. Any other error is
- * returned as it is.
+ * Converts an error of the `hf://` store to the Hub's own response, in which hidden and missing repositories look the
+ * same. Returns other errors unchanged.
  */
 export function asHubAnswers(error: unknown, name: string): unknown {
   if (!(error instanceof HeadpondError) || error.retryable) return error;
@@ -63,7 +63,7 @@ export function asHubAnswers(error: unknown, name: string): unknown {
   return new HubError(hubStatus, String(hubMessage), hubError === undefined ? undefined : String(hubError));
 }
 
-/** Seconds after which a client of a busy mirror should come back. */
+/** Default `Retry-After` of a busy mirror. */
 const retryAfterSecondsDefault = 2;
 
 export function sendHubError(response: HttpResponse, error: HubError | HeadpondError, forBytes: boolean): void {
@@ -73,7 +73,7 @@ export function sendHubError(response: HttpResponse, error: HubError | HeadpondE
     if (error.code !== undefined) headers["x-error-code"] = error.code;
     if (error.commit !== undefined) headers["x-repo-commit"] = error.commit;
   } else {
-    // Of the store of `hf://`.
+    // Set by the `hf://` store.
     const code = error.details?.["hubError"];
     if (code !== undefined) headers["x-error-code"] = headerText(String(code));
   }
@@ -87,8 +87,8 @@ export function sendHubError(response: HttpResponse, error: HubError | HeadpondE
 }
 
 /**
- * A client that asks for bytes comes back after 429 and gives up at once on any 5xx; one that asks for metadata falls
- * back to its cache on 503, which is what it should do when no master can be reached.
+ * On downloads, clients retry after 429 but abort on any 5xx. On metadata requests they fall back to their cache after
+ * 503, which is right when no master is reachable.
  */
 function errorStatus(error: HubError | HeadpondError, forBytes: boolean): number {
   if (error instanceof HubError) return error.status;
@@ -97,7 +97,7 @@ function errorStatus(error: HubError | HeadpondError, forBytes: boolean): number
   return errorTable[error.code].httpStatus;
 }
 
-/** Headers are Latin-1 on the wire, and names are anything. */
+/** Headers are Latin-1 on the wire, but names may contain any character. */
 function headerText(text: string): string {
   return text.replace(/[^\x20-\x7e]/g, "?").slice(0, 500);
 }

@@ -143,7 +143,7 @@ test("a cache of Hub clients is served by the names that it has", async () => {
   );
 });
 
-test("somebody can name a revision of a directory, by an attribute", async () => {
+test("an attribute can name a revision of a directory", async () => {
   const { cluster, client } = world;
   cluster.put("/models/acme/tagged/config.json", "one");
   const { sha } = JSON.parse((await get("/api/models/acme/tagged")).body) as { sha: string };

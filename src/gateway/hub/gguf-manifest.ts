@@ -1,17 +1,17 @@
 /**
- * Which GGUF file a quantization means: `org/name:Q4_K_M`, as llama.cpp and node-llama-cpp write it. They take the name of the file from
- * here, and fetch it as any other.
+ * Resolves a quantization tag (`org/name:Q4_K_M`) to a GGUF file. llama.cpp and node-llama-cpp get the file name from
+ * this manifest and then download the file normally.
  */
 
 import type { HubCommit, HubFile } from "./commit.ts";
 
-/** Without a tag: the first of these that is there, else the first file. */
+/** Preference order without a tag. If none exists, the first file is used. */
 const preferred = ["Q4_K_M", "Q4_K_S", "Q4_0", "Q5_K_M", "Q8_0"];
-/** Further parts are found by the name of the first. */
+/** Clients derive the names of later shards from the first. */
 const laterPart = /-(?!00001-)[0-9]{5}-of-[0-9]{5}\.gguf$/i;
 const projectorTypes = ["F16", "BF16", "F32"];
 
-/** `tag`: a quantization in any case, the name of a file, or `latest`. Undefined: there is no such file. */
+/** `tag` is a quantization (case-insensitive), a file name or `latest`. Returns undefined if no file matches. */
 export function ggufManifest(commit: HubCommit, tag: string): object | undefined {
   const all = commit.files.filter(({ path }) => /\.gguf$/i.test(path) && !laterPart.test(path));
   const projectors = all.filter(({ path }) => /mmproj/i.test(path));
@@ -24,7 +24,7 @@ export function ggufManifest(commit: HubCommit, tag: string): object | undefined
   return { ggufFile: fileOf(chosen), ...(projector === undefined ? {} : { mmprojFile: fileOf(projector) }) };
 }
 
-/** What can be asked for, to say it to whoever asked for something else. */
+/** Lists the available GGUF files, for error messages. */
 export function ggufNames(commit: HubCommit): readonly string[] {
   return commit.files.map(({ path }) => path).filter((path) => /\.gguf$/i.test(path) && !laterPart.test(path));
 }

@@ -97,7 +97,7 @@ test("the first question of every run of hf is answered so that it is not asked 
   assert.deepEqual(parse(answer), { standardEnvVars: [], harnesses: {} });
 });
 
-test("whoami knows whoever shows a token, and nobody else", async () => {
+test("whoami succeeds only with a token", async () => {
   assert.equal((await send("GET", "/api/whoami-v2")).status, 401);
   const answer = await send("GET", "/api/whoami-v2", { authorization: "Bearer hf_x" });
   assert.equal(parse(answer).type, "user");
@@ -322,7 +322,7 @@ function assertBusy({ status, headers }: Answer): void {
   assert.ok(Number(headers["retry-after"]) >= 1);
 }
 
-test("a busy cluster is 429 with Retry-After to whoever wants bytes, never 503", async () => {
+test("a busy cluster answers downloads with 429 and Retry-After, never 503", async () => {
   const busy = await startMemoryGateways({ workers: [{ limits: { readerStreamsMax: 0 } }], hubLimits });
   try {
     busy.cluster.put("/models/acme/tiny/x", "x");
@@ -355,7 +355,7 @@ test("bytes that do not begin in time are 429, so that the client comes back", a
   assertBusy(await send("GET", "/acme/slow/resolve/main/x"));
 });
 
-test("an older commit answers its own bytes while somebody holds them, then says that it is gone", async () => {
+test("an older commit serves its own bytes while they are cached, then reports that it is gone", async () => {
   const { cluster, client } = world;
   cluster.put("/models/acme/moving/x.bin", "old bytes");
   cluster.put("/models/acme/moving/y.bin", "stays");

@@ -1,12 +1,10 @@
 /**
- * The Hugging Face mirror: stock clients pointed at it by `HF_ENDPOINT` find the models of the cluster as repositories, and all others as
- * the Hub has them.
- * Which requests come, and which answers the clients need, was captured from the clients themselves
- * (docs/hugging-face.md).
+ * The Hugging Face mirror. Stock clients with `HF_ENDPOINT` set to it see the cluster's models as repositories, and all
+ * other repositories as on the Hub. The protocol was captured from the clients (docs/hugging-face.md).
  *
- * Promises: no answer hints at Xet, which would lead clients past the mirror; a busy mirror says 429 with `Retry-After`
- * where bytes are asked for; every answer comes in bounded time; a listing comes in one piece, because the address of a next page is
- * not the one that a client behind a proxy can use. Leaves out: uploads, accounts of its own.
+ * No response mentions Xet, which would make clients bypass the mirror. A busy mirror returns 429 with `Retry-After` to
+ * downloads. Every response comes in bounded time. Listings are not paginated by default, because a client behind a
+ * proxy may not be able to use a next-page URL. Uploads and accounts are not supported.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -40,28 +38,31 @@ import { resolveFile } from "./resolve.ts";
 import { type HubRoute, parseHubRoute, type RepositoryKind } from "./routes.ts";
 
 export type HuggingFaceLimits = HubRepositoriesLimits & {
-  /** How long masters may take that have to ask the Hub. */
+  /** Timeout of master requests that have to query the Hub. */
   readonly originTimeoutMs: number;
   readonly firstBytesMs: number;
-  /** Entries of a tree and repositories that are told at once. */
+  /** Maximum tree entries or repositories per response. */
   readonly pageEntriesMax: number;
-  /** Paths that one `paths-info` may ask for. */
+  /** Maximum paths per `paths-info` request. */
   readonly pathsMax: number;
 };
 
 const firstBytesMsDefault = 8000;
-/** Clients wait ten seconds for the answer to a HEAD. */
+/** Clients time out a HEAD after ten seconds. */
 const originTimeoutDefault = 8000;
 const pageEntriesDefault = 1_000_000;
 const pathsMaxDefault = 10_000;
-/** Who asks for so many repositories wants pages, and would go on by `Link`: all at once need no link. */
+/** A `limit` this large is a page size, and the client would follow `Link`. Sending everything avoids the link. */
 const limitOfPages = 500;
-/** Entries that are written at once: others have their turn between. */
+/** Entries per write. Other requests run between writes. */
 const entriesPerWrite = 2000;
-/** Files that are named to whoever asked for one that is not there. */
-const namesTold = 20;
+/** Maximum file names in a not-found message. */
+const namesInErrorMax = 20;
 
-/** The mirror only reads, and browsers send it no token by themselves: a page of any origin may read what anybody may, or what its own token is good for. */
+/**
+ * Any origin is safe: the mirror is read-only and browsers attach no token automatically, so a page can read only
+ * public data or what its own token allows.
+ */
 const crossOrigin = {
   "access-control-allow-origin": "*",
   "access-control-expose-headers": [
@@ -86,9 +87,9 @@ export class HuggingFaceGateway {
     readonly clock: Clock;
     readonly logger: Logger;
     readonly roots?: Partial<HubRoots>;
-    /** Absent: nothing is taken from the Hub. */
+    /** If absent, nothing is fetched from the Hub. */
     readonly origin?: HubOriginSettings | undefined;
-    /** Sends what this machine holds past this process. */
+    /** Sends locally cached data with `sendfile`. */
     readonly sender?: FileSender | undefined;
     readonly limits?: Partial<HuggingFaceLimits>;
   }) {
@@ -123,7 +124,7 @@ export class HuggingFaceGateway {
       if (request.method === "OPTIONS") return preflight(request, response);
       const route = parseHubRoute(request.path);
       forBytes = route.kind === "resolve" && request.method === "GET";
-      await this.#answer(route, request, response);
+      await this.#respond(route, request, response);
     } catch (thrown) {
       if (response.headSent) throw thrown;
       const error = thrown instanceof HubError ? thrown : toHeadpondError(thrown);
@@ -134,7 +135,7 @@ export class HuggingFaceGateway {
     }
   };
 
-  async #answer(route: HubRoute, request: HttpRequest, response: HttpResponse): Promise<void> {
+  async #respond(route: HubRoute, request: HttpRequest, response: HttpResponse): Promise<void> {
     const isRead = request.method === "GET" || request.method === "HEAD";
     if (!isRead && !(route.kind === "paths-info" && request.method === "POST")) {
       throw new HubError(405, `${request.method} ${request.path} is not served: the mirror is read only`);
@@ -144,7 +145,7 @@ export class HuggingFaceGateway {
     switch (route.kind) {
       case "whoami":
         if (request.headers["authorization"] === undefined) throw new HubError(401, "Invalid username or password.");
-        return response.json(200, whoamiDocument(caller.door.accountName));
+        return response.json(200, whoamiDocument(caller.identity.accountName));
       case "repositories":
         return this.#listRepositories(route.of, caller, request, response);
       case "info": {
@@ -193,12 +194,12 @@ export class HuggingFaceGateway {
     }
   }
 
-  /** Who asks for names; the bytes are another matter (resolve.ts). */
+  /** Identifies the caller for metadata access. Downloads are authorized separately (resolve.ts). */
   async #callerOf(request: HttpRequest): Promise<MirrorCaller> {
     const { own, hub } = shownTokens(request.headers);
-    const door = await this.#callers.find(own === undefined ? {} : { token: own });
-    door.enter(request);
-    return { door, token: hub, to: "names" };
+    const identity = await this.#callers.find(own === undefined ? {} : { token: own });
+    identity.enter(request);
+    return { identity, token: hub, to: "names" };
   }
 
   async #tree(
@@ -214,10 +215,10 @@ export class HuggingFaceGateway {
     const limit = this.#pageLimit(request);
     const start = Number(query.get("cursor") ?? 0);
     if (!Number.isSafeInteger(start) || start < 0)
-      throw new HubError(400, `cursor ${query.get("cursor")} is not one of ours`);
+      throw new HubError(400, `cursor ${query.get("cursor")} is not valid`);
     const page = entries.slice(start, start + limit);
     const expand = isTrue(query.get("expand"));
-    // The commit, not the branch: pages of one listing belong to one commit.
+    // Link to the commit, not the branch, so that all pages of a listing belong to one commit.
     const api = `/api/${route.repository.kind}s/${route.repository.name}/tree/${commit.commit}`;
     const path = route.path === "" ? api : `${api}/${route.path}`;
     const more = start + limit < entries.length ? { link: nextLink(request, path, start + limit) } : {};
@@ -232,12 +233,15 @@ export class HuggingFaceGateway {
     response: HttpResponse,
   ): Promise<void> {
     if ((request.headers["accept"] ?? "").includes("docker")) {
-      throw new HubError(404, "this mirror is no registry of images: fetch the GGUF file, and make a model of it");
+      throw new HubError(
+        404,
+        "this mirror is not an image registry: download the GGUF file and create a model from it",
+      );
     }
     const commit = await this.#repositories.commit(repository, "main", caller);
     const manifest = ggufManifest(commit, tag);
     if (manifest === undefined) {
-      const names = ggufNames(commit).slice(0, namesTold).join(", ") || "none";
+      const names = ggufNames(commit).slice(0, namesInErrorMax).join(", ") || "none";
       throw new HubError(
         404,
         `${repository.name} has no GGUF file ${tag}; it has ${names}`,
@@ -254,7 +258,7 @@ export class HuggingFaceGateway {
     request: HttpRequest,
     response: HttpResponse,
   ): Promise<void> {
-    const { paths, expand } = await this.#pathsAsked(request);
+    const { paths, expand } = await this.#requestedPaths(request);
     const commit = await this.#repositories.commit(route.repository, route.revision, caller);
     const entries = paths.map((path) => commit.entry(path.replace(/^\/+|\/+$/g, "")));
     const found = entries.filter((entry): entry is HubEntry => entry !== undefined);
@@ -265,8 +269,10 @@ export class HuggingFaceGateway {
     );
   }
 
-  /** From a form (Python) or from JSON (JavaScript). */
-  async #pathsAsked(request: HttpRequest): Promise<{ readonly paths: readonly string[]; readonly expand: boolean }> {
+  /** Parses a form (Python client) or JSON (JavaScript client). */
+  async #requestedPaths(
+    request: HttpRequest,
+  ): Promise<{ readonly paths: readonly string[]; readonly expand: boolean }> {
     if (request.method !== "POST") throw new HubError(405, "paths-info takes POST");
     let paths: unknown;
     let expand: unknown;
@@ -289,7 +295,7 @@ export class HuggingFaceGateway {
 
   async #listRepositories(
     kind: RepositoryKind,
-    { door, token }: MirrorCaller,
+    { identity, token }: MirrorCaller,
     request: HttpRequest,
     response: HttpResponse,
   ): Promise<void> {
@@ -304,7 +310,7 @@ export class HuggingFaceGateway {
     const names = await this.#repositories.names(
       kind,
       { limit: limit + 1, after, matches },
-      door.clientWith(token),
+      identity.clientWith(token),
       request.signal,
     );
     const last = names[limit - 1];
@@ -314,22 +320,23 @@ export class HuggingFaceGateway {
 
   #pageLimit(request: HttpRequest): number {
     const text = request.query.get("limit");
-    const asked = Number(text ?? this.#limits.pageEntriesMax);
-    if (!Number.isSafeInteger(asked) || asked < 1) throw new HubError(400, `limit ${text} is not a number from 1`);
-    return asked >= limitOfPages ? this.#limits.pageEntriesMax : Math.min(asked, this.#limits.pageEntriesMax);
+    const requested = Number(text ?? this.#limits.pageEntriesMax);
+    if (!Number.isSafeInteger(requested) || requested < 1)
+      throw new HubError(400, `limit ${text} is not a positive integer`);
+    return requested >= limitOfPages ? this.#limits.pageEntriesMax : Math.min(requested, this.#limits.pageEntriesMax);
   }
 }
 
 function preflight({ headers }: HttpRequest, response: HttpResponse): void {
-  const asked = headers["access-control-request-headers"];
+  const requested = headers["access-control-request-headers"];
   response.empty(204, {
     "access-control-allow-methods": "GET, HEAD, POST, OPTIONS",
     "access-control-max-age": 86_400,
-    ...(asked === undefined ? {} : { "access-control-allow-headers": asked }),
+    ...(requested === undefined ? {} : { "access-control-allow-headers": requested }),
   });
 }
 
-/** A list in JSON, in parts if it is long. */
+/** Sends a JSON array, in several writes if it is long. */
 async function sendList<T>(
   request: HttpRequest,
   response: HttpResponse,

@@ -1,12 +1,12 @@
 /**
- * Names of revisions that a directory itself has. Programs pin the commit that the Hub knows; who has brought the model here has mostly
- * left word of which one it is:
+ * Finds the revision names that a directory records for itself. Programs pin the Hub's commit id, and a downloaded
+ * model usually records it in one of three ways:
  *
- * - `hf download --local-dir` notes commit and digest of each file below `.cache/huggingface/download`;
- * - the cache of Hub clients keeps each commit in `snapshots/COMMIT`, and `refs/NAME` says which one a name means;
- * - somebody gave a name to a commit, by the attribute `revision.NAME` of the directory.
+ * - `hf download --local-dir` writes each file's commit and digest below `.cache/huggingface/download`;
+ * - a Hub client cache stores each commit in `snapshots/COMMIT`, and maps names to commits in `refs/NAME`;
+ * - an operator sets the attribute `revision.NAME` on the directory.
  *
- * A note is believed only of bytes that are still those that it speaks of: nobody gets other bytes under a pinned commit.
+ * A download record is trusted only if the file is unchanged, so a pinned commit never returns different bytes.
  */
 
 import type { Revision } from "../../base/cluster.ts";
@@ -18,7 +18,7 @@ import { Digest } from "../../io/hash/hash.ts";
 
 export type NamedCommit = { readonly commit: string; readonly files: Revision["files"] };
 
-/** Where the files of a commit are. */
+/** The directory that contains a commit's files. */
 export type SnapshotDirectory = { readonly directory: Path; readonly commit: string };
 
 /** Git names commits by SHA-1 or by SHA-256. */
@@ -26,11 +26,11 @@ export const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
 const attributePrefix = "revision.";
 const notesDirectory = ".cache/huggingface/download";
 const notesAtOnce = 16;
-/** Notes and refs are some lines long. */
+/** Download records and refs are only a few lines long. */
 const textBytesMax = 4096;
-/** Files whose digest has to be computed, where their time proves nothing: a copy of the directory has new times. */
+/** Largest file to hash when its modification time is inconclusive, as in a copied directory. */
 const hashedBytesMax = 16 * 1024 * 1024;
-/** As the client that writes the notes has it: clocks of file systems are coarse. */
+/** The tolerance that the Hub client uses for coarse file system timestamps. */
 const noteSlackMs = 1000;
 
 export class NamedCommits {
@@ -42,20 +42,20 @@ export class NamedCommits {
     this.#timeoutMs = parts.timeoutMs;
   }
 
-  /** What somebody has named `revision`: a commit, or `main`. */
+  /** Returns the commit (or `main`) that an attribute assigns to `revision`. */
   attributed({ attributes }: FileStatus, revision: string): string | undefined {
     const name = attributePrefix + revision;
     return Object.hasOwn(attributes, name) ? attributes[name] : undefined;
   }
 
-  /** All names that somebody has given. */
+  /** Returns all revision names set by attributes. */
   names({ attributes }: FileStatus): readonly { readonly name: string; readonly commit: string }[] {
     return Object.entries(attributes)
       .filter(([name, value]) => name.startsWith(attributePrefix) && commitPattern.test(value))
       .map(([name, commit]) => ({ name: name.slice(attributePrefix.length), commit }));
   }
 
-  /** Where a cache of Hub clients at `directory` keeps a revision. */
+  /** Finds a revision in the Hub client cache at `directory`. */
   async snapshot(directory: Path, revision: string): Promise<SnapshotDirectory | undefined> {
     const name = revision === "HEAD" ? "main" : revision;
     const commit = commitPattern.test(name) ? name : (await this.#text(`${directory}/refs/${name}`))?.trim();
@@ -65,7 +65,7 @@ export class NamedCommits {
     return status?.kind === "directory" ? { directory: snapshot, commit } : undefined;
   }
 
-  /** The files of `now` that are those of `commit`, by the notes of the download that brought them; undefined: it was another one. */
+  /** Returns the files of `now` that were downloaded at `commit`, or undefined if the records show another commit. */
   async downloaded(now: Revision, commit: string): Promise<NamedCommit | undefined> {
     const notes = new Map<string, FileStatus>();
     const root = parsePath(`${now.path}/${notesDirectory}`);
@@ -99,7 +99,7 @@ export class NamedCommits {
     return file.sizeBytes <= hashedBytesMax && (await this.#hash(file, etag.length)) === etag;
   }
 
-  /** SHA-256 of the bytes, or, of 40 digits, the id that Git gives them. */
+  /** Returns the file's SHA-256 (64 digits) or its Git blob id (40 digits). */
   async #hash(file: FileDescriptor, digits: number): Promise<string> {
     const digest = new Digest(digits === 64 ? "sha256" : "sha1");
     if (digits !== 64) digest.update(Buffer.from(`blob ${file.sizeBytes}\0`));
@@ -121,15 +121,15 @@ export class NamedCommits {
   }
 }
 
-/** `models--org--name`, as caches of Hub clients name directories: `org/name`. Undefined: it is none. */
+/** Converts a Hub cache directory name (`models--org--name`) to `org/name`. Returns undefined for other names. */
 export function cachedRepositoryName(path: Path, kind: string): string | undefined {
   const [prefix, ...parts] = baseName(path).split("--");
   return prefix === `${kind}s` && parts.length > 0 ? parts.join("/") : undefined;
 }
 
-async function absentAsUndefined<T>(asked: Promise<T>): Promise<T | undefined> {
+async function absentAsUndefined<T>(request: Promise<T>): Promise<T | undefined> {
   try {
-    return await asked;
+    return await request;
   } catch (error) {
     if (isAbsent(error)) return undefined;
     throw error;

@@ -1,9 +1,9 @@
 /**
- * Repositories that nobody has mounted come from the Hub itself. One mount of `hf://` shows it in the layout of a Hub client's cache:
- * `models--org--name/refs/main` says which commit a name means, `snapshots/COMMIT` has its files. The first request makes that mount.
+ * Pull-through access to repositories that are not mounted. The first request creates one `hf://` mount, which has the
+ * layout of a Hub client cache: `models--org--name/refs/main` names a commit, and `snapshots/COMMIT` has its files.
  *
- * All that is asked here is asked of the namespace. So the masters ask the Hub, once for the whole cluster, and workers fetch each
- * byte once. What a caller may have is another matter (callers.ts).
+ * All lookups go through the namespace, so the masters query the Hub once for the whole cluster and workers fetch each
+ * byte once. Authorization is in callers.ts.
  */
 
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -16,11 +16,11 @@ import type { Repository } from "./routes.ts";
 
 export type HubOriginSettings = {
   readonly endpoint: string;
-  /** Where the Hub is mounted. */
+  /** Mount point of the Hub. */
   readonly path: string;
-  /** File with the mirror's own token, the same on all masters and workers. */
+  /** File with the mirror's own token. It must be the same on all masters and workers. */
   readonly tokenFile?: string;
-  /** Names of repositories that may be taken from the Hub, `*` for any text without a slash. */
+  /** Patterns of repositories that may be fetched from the Hub. `*` matches any text without a slash. */
   readonly allow: readonly string[];
   readonly deny: readonly string[];
 };
@@ -49,16 +49,16 @@ export class HubOrigin {
     this.#deny = parts.settings.deny.map(namePattern);
   }
 
-  /** Where the repository would be. */
+  /** Returns the repository's directory, whether or not it exists. */
   directory({ kind, name }: Repository): Path {
     return parsePath(`${this.path}/${kind}s--${name.replaceAll("/", "--")}`);
   }
 
-  /** Where a revision's files are. Throws `RepoNotFound` or `RevisionNotFound`, and what keeps the masters from asking the Hub. */
+  /** Finds a revision's directory. Throws `RepoNotFound`, `RevisionNotFound`, or the error of the Hub request. */
   async snapshot(repository: Repository, revision: string): Promise<SnapshotDirectory> {
     const { name } = repository;
     if (!this.#isAllowed(name)) {
-      throw new HubError(403, `${name} is not taken from the Hub here: the settings hub.allow and hub.deny say so`);
+      throw new HubError(403, `${name} may not be fetched from the Hub: see the settings hub.allow and hub.deny`);
     }
     try {
       return await this.#snapshot(repository, revision);
@@ -71,7 +71,7 @@ export class HubOrigin {
     const directory = this.directory(repository);
     const found = await this.#find(directory, revision);
     if (found !== undefined) return found;
-    // Somebody may have unmounted the Hub since.
+    // The Hub may have been unmounted in the meantime.
     if (!(await this.#isMounted())) {
       this.#mounting = undefined;
       const again = await this.#find(directory, revision);
@@ -96,7 +96,7 @@ export class HubOrigin {
     return this.#allow.some(matches) && !this.#deny.some(matches);
   }
 
-  /** Once for this process; all that ask meanwhile wait for it. */
+  /** Mounts once per process. Concurrent callers share the attempt. */
   #mount(): Promise<void> {
     this.#mounting ??= this.#ensureMount().catch((error: unknown) => {
       this.#mounting = undefined;
@@ -116,22 +116,19 @@ export class HubOrigin {
     try {
       await this.#client.mount(this.path, "hf://", { readOnly: true, options });
     } catch (error) {
-      // Another worker was asked at the same time.
+      // Another worker mounted it concurrently.
       if (!isHeadpondError(error, "already-exists") || !(await this.#isMounted())) throw error;
     }
   }
 
-  /** Throws `already-exists` when the place shows something else. */
+  /** Throws if the path has a different mount. */
   async #isMounted(): Promise<boolean> {
     const mounts = await this.#client.mounts({ timeoutMs: this.#timeoutMs });
-    const there = mounts.find(({ path }) => path === this.path);
-    if (there !== undefined && !isHub(there)) {
-      throw new HubError(
-        503,
-        `${this.path} shows ${there.uri}, not the Hub: name another place in the setting hub.path`,
-      );
+    const mount = mounts.find(({ path }) => path === this.path);
+    if (mount !== undefined && !isHub(mount)) {
+      throw new HubError(503, `${this.path} is a mount of ${mount.uri}, not of the Hub: set hub.path to another path`);
     }
-    return there !== undefined;
+    return mount !== undefined;
   }
 
   async #stat(path: string): Promise<FileStatus | undefined> {
@@ -148,13 +145,13 @@ function isHub({ uri }: MountInfo): boolean {
   return uri === "hf://";
 }
 
-/** The Hub compares names without regard to case. */
+/** The Hub compares names case-insensitively. */
 function namePattern(pattern: string): RegExp {
   const escaped = pattern.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replaceAll("*", "[^/]*");
   return new RegExp(`^${escaped}$`, "i");
 }
 
-/** A name that no path can spell is the name of nothing. */
+/** A name that is not a valid path counts as missing. */
 function isAbsent(error: unknown): error is HeadpondError {
   return isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "invalid");
 }

@@ -1,7 +1,7 @@
 /**
- * Repositories and commits behind the Hub mirror: `org/name` is a directory, `main` is what it holds now. Commits never
- * change, so they are kept (bounded); what `main` is, is asked every time. A directory may also be a cache of Hub clients, and may name
- * commits of the Hub (named-commits.ts). A repository without a directory comes from the Hub (origin.ts).
+ * Resolves the Hub mirror's repositories and commits: `org/name` is a directory, and `main` is its current content.
+ * Commits are immutable and cached; `main` is resolved on every request. A directory may also be a Hub client cache or
+ * record Hub commits (named-commits.ts). A repository without a directory comes from the Hub (origin.ts).
  */
 
 import type { Revision } from "../../base/cluster.ts";
@@ -20,17 +20,17 @@ import { cachedRepositoryName, commitPattern, NamedCommits } from "./named-commi
 import type { HubOrigin } from "./origin.ts";
 import type { Repository, RepositoryKind } from "./routes.ts";
 
-/** The directory under which the repositories of each kind lie. */
+/** The root directory of each kind of repository. */
 export type HubRoots = Readonly<Record<RepositoryKind, string>>;
 
 export const hubRootsDefault: HubRoots = { model: "/models", dataset: "/datasets", space: "/spaces" };
 
 export type HubRepositoriesLimits = {
-  /** Files and directories of all commits kept. */
+  /** Maximum files and directories in all cached commits. */
   readonly entriesMax: number;
-  /** How long a master may take: clients wait for an answer without a limit of their own. */
+  /** Timeout of a request to the masters. Clients have no timeout of their own here. */
   readonly metadataTimeoutMs: number;
-  /** The same for a repository that nobody has asked for: its whole store is listed, and there is no older answer to fall back to. */
+  /** Timeout of the first request for a repository, which lists its store and has no cached fallback. */
   readonly firstListingMs: number;
 };
 
@@ -38,11 +38,11 @@ const defaultLimits: HubRepositoriesLimits = { entriesMax: 200_000, metadataTime
 const revisionCharactersMax = 256;
 const foundMax = 100_000;
 
-/** Who asks: known to this cluster, and maybe to the Hub. */
-export type MirrorCaller = HubCaller & { readonly door: GatewayCaller };
+/** A caller's identity in this cluster, and its Hub token if any. */
+export type MirrorCaller = HubCaller & { readonly identity: GatewayCaller };
 
-/** A question under way, and the one that those who asked meanwhile wait for. */
-type Asking = { readonly answer: Promise<HubCommit>; next: Promise<HubCommit> | undefined };
+/** A lookup in flight, and the next one, which later requests share. */
+type Lookup = { readonly answer: Promise<HubCommit>; next: Promise<HubCommit> | undefined };
 
 export class HubRepositories {
   readonly #client: HeadpondClient;
@@ -51,18 +51,18 @@ export class HubRepositories {
   readonly #named: NamedCommits;
   readonly #origin: HubOrigin | undefined;
   readonly #callers: HubCallers;
-  /** Directories that were found before. */
+  /** Directories that have been listed before. */
   readonly #found = new Set<Path>();
-  /** By directory and commit, oldest use first. */
+  /** By directory and commit, least recently used first. */
   readonly #commits = new Map<string, HubCommit>();
   #weight = 0;
-  /** Questions under way: all readers of a model begin at once. */
-  readonly #asking = new Map<string, Asking>();
+  /** Lookups in flight. All readers of a model tend to start at once. */
+  readonly #lookups = new Map<string, Lookup>();
 
   constructor(parts: {
     readonly client: HeadpondClient;
     readonly roots?: Partial<HubRoots>;
-    /** Absent: there is nothing but what is mounted. */
+    /** If absent, only mounted repositories exist. */
     readonly origin?: HubOrigin | undefined;
     readonly callers: HubCallers;
     readonly limits?: Partial<HubRepositoriesLimits>;
@@ -81,48 +81,48 @@ export class HubRepositories {
   }
 
   /**
-   * The only way to a repository's files. Throws `RepoNotFound`, also for what this caller may not read, or `RevisionNotFound`; of a repository that comes from the
-   * Hub what the Hub answers him.
+   * Resolves and authorizes a revision; the only way to get a repository's files. Throws `RepoNotFound` (also if the
+   * caller may not read it), `RevisionNotFound`, or the Hub's own error for a repository from the Hub.
    */
   async commit(repository: Repository, revision: string, caller: MirrorCaller): Promise<HubCommit> {
-    const { door } = caller;
-    const commit = await (door.isLimited
-      ? this.#readable(repository, revision, door)
+    const { identity } = caller;
+    const commit = await (identity.isLimited
+      ? this.#readable(repository, revision, identity)
       : this.#commit(repository, revision));
     await this.notes(repository, commit, caller);
     return commit;
   }
 
-  /** What the Hub says of a repository that comes from there. */
+  /** Returns the Hub's metadata, if the repository comes from the Hub. */
   async notes({ name }: Repository, { directory, isOfHub }: HubCommit, caller: MirrorCaller): Promise<HubNotes> {
     if (!isOfHub) return {};
     try {
       return await this.#callers.authorize(directory, name, caller);
     } catch (error) {
-      const isKnownHereOnly = caller.door.isLimited && caller.token === undefined;
+      const isKnownHereOnly = caller.identity.isLimited && caller.token === undefined;
       if (!(error instanceof HubError) || error.code !== "GatedRepo" || !isKnownHereOnly) throw error;
-      throw new HubError(error.status, `${error.message} Both tokens go into one: HF_TOKEN=hp_...+hf_...`, error.code);
+      throw new HubError(error.status, `${error.message} Combine both tokens: HF_TOKEN=hp_...+hf_...`, error.code);
     }
   }
 
-  async #readable(repository: Repository, revision: string, door: GatewayCaller): Promise<HubCommit> {
-    const mayRead = (path: Path): boolean => door.mayDo("read", path);
+  async #readable(repository: Repository, revision: string, identity: GatewayCaller): Promise<HubCommit> {
+    const mayRead = (path: Path): boolean => identity.mayDo("read", path);
     const hidden = (): HubError =>
-      door.isStranger ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
+      identity.isAnonymous ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
     const shown = [this.#directory(repository), this.#clientCache(repository)];
-    const places = this.#origin === undefined ? shown : [...shown, this.#origin.directory(repository)];
-    // Who may read none of the places where it could be starts no search, which may go to the Hub.
-    if (!places.some(mayRead)) throw hidden();
+    const candidates = this.#origin === undefined ? shown : [...shown, this.#origin.directory(repository)];
+    // A caller that may read none of the candidates must not start a lookup, which could reach the Hub.
+    if (!candidates.some(mayRead)) throw hidden();
     try {
       const commit = await this.#commit(repository, revision);
       if (mayRead(commit.directory)) return commit;
     } catch (error) {
       if (!(error instanceof HubError)) throw error;
-      // What a repository lacks is news of it, too.
+      // An error such as a missing revision would reveal that the repository exists.
       const unreadable = shown.filter((path) => !mayRead(path));
       const secrets = await Promise.all(unreadable.map((path) => this.#status(path)));
       const isSecret = secrets.some((status) => status !== undefined);
-      if (!isSecret && !(door.isStranger && error.code === "RepoNotFound")) throw error;
+      if (!isSecret && !(identity.isAnonymous && error.code === "RepoNotFound")) throw error;
     }
     throw hidden();
   }
@@ -130,22 +130,22 @@ export class HubRepositories {
   #commit(repository: Repository, revision: string): Promise<HubCommit> | HubCommit {
     const directory = this.#directory(repository);
     const key = `${directory}@${revision}`;
-    const ask = (): Promise<HubCommit> => this.#ask(repository, directory, revision);
-    if (!commitPattern.test(revision)) return this.#join(key, ask, false);
+    const load = (): Promise<HubCommit> => this.#load(repository, directory, revision);
+    if (!commitPattern.test(revision)) return this.#join(key, load, false);
     const known = this.#commits.get(key);
-    if (known === undefined) return this.#join(key, ask, true);
+    if (known === undefined) return this.#join(key, load, true);
     this.#commits.delete(key);
     this.#commits.set(key, known);
     return known;
   }
 
-  /** Whether the bytes of `file` can be had: it is what its path holds now, or somebody has the old version. */
+  /** Whether `file` can be read: it is the current version of its path, or a worker caches the old version. */
   async isServable(file: HubFile): Promise<boolean> {
     const options = { timeoutMs: this.#limits.metadataTimeoutMs };
     const { id, mountId, etag, sizeBytes } = file.file;
     try {
       const status = await this.#client.stat(file.file.path, options);
-      // By its store's own name: the file may be another one by now that has the same content.
+      // Compare by ETag, because a new file version may have the same content.
       if (status.etag === etag && status.sizeBytes === sizeBytes) return true;
     } catch (error) {
       if (isUnreachable(error)) return true;
@@ -153,7 +153,7 @@ export class HubRepositories {
     }
     try {
       if ((await this.#client.holders(id, options)).length > 0) return true;
-      // Below a root of its store nothing changes, whatever the mount shows by now.
+      // Objects below a store root are immutable, whichever revision the mount has now.
       const mounts = await this.#client.mounts(options);
       return mounts.some((mount) => mount.id === mountId && mount.root !== undefined);
     } catch (error) {
@@ -163,8 +163,8 @@ export class HubRepositories {
     }
   }
 
-  /** The bytes that `main` names were replaced at their store: it is looked at now, whatever the mount says. */
-  async lookAgain(repository: Repository): Promise<void> {
+  /** Syncs the repository now, regardless of the mount's interval, because a file was replaced in its store. */
+  async resync(repository: Repository): Promise<void> {
     const signal = AbortSignal.timeout(this.#limits.metadataTimeoutMs);
     try {
       for await (const _ of this.#client.sync(this.#directory(repository), { recursive: true, signal }));
@@ -173,20 +173,20 @@ export class HubRepositories {
     }
   }
 
-  /** Names that somebody has given to commits of a repository. */
+  /** Lists the revision names set by attributes. */
   async tags(repository: Repository): Promise<readonly { readonly name: string; readonly commit: string }[]> {
     const status = await this.#status(this.#directory(repository));
     return status === undefined ? [] : this.#named.names(status);
   }
 
-  /** Aliases of the repository: names that move on, as branches do. */
+  /** Lists the repository's aliases, which move like branches. */
   async branches(repository: Repository): Promise<readonly { readonly name: string; readonly commit: string }[]> {
     const directory = this.#directory(repository);
     const options = { timeoutMs: this.#limits.metadataTimeoutMs };
     const aliases = await this.#client.aliases
       .list({ path: directory, historyMax: 0, ...options })
       .catch((error: unknown) => {
-        // Masters of a release that has none say so by the code for what they do not know.
+        // Masters that predate aliases return `unsupported`.
         if (isUnreachable(error) || isHeadpondError(error, "unsupported")) return [];
         throw error;
       });
@@ -199,8 +199,8 @@ export class HubRepositories {
   }
 
   /**
-   * Names after `after` that match, at most `limit`, of those that `client` shows: a directory directly below the root that has files of its own is a repository, one
-   * that has none is an organisation.
+   * Lists up to `limit` matching repositories after `after` that `client` can see. A directory directly below the root
+   * is a repository if it contains files, and an organisation otherwise.
    */
   async names(
     kind: RepositoryKind,
@@ -222,17 +222,17 @@ export class HubRepositories {
         }
       }
       const found = hasFiles ? [cached ?? baseName(first.path)] : children;
-      names.push(...found.filter((name) => isBehind(name, after) && matches(name)));
-      // Names of a cache of Hub clients come in another order than its directories.
+      names.push(...found.filter((name) => isAfter(name, after) && matches(name)));
+      // Repositories in a Hub client cache sort differently from their directories.
       if (names.length >= limit && cached === undefined) break;
     }
-    return names.sort((a, b) => (isBehind(a, b) ? 1 : -1)).slice(0, limit);
+    return names.sort((a, b) => (isAfter(a, b) ? 1 : -1)).slice(0, limit);
   }
 
   #directory(repository: Repository): Path {
     try {
       const path = parsePath(`${this.#roots[repository.kind]}/${repository.name}`);
-      // A name like `org/.git` leads to what belongs to no model.
+      // A name like `org/.git` is not part of any model.
       if (path !== this.#roots[repository.kind] && belongsToModel(repository.name)) return path;
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
@@ -241,43 +241,43 @@ export class HubRepositories {
   }
 
   /**
-   * Many that ask the same are answered together: what never changes by the question under way, anything else by one that
-   * begins after they asked, so that nobody is told what was true before.
+   * Coalesces identical lookups. Immutable results join the lookup in flight. Others share the next one, so that no
+   * request gets a result older than itself.
    */
-  #join(key: string, ask: () => Promise<HubCommit>, isImmutable: boolean): Promise<HubCommit> {
-    const running = this.#asking.get(key);
-    if (running === undefined) return this.#start(key, ask);
+  #join(key: string, load: () => Promise<HubCommit>, isImmutable: boolean): Promise<HubCommit> {
+    const running = this.#lookups.get(key);
+    if (running === undefined) return this.#start(key, load);
     if (isImmutable) return running.answer;
     running.next ??= running.answer.then(
-      () => this.#start(key, ask),
-      () => this.#start(key, ask),
+      () => this.#start(key, load),
+      () => this.#start(key, load),
     );
     return running.next;
   }
 
-  #start(key: string, ask: () => Promise<HubCommit>): Promise<HubCommit> {
-    const asking: Asking = { answer: ask(), next: undefined };
-    this.#asking.set(key, asking);
+  #start(key: string, load: () => Promise<HubCommit>): Promise<HubCommit> {
+    const lookup: Lookup = { answer: load(), next: undefined };
+    this.#lookups.set(key, lookup);
     const end = (): void => {
-      if (asking.next === undefined && this.#asking.get(key) === asking) this.#asking.delete(key);
+      if (lookup.next === undefined && this.#lookups.get(key) === lookup) this.#lookups.delete(key);
     };
-    asking.answer.then(end, end);
-    return asking.answer;
+    lookup.answer.then(end, end);
+    return lookup.answer;
   }
 
-  async #ask(repository: Repository, directory: Path, revision: string): Promise<HubCommit> {
+  async #load(repository: Repository, directory: Path, revision: string): Promise<HubCommit> {
     const answer = await this.#find(repository, directory, revision);
     const key = `${directory}@${answer.commit}`;
     const known = this.#commits.get(key);
     if (known !== undefined) return known;
-    // The list of mounts may be an old one while no master can be reached; what lies at the mirror's own place is the Hub's in any case.
+    // The mount list may be stale while no master is reachable, but the mirror's own path is always the Hub.
     const isTaken = this.#origin !== undefined && isWithin(answer.path, this.#origin.path);
     const isOfHub = isTaken || (await this.#callers.mountOf(answer.path)) !== undefined;
     const commit = new HubCommit(answer, isOfHub);
     // A directory of repositories is an organisation, not a repository.
     const isOrganisation = !repository.name.includes("/") && commit.files.every((file) => file.path.includes("/"));
     if (isOrganisation) throw repositoryNotFound(repository.name);
-    this.#keep(key, commit);
+    this.#cache(key, commit);
     return commit;
   }
 
@@ -288,7 +288,7 @@ export class HubRepositories {
       if (this.#origin === undefined || !(error instanceof HubError)) throw error;
       const isShown = error.code === "RevisionNotFound";
       const shown = isShown ? (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") : undefined;
-      // The mount of a repository shows one revision; the Hub has the others.
+      // A repository mount has one revision; the Hub has the others.
       if (error.code !== "RepoNotFound" && shown !== hubUri(repository)) throw error;
     }
     const { directory: snapshot, commit } = await this.#origin.snapshot(repository, revision);
@@ -297,7 +297,7 @@ export class HubRepositories {
     return { ...found, commit };
   }
 
-  /** Throws `RepoNotFound` or `RevisionNotFound`, and what else is the matter as it is. */
+  /** Throws `RepoNotFound` or `RevisionNotFound`, and passes other errors on. */
   async #findMounted(repository: Repository, directory: Path, revision: string): Promise<Revision> {
     if (revision.length > revisionCharactersMax) throw revisionNotFound(repository.name, revision);
     const now = await this.#revision(directory, revision);
@@ -305,8 +305,8 @@ export class HubRepositories {
     const status = now === undefined ? await this.#status(directory) : undefined;
     const cache = now === undefined && status === undefined ? this.#clientCache(repository) : directory;
     const snapshot = await this.#named.snapshot(cache, revision);
-    const kept = snapshot === undefined ? undefined : await this.#revision(snapshot.directory, "main");
-    if (snapshot !== undefined && kept !== undefined) return { ...kept, commit: snapshot.commit };
+    const cached = snapshot === undefined ? undefined : await this.#revision(snapshot.directory, "main");
+    if (snapshot !== undefined && cached !== undefined) return { ...cached, commit: snapshot.commit };
     if (now !== undefined) return now;
     if (status?.kind !== "directory") {
       const isCached = cache !== directory && (await this.#status(cache)) !== undefined;
@@ -327,11 +327,11 @@ export class HubRepositories {
     return now === undefined || named === undefined ? undefined : { ...now, ...named };
   }
 
-  /** Undefined: there is no such directory, or it has no such revision. */
+  /** Returns undefined if the directory or the revision does not exist. */
   async #revision(directory: Path, revision: string): Promise<Revision | undefined> {
     const { metadataTimeoutMs, firstListingMs } = this.#limits;
     const isKnown = this.#found.has(directory);
-    // Masters that cannot be reached are not waited for as long as one that lists.
+    // Probe with the short timeout first, so that unreachable masters do not cost the long listing timeout.
     if (!isKnown && (await this.#status(directory)) === undefined) return undefined;
     try {
       const timeoutMs = isKnown ? metadataTimeoutMs : firstListingMs;
@@ -354,16 +354,16 @@ export class HubRepositories {
     }
   }
 
-  /** Where a cache of Hub clients that is mounted at the root has the repository. */
+  /** Returns the repository's directory in a Hub client cache mounted at the root. */
   #clientCache({ kind, name }: Repository): Path {
     return parsePath(`${this.#roots[kind]}/${kind}s--${name.replaceAll("/", "--")}`);
   }
 
-  #keep(key: string, commit: HubCommit): void {
+  #cache(key: string, commit: HubCommit): void {
     this.#commits.set(key, commit);
     this.#weight += commit.weight;
     for (const [oldest, { weight }] of this.#commits) {
-      // The newest stays, however large it is: its pages are asked for next.
+      // Keep the newest commit however large it is, because its pages are requested next.
       if (this.#weight <= this.#limits.entriesMax || this.#commits.size === 1) break;
       this.#commits.delete(oldest);
       this.#weight -= weight;
@@ -385,18 +385,18 @@ async function* directoriesIn(
   }
 }
 
-/** Without the revision that a mount may name. */
+/** Returns the repository's `hf://` URI without a revision. */
 function hubUri({ kind, name }: Repository): string {
   return `hf://${kind === "model" ? "" : `${kind}s/`}${name}`;
 }
 
-/** `refs` and `snapshots`, and nothing else that belongs to a model. */
+/** Whether all model files are below `refs` or `snapshots`. */
 function isClientCache({ files }: Revision): boolean {
   return files.length > 0 && files.every(({ path }) => /^(?:snapshots|refs)\/./.test(path));
 }
 
-/** In the order in which the names of a tree are listed. */
-function isBehind(name: string, other: string): boolean {
+/** Compares names in listing order. */
+function isAfter(name: string, other: string): boolean {
   const [org = "", rest = ""] = name.split("/");
   const [otherOrg = "", otherRest = ""] = other.split("/");
   const order = Buffer.compare(Buffer.from(org), Buffer.from(otherOrg));

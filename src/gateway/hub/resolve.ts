@@ -1,7 +1,7 @@
 /**
- * The bytes of a repository's file, as Hub clients fetch them. The ETag names the bytes and never changes for a version;
- * the commit goes with every answer. HEAD is answered as GET is. A file of a commit that is no longer to be had answers that its revision is
- * gone, never with other bytes; of `main` it is the file that has taken its place.
+ * File downloads of the Hub mirror. The ETag identifies the content and never changes for a version; every response
+ * names the commit. HEAD is handled like GET. If a file's content is no longer available, a request by commit gets
+ * `RevisionNotFound`, never other bytes, and a request for `main` gets the new file.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -22,7 +22,7 @@ import type { HubRoute } from "./routes.ts";
 
 type ResolveRoute = Extract<HubRoute, { kind: "resolve" }>;
 
-/** Clients refuse to fetch more than this over plain HTTP, if the HEAD tells them the size. */
+/** Clients refuse plain HTTP downloads above this size, if HEAD reports it. */
 export const toldSizeBytesMax = 50_000_000_000;
 
 export type HubResolveParts = {
@@ -30,7 +30,7 @@ export type HubResolveParts = {
   readonly repositories: HubRepositories;
   readonly caller: MirrorCaller;
   readonly clock: Clock;
-  /** Clients give up after ten seconds without a byte. */
+  /** Clients time out after ten seconds without a byte. */
   readonly firstBytesMs: number;
   readonly refused: RefusedEnds;
   readonly sender?: FileSender | undefined;
@@ -43,22 +43,22 @@ export async function resolveFile(
   response: HttpResponse,
 ): Promise<void> {
   try {
-    await answerFile(parts, route, request, response);
+    await serveFile(parts, route, request, response);
   } catch (error) {
     const isReplaced = error instanceof HubError && error.isReplaced;
     if (!isReplaced || response.headSent || commitPattern.test(route.revision)) throw error;
-    // Who asks for `main` wants what is there now, and not to hear that it was something else before.
-    await parts.repositories.lookAgain(route.repository);
+    // A request for `main` should get the current file, not an error about the previous one.
+    await parts.repositories.resync(route.repository);
     try {
-      await answerFile(parts, route, request, response);
+      await serveFile(parts, route, request, response);
     } catch (again) {
       if (!(again instanceof HubError && again.isReplaced) || response.headSent) throw again;
-      throw new HeadpondError("overloaded", `${route.repository.name} is being replaced just now: ask again`);
+      throw new HeadpondError("overloaded", `${route.repository.name} is being replaced: try again`);
     }
   }
 }
 
-async function answerFile(
+async function serveFile(
   { repositories, caller, client, clock, firstBytesMs, refused, sender }: HubResolveParts,
   { repository, path, revision }: ResolveRoute,
   request: HttpRequest,
@@ -78,40 +78,39 @@ async function answerFile(
   if (isHead && !(await repositories.isServable(entry))) throw fileReplaced(repository.name, path, revision);
   if (verdict.kind === "not-modified") return response.empty(304, headers);
   if (verdict.kind === "unsatisfiable" && sizeBytes > 0) {
-    const message = `${path} has ${sizeBytes} bytes: the range lies behind its end`;
+    const message = `${path} has ${sizeBytes} bytes: the range starts past its end`;
     return response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
   }
-  // Of an empty file no range can be satisfied; clients that learn the size from `Content-Range` still want to see one.
+  // No range of an empty file is satisfiable, but some clients need `Content-Range` to learn the size.
   const emptyRange = verdict.kind === "unsatisfiable" ? { "content-range": "bytes */0" } : {};
   const part = verdict.kind === "part" ? verdict : { position: 0, length: sizeBytes };
   const last = part.position + part.length - 1;
   const range =
     verdict.kind === "part" ? { "content-range": `bytes ${part.position}-${last}/${sizeBytes}` } : emptyRange;
   const status = verdict.kind === "part" ? 206 : 200;
-  const told = { ...headers, "content-type": contentType(path), ...range };
+  const responseHeaders = { ...headers, "content-type": contentType(path), ...range };
   if (isHead) {
-    const isTold = sizeBytes <= toldSizeBytesMax || verdict.kind === "part";
-    const length = isTold ? { "content-length": part.length, "x-linked-size": sizeBytes } : {};
+    const reportsSize = sizeBytes <= toldSizeBytesMax || verdict.kind === "part";
+    const length = reportsSize ? { "content-length": part.length, "x-linked-size": sizeBytes } : {};
     const resumable = refused.isRefused(entry.file) ? { "accept-ranges": "none" } : {};
-    response.head(status, { ...told, ...length, ...resumable });
+    response.head(status, { ...responseHeaders, ...length, ...resumable });
     response.end();
     return;
   }
   try {
     const file = client.openVersion(entry.file);
-    const patienceMs = firstBytesMs;
     const body = {
       file,
       clock,
       firstBytesMs,
-      patienceMs,
+      idleTimeoutMs: firstBytesMs,
       refused,
       sender,
       position: part.position,
       length: part.length,
       status,
     } as const;
-    await sendFile(request, response, { ...body, headers: { ...told, "x-linked-size": sizeBytes } });
+    await sendFile(request, response, { ...body, headers: { ...responseHeaders, "x-linked-size": sizeBytes } });
   } catch (error) {
     if (response.headSent || !isHeadpondError(toHeadpondError(error), "not-found", "compacted")) throw error;
     throw fileReplaced(repository.name, path, revision);

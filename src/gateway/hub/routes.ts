@@ -1,7 +1,4 @@
-/**
- * What a request to the Hub mirror asks for. Paths are the Hub's own; `org/name` may also be a bare `name`. Nothing is
- * looked up here.
- */
+/** Parses Hub URL paths into routes, without any lookup. `org/name` may also be a bare `name`. */
 
 import { decodeParts } from "../request-path.ts";
 
@@ -33,7 +30,7 @@ const apiVerbs = new Set(["revision", "tree", "paths-info", "refs", "commits", "
 const fileVerbs = new Set(["resolve", "raw"]);
 const unknown: HubRoute = { kind: "unknown" };
 
-/** `path` as it came, undecoded. Throws `invalid` on bad escapes. */
+/** `path` is still percent-encoded. Throws `invalid` on bad escapes. */
 export function parseHubRoute(path: string): HubRoute {
   const parts = decodeParts(path);
   if (parts[0] === "api") return parseApi(parts.slice(1));
@@ -89,7 +86,7 @@ function parseFile(parts: readonly string[]): HubRoute {
 
 type NameSplit = { readonly name: string; readonly verb: string | undefined; readonly rest: readonly string[] };
 
-/** `org/name/verb/...` before `name/verb/...`: organisations are the rule. */
+/** Prefers `org/name/verb/...` to `name/verb/...`, because most repositories have an organisation. */
 function splitName(parts: readonly string[], verbs: ReadonlySet<string>): NameSplit {
   const [first = "", second, third, ...rest] = parts;
   if (second === undefined) return { name: first, verb: undefined, rest: [] };
@@ -98,7 +95,7 @@ function splitName(parts: readonly string[], verbs: ReadonlySet<string>): NameSp
   return { name: `${first}/${second}`, verb: undefined, rest: parts.slice(2) };
 }
 
-/** One part, or the three of `refs/pr/1` and `refs/convert/parquet`. */
+/** A revision is one segment, or three for `refs/pr/1` and `refs/convert/parquet`. */
 function takeRevision(parts: readonly string[]): { revision: string | undefined; rest: readonly string[] } {
   const length = parts[0] === "refs" && (parts[1] === "pr" || parts[1] === "convert") && parts.length >= 3 ? 3 : 1;
   if (parts.length === 0) return { revision: undefined, rest: [] };

@@ -1,6 +1,6 @@
 /**
- * Whether a caller may make a request of S3, by the bucket and key that it names. What else it touches, such as the source of a copy or the rows of a listing, is found
- * out where it is touched (../gateway-client.ts). S3 says `AccessDenied` of what is there and of what is not.
+ * Authorizes an S3 request by its bucket and key. Other paths that it touches, such as a copy source or listing rows,
+ * are checked by ../gateway-client.ts. As in S3, `AccessDenied` covers existing and missing keys alike.
  */
 
 import type { Right } from "../../base/auth/access.ts";
@@ -12,18 +12,18 @@ import { objectPath } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";
 
 /** `key`: "" for the bucket itself. */
-export function requireAccess({ door }: S3Caller, request: HttpRequest, bucket: Path, key: string): void {
-  if (door === undefined) return;
-  // No path can be such a key: nothing is there, for anybody.
+export function requireAccess({ identity }: S3Caller, request: HttpRequest, bucket: Path, key: string): void {
+  if (identity === undefined) return;
+  // A key that is not a valid path does not exist for any caller.
   const path = key === "" ? bucket : objectPath(bucket, key);
   if (path === undefined) return;
   const isRead = request.method === "GET" || request.method === "HEAD";
-  // Lists of keys show what he may see of them; one of uploads shows all, and one of removals is judged key by key.
+  // Key listings are filtered and batch deletes are checked per key. Upload listings show everything.
   const isList = key === "" && (isRead ? !request.query.has("uploads") : request.query.has("delete"));
   const right: Right = isRead ? "read" : "write";
-  if (isList ? door.maySee(path) : door.mayDo(right, path)) return;
-  // What he may read is said by where an alias leads: the client of this door looks there.
-  if (isRead && key !== "" && mayHaveAlias(key) && door.maySee(bucket)) return;
-  const cure = door.isStranger ? "sign the request" : `an administrator can grant it to ${door.name}`;
-  throw new S3Error("AccessDenied", `Access Denied: this takes the right to ${right}; ${cure}.`);
+  if (isList ? identity.maySee(path) : identity.mayDo(right, path)) return;
+  // An alias has the permissions of its target, which the caller's client checks.
+  if (isRead && key !== "" && mayHaveAlias(key) && identity.maySee(bucket)) return;
+  const remedy = identity.isAnonymous ? "sign the request" : `an administrator can grant it to ${identity.name}`;
+  throw new S3Error("AccessDenied", `Access Denied: this requires ${right} permission; ${remedy}.`);
 }

@@ -1,21 +1,21 @@
 /**
- * Headers `x-amz-…` as S3 reads them.
+ * Reads `x-amz-…` headers as S3 does.
  *
- * Whoever gets a presigned address sends nothing but a body with it, so SDKs move such headers to the query, and S3 takes them for the headers
- * that they stand for. Checksums are the exception: SDKs presign those of an empty body, and S3 does not compare them (aws-sdk-js-v3, issue
+ * The user of a presigned URL sends only a body, so SDKs move these headers to the query, and S3 treats them as
+ * headers. Checksums are the exception: SDKs presign those of an empty body, and S3 ignores them (aws-sdk-js-v3, issue
  * 6994).
  */
 
 import type { HttpRequest } from "../../io/http/request.ts";
 
-/** Of the signature itself. */
+/** Parameters of the signature itself. */
 const ofSignature = new Set([
   ...["x-amz-algorithm", "x-amz-content-sha256", "x-amz-credential", "x-amz-date", "x-amz-expires"],
   ...["x-amz-security-token", "x-amz-signature", "x-amz-signedheaders"],
 ]);
 const ignored = /^x-amz-(?:checksum-(?!mode$)|sdk-checksum-)/;
 
-/** Those in the query, with their names in lower case; undefined: there are none. */
+/** Returns the headers given in the query, with lower-case names, or undefined if there are none. */
 export function queryHeaders({ target, query }: HttpRequest): Readonly<Record<string, string>> | undefined {
   if (!/[?&]x-amz-/i.test(target)) return undefined;
   const headers: Record<string, string> = {};
@@ -26,7 +26,7 @@ export function queryHeaders({ target, query }: HttpRequest): Readonly<Record<st
   return headers;
 }
 
-/** A header that came several times has its values with bare commas between: so they are signed, and kept. */
+/** Joins the values of a repeated header with bare commas, the form in which they are signed and stored. */
 export function joinRepeated(request: HttpRequest): void {
   const { headers } = request;
   for (const name in headers) {

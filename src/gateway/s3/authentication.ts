@@ -1,7 +1,6 @@
 /**
- * Who asks: the signature of a request checked against the caller's key, whether it stands in the header `Authorization` or in the query
- * (presigned). Promises: nothing that a signature should cover goes unsigned, and no secret is ever in an error. Leaves out: signatures of
- * version 2 and those with elliptic curves (SigV4A), which are refused by name.
+ * Verifies S3 request signatures, in the `Authorization` header or in the query (presigned). Every header that must be
+ * signed is checked, and errors never contain a secret. Signature Version 2 and SigV4A are rejected explicitly.
  */
 
 import type { Clock } from "../../io/clock.ts";
@@ -21,7 +20,7 @@ import {
 } from "./signature.ts";
 import { canonicalQuery } from "./uri-encoding.ts";
 
-/** How far a client's clock may be from ours, as at AWS. */
+/** Maximum clock skew, as at AWS. */
 const skewMsMax = 15 * 60_000;
 const presignedSecondsMax = 7 * 24 * 3600;
 const unsignedPayload = "UNSIGNED-PAYLOAD";
@@ -30,7 +29,7 @@ const emptySha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b785
 /** The part of an `HttpRequest` that is signed. */
 export type RequestToCheck = Pick<HttpRequest, "method" | "target" | "path" | "query" | "headers">;
 
-/** What the chunks of a body are signed with, each over the signature before it. */
+/** Inputs for verifying body chunks, each of which is signed over the previous signature. */
 export type ChunkSigning = {
   readonly key: Uint8Array;
   readonly time: string;
@@ -40,7 +39,7 @@ export type ChunkSigning = {
 
 export type CheckedRequest = {
   readonly caller: S3Caller;
-  /** What the signature says of the body: its SHA-256, or a word in capitals. */
+  /** The signed payload hash: the body's SHA-256, or a keyword such as `UNSIGNED-PAYLOAD`. */
   readonly payload: string;
   /** Absent without a signature. */
   readonly signing?: ChunkSigning;
@@ -65,7 +64,10 @@ export class Authentication {
     this.#clock = parts.clock;
   }
 
-  /** `canonicalPath`: of uri-encoding.ts. Throws `S3Error`: `AccessDenied`, `InvalidAccessKeyId`, `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, or what is malformed. */
+  /**
+   * `canonicalPath` comes from uri-encoding.ts. Throws an `S3Error`: `AccessDenied`, `InvalidAccessKeyId`,
+   * `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, or a code for malformed input.
+   */
   async check(request: RequestToCheck, canonicalPath: string): Promise<CheckedRequest> {
     const claim = this.#claim(request);
     if (claim === undefined) {
@@ -73,11 +75,11 @@ export class Authentication {
       const anonymous = found instanceof Promise ? await found : found;
       if (anonymous === undefined)
         throw new S3Error("AccessDenied", "Anonymous access is forbidden: sign the request.");
-      // Whoever signs knows a secret, which no page of another site makes a browser say.
+      // Only anonymous writes need this check: a cross-site page cannot make a browser sign a request.
       if (request.method !== "GET" && request.method !== "HEAD") refuseForeignPage(request);
       return { caller: anonymous, payload: request.headers["x-amz-content-sha256"] ?? unsignedPayload };
     }
-    // Most keys are at hand; to wait for nothing would cost a turn.
+    // Most keys are cached, and an unneeded `await` costs a tick.
     const found = this.#keys.find(claim.accessKeyId);
     const key = found instanceof Promise ? await found : found;
     if (key === undefined) {
@@ -160,7 +162,7 @@ export class Authentication {
     const text = stringToSign(time, scope, canonical);
     const key = this.#signingKeys.of(accessKeyId, secretAccessKey, scope);
     if (!equalSecrets(sign(key, text), signature)) {
-      // What this side signed tells whoever looks for a proxy that rewrites host or path; it holds nothing that the client did not send.
+      // Helps to diagnose a proxy that rewrites the host or path. It contains only what the client sent.
       const details = { AWSAccessKeyId: accessKeyId, StringToSign: text, CanonicalRequest: canonical };
       const message =
         "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
@@ -170,7 +172,7 @@ export class Authentication {
   }
 }
 
-/** The host, or a signature for one server would do for another; and all that changes what an S3 request means. */
+/** Requires `host` to be signed (against replay on another server), and every header that affects the operation. */
 function requireSigned(headers: RequestToCheck["headers"], signedHeaders: readonly string[]): void {
   for (const name in headers) {
     const mustBe = name === "host" || name.startsWith("x-amz-");
@@ -202,7 +204,7 @@ function parseTime(text: string | undefined): number | undefined {
   return Date.UTC(year, month - 1, day, hour, minute, second);
 }
 
-/** A date of HTTP as signatures write times. */
+/** Converts an HTTP date to the signature's time format. */
 function compactTime(date: string | undefined): string | undefined {
   const timeMs = Date.parse(date ?? "");
   return Number.isNaN(timeMs) ? undefined : new Date(timeMs).toISOString().replace(/[-:]|\.[0-9]{3}/g, "");

@@ -1,4 +1,6 @@
-/** Questions about a bucket's settings, answered as of a bucket that has none: some clients ask before they do anything else. */
+/**
+ * Bucket configuration requests, answered as for an unconfigured bucket. Some clients send them before anything else.
+ */
 
 import { ownerElement } from "./listing.ts";
 import { type S3Code, S3Error } from "./s3-error.ts";
@@ -12,7 +14,7 @@ const grant = xmlElement(
   xmlText("Permission", "FULL_CONTROL"),
 );
 
-/** Of a bucket and of an object. What a caller may really do is decided by its key. */
+/** The fixed ACL of buckets and objects. Actual permissions depend on the caller's key. */
 export const accessControlDocument = xmlDocument(
   "AccessControlPolicy",
   ownerElement,
@@ -39,20 +41,20 @@ const absences: Readonly<Record<string, S3Code>> = {
   "object-lock": "ObjectLockConfigurationNotFoundError",
 };
 
-/** Known to the API and without a meaning here. */
+/** Subresources of the S3 API that are not supported. */
 const unserved = new Set([
   ...["replication", "ownershipControls", "policyStatus", "publicAccessBlock", "analytics"],
   ...["inventory", "metrics", "intelligent-tiering", "metadataTable", "metadataConfiguration", "session"],
 ]);
 
-/** Undefined: the query asks for no setting. Throws for one that is not set, or not served. */
+/** Returns undefined if the query names no setting. Throws if the setting is unset or unsupported. */
 export function bucketConfiguration(query: URLSearchParams): string | undefined {
   for (const name of query.keys()) {
     const document = Object.hasOwn(documents, name) ? documents[name] : undefined;
     if (document !== undefined) return document;
     const code = Object.hasOwn(absences, name) ? absences[name] : undefined;
     if (code !== undefined) throw new S3Error(code, `The bucket has no ${name} configuration.`);
-    if (unserved.has(name)) throw new S3Error("NotImplemented", `Buckets have no ${name} here.`);
+    if (unserved.has(name)) throw new S3Error("NotImplemented", `The bucket subresource ${name} is not supported.`);
   }
   return undefined;
 }

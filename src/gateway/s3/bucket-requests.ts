@@ -1,6 +1,6 @@
 /**
- * What is asked of a bucket as such. A bucket is a directory, and its bytes need an under store: so one can be made only where a store is
- * mounted above all buckets (`gateways.s3Root`).
+ * Bucket-level S3 operations. A bucket is a directory and its data needs an under store, so buckets can be created only
+ * if a store is mounted at or above `gateways.s3Root`.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -15,9 +15,9 @@ import { RequestBody } from "./request-body.ts";
 import { noSuchBucket, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
 
-/** What every bucket says of where it is. Signatures may name any other. */
+/** The region that every bucket reports. Signatures may use any region. */
 const region = "us-east-1";
-/** A thousand keys of 1024 bytes, each byte of which may be written with six. */
+/** Fits 1,000 keys of 1,024 bytes, with each byte escaped as six. */
 const documentBytesMax = 8 * 1024 * 1024;
 
 export class BucketRequests {
@@ -49,7 +49,7 @@ export class BucketRequests {
         if (!request.query.has("delete")) break;
         return this.#removeObjects(exchange);
     }
-    throw new S3Error("NotImplemented", "Buckets have no such settings here.");
+    throw new S3Error("NotImplemented", "This bucket operation is not supported.");
   }
 
   async #read({ request, response, bucket, bucketPath: path }: S3Exchange): Promise<void> {
@@ -66,14 +66,14 @@ export class BucketRequests {
   }
 
   async #create({ request, response, checked, bucket, bucketPath }: S3Exchange): Promise<void> {
-    if (request.query.size > 0) throw new S3Error("NotImplemented", "Buckets have no such settings here.");
+    if (request.query.size > 0) throw new S3Error("NotImplemented", "This bucket operation is not supported.");
     await new RequestBody(request, checked).text(documentBytesMax);
     if ((await statOrNothing(this.#client, bucketPath)) !== undefined) {
       const message = "The bucket you tried to create already exists, and you own it.";
       throw new S3Error("BucketAlreadyOwnedByYou", message);
     }
     if ((await this.#client.stat(this.#root)).mount === undefined) {
-      const message = `A bucket needs a store for its bytes: headpond mount ${bucketPath} URI makes it one.`;
+      const message = `A bucket needs an under store: create it with headpond mount ${bucketPath} URI.`;
       throw new S3Error("AccessDenied", message);
     }
     await this.#client.mkdir(bucketPath);
@@ -85,7 +85,7 @@ export class BucketRequests {
       await this.#client.remove(path);
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
-      const message = `The bucket is a mount: headpond unmount ${path} takes it away, and leaves its store alone.`;
+      const message = `The bucket is a mount: remove it with headpond unmount ${path}, which does not change its store.`;
       throw new S3Error("AccessDenied", message, { cause: error });
     }
   }

@@ -1,7 +1,7 @@
 /**
- * Bodies in `aws-chunked`, an encoding of their own inside HTTP: chunks with their sizes, each signed over the signature before it or none of
- * them, then trailers (AWS: "Signature Calculations for the Authorization Header: Transferring Payload in Multiple Chunks", "… including
- * trailing headers"). A piece is handed on before its chunk is verified: whoever stores it must do so only when the body ended well.
+ * Decodes `aws-chunked` bodies: sized chunks, optionally each signed over the previous signature, then trailers (AWS:
+ * "Signature Calculations for the Authorization Header: Transferring Payload in Multiple Chunks", "… including trailing
+ * headers"). Data is yielded before its chunk is verified, so commit it only after the body has ended cleanly.
  */
 
 import { Digest, digestHex, equalSecrets } from "../../io/hash/hash.ts";
@@ -15,21 +15,22 @@ const emptySha256 = digestHex("sha256", "");
 
 export type ChunkedBody = {
   readonly source: AsyncIterable<Uint8Array>;
-  /** Absent: chunks are not signed. */
+  /** Undefined if the chunks are not signed. */
   readonly signing: ChunkSigning | undefined;
   readonly hasTrailer: boolean;
-  /** Is told the trailers, names in lower case, before the body ends. */
+  /** Called with the trailers (lower-case names) before the body ends. */
   readonly onTrailers: (trailers: Readonly<Record<string, string>>) => void;
 };
 
-/** The bytes inside. Throws `IncompleteBody`, `InvalidRequest`, `SignatureDoesNotMatch`. */
+/** Yields the decoded bytes. Throws `IncompleteBody`, `InvalidRequest` or `SignatureDoesNotMatch`. */
 export async function* decodeChunks(body: ChunkedBody): AsyncGenerator<Uint8Array, void, undefined> {
   const reader = new LineReader(body.source);
   const chain = body.signing === undefined ? undefined : new SignatureChain(body.signing);
   for (;;) {
     const line = await reader.line(lineBytesMax);
     const match = /^([0-9a-fA-F]{1,10})(?:;chunk-signature=([0-9a-f]{64}))?$/.exec(line);
-    if (match === null) throw new S3Error("InvalidRequest", `${JSON.stringify(line.slice(0, 40))} begins no chunk.`);
+    if (match === null)
+      throw new S3Error("InvalidRequest", `${JSON.stringify(line.slice(0, 40))} is not a chunk header.`);
     const sizeBytes = Number.parseInt(match[1] ?? "", 16);
     const digest = chain === undefined ? undefined : new Digest("sha256");
     for (let left = sizeBytes; left > 0; ) {
@@ -44,7 +45,7 @@ export async function* decodeChunks(body: ChunkedBody): AsyncGenerator<Uint8Arra
   }
   if (body.hasTrailer) body.onTrailers(await readTrailers(reader, chain));
   else if (!(await reader.atEnd())) await reader.line(0);
-  if (!(await reader.atEnd())) throw new S3Error("InvalidRequest", "Something follows the last chunk.");
+  if (!(await reader.atEnd())) throw new S3Error("InvalidRequest", "Unexpected data follows the last chunk.");
 }
 
 async function readTrailers(
@@ -56,7 +57,7 @@ async function readTrailers(
   let signature: string | undefined;
   let bytes = 0;
   while (!(await reader.atEnd())) {
-    // Some clients end them with bare newlines, and with empty lines between.
+    // Some clients end trailers with bare newlines, and put empty lines between them.
     const line = await reader.line(lineBytesMax, true);
     if (line === "") continue;
     bytes += line.length;
@@ -95,7 +96,7 @@ class SignatureChain {
   }
 }
 
-/** Lines and pieces out of a stream; pieces are views of what arrived. */
+/** Reads lines and byte runs from a stream. Runs are views of the received buffers. */
 class LineReader {
   readonly #source: AsyncIterator<Uint8Array>;
   #rest: Uint8Array = new Uint8Array(0);
@@ -123,7 +124,7 @@ class LineReader {
     return piece;
   }
 
-  /** Up to the next CR LF, without it. */
+  /** Reads a line, without its CR LF. */
   async line(bytesMax: number, mayBeBare = false): Promise<string> {
     let text = "";
     for (;;) {
@@ -131,7 +132,7 @@ class LineReader {
       if (left <= 0) throw new S3Error("InvalidRequest", "A line between the chunks of the body is too long.");
       const piece = await this.piece(left);
       const newline = piece.indexOf(10);
-      // What is behind the line is read again.
+      // Unread the bytes after the line.
       if (newline !== -1) this.#at -= piece.length - newline - 1;
       text += Buffer.from(newline === -1 ? piece : piece.subarray(0, newline + 1)).toString("latin1");
       if (newline === -1) continue;

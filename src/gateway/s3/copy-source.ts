@@ -1,4 +1,4 @@
-/** The object that a copy is of, from the headers `x-amz-copy-source…`. */
+/** Opens the source of a copy, given by the `x-amz-copy-source…` headers. */
 
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
@@ -16,7 +16,7 @@ export type CopySource = {
   readonly path: Path;
   readonly file: HeadpondFile;
   readonly status: FileStatus;
-  /** The range that is wanted. */
+  /** The requested range. */
   readonly position: number;
   readonly length: number;
 };
@@ -24,7 +24,8 @@ export type CopySource = {
 /** Throws `NoSuchKey`, `PreconditionFailed`, `InvalidArgument`, `not-found`. */
 export async function openCopySource(client: GatewayClient, root: Path, headers: Headers): Promise<CopySource> {
   const [name = "", version] = (headers["x-amz-copy-source"] ?? "").split("?versionId=", 2);
-  if (version !== undefined && version !== "null") throw new S3Error("NoSuchVersion", "Objects have no versions here.");
+  if (version !== undefined && version !== "null")
+    throw new S3Error("NoSuchVersion", "Object versions are not supported.");
   const text = decodeUri(name).replace(/^\//, "");
   const slash = text.indexOf("/");
   if (slash < 1 || slash === text.length - 1) {
@@ -32,7 +33,7 @@ export async function openCopySource(client: GatewayClient, root: Path, headers:
   }
   const bucket = bucketPath(root, text.slice(0, slash));
   const path = bucket === undefined ? undefined : objectPath(bucket, text.slice(slash + 1));
-  // A directory has no bytes to copy, and a file no slash at its end.
+  // A directory has no data to copy, and a file's key has no trailing slash.
   if (path === undefined || text.endsWith("/")) {
     throw new S3Error("NoSuchKey", "The specified key does not exist.", { details: { Key: text.slice(slash + 1) } });
   }
@@ -56,7 +57,7 @@ export async function openCopySource(client: GatewayClient, root: Path, headers:
   }
 }
 
-/** Stricter than a read's: whoever copies less than was asked for would make a file that is too short. */
+/** Stricter than for reads, because clipping the range would silently create a short object. */
 function rangeOf(text: string | undefined, sizeBytes: number): Pick<CopySource, "position" | "length"> {
   if (text === undefined) return { position: 0, length: sizeBytes };
   const match = /^bytes=([0-9]{1,15})-([0-9]{1,15})$/.exec(text);

@@ -1,4 +1,4 @@
-/** An error as the answer to a request: a document, or for HEAD the status alone. */
+/** Sends S3 error responses: an XML document, or only the status for HEAD. */
 
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -11,7 +11,7 @@ export function errorDocument(error: S3Error, context: Readonly<Record<string, s
 }
 
 export function sendError(request: HttpRequest, response: HttpResponse, error: S3Error, requestId: string): void {
-  // What is still on its way of a body would be taken for the next request.
+  // Close the connection if body bytes are still in flight, or they would be parsed as the next request.
   const headers = { ...error.headers, ...(request.complete ? {} : { connection: "close" }) };
   if (request.method === "HEAD") {
     response.head(error.status, headers);

@@ -1,7 +1,7 @@
 /**
- * The keys of a bucket in S3's order, which is that of their bytes: a tree walked by names has another, because `a-b` comes before `a/b`.
- * A directory counts as its name with a slash; one without anything in it is a key itself. Starts anywhere without looking at what comes
- * before.
+ * Lists a bucket's keys in S3's byte order, which differs from a tree walk because `a-b` sorts before `a/b`. A
+ * directory sorts as its name plus a slash, and an empty directory is itself a key. A listing can start at any key
+ * without scanning the earlier ones.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -11,17 +11,17 @@ import type { GatewayClient } from "../gateway-client.ts";
 import { objectPath } from "./object-names.ts";
 
 export type KeyRow = {
-  /** Of a directory with a slash at its end. */
+  /** A directory's key ends with a slash. */
   readonly key: string;
   readonly status: FileStatus;
 };
 
 export type KeyQuery = {
-  /** Only keys that begin with it. */
+  /** Only keys with this prefix. */
   readonly prefix: string;
-  /** Only keys behind it; "" for all. */
+  /** Only keys after this one; "" for all. */
   readonly after: string;
-  /** Whether what is in a directory is wanted, or the directory alone: asked once for each that is not empty, as far as is known. */
+  /** Whether to list a directory's contents or only the directory. Called once for each possibly non-empty one. */
   readonly descends: (directoryKey: string) => boolean;
   readonly signal: AbortSignal;
 };
@@ -44,7 +44,7 @@ export async function* keysInOrder(
   if (status?.kind === "directory") yield* keysWithin(client, { key: base, status }, query);
 }
 
-/** What is in a directory, or the directory if that is nothing. */
+/** Yields a directory's contents, or the directory itself if it is empty. */
 async function* keysWithin(
   client: GatewayClient,
   directory: KeyRow,
@@ -58,7 +58,7 @@ async function* keysWithin(
       yield row;
     }
   } catch (error) {
-    // It was removed while the bucket was read.
+    // The directory was removed during the listing.
     if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
     return;
   }
@@ -84,11 +84,11 @@ async function* keysBelow(
     if (row.status.kind === "directory" && query.descends(row.key)) yield* keysWithin(client, row, query);
     else if (compareKeys(row.key, after) > 0) yield row;
   };
-  /** Directories whose turn comes after names that begin with theirs, in order. */
+  /** Directories deferred until the names that sort before their slash have been listed, in order. */
   let waiting = (await rowsBefore(client, directory, base, boundName, signal)).filter(isWanted);
   const afterName = boundName === "" ? {} : { afterName: boundName };
   for await (const status of client.list(directory, { ...afterName, signal })) {
-    // A file is its own listing.
+    // Listing a file yields only that file.
     if (status.path === directory) return;
     const row = rowOf(base, status);
     if (row === undefined) continue;
@@ -103,8 +103,8 @@ async function* keysBelow(
 }
 
 /**
- * What a listing behind `name` leaves out though its key comes behind it, or is it: `name` itself, and directories that it begins with:
- * `a/` comes behind `a-b`.
+ * Returns the rows that a listing after `name` skips although their keys do not sort before it: `name` itself, and
+ * directories whose name is a prefix of it (`a/` sorts after `a-b`).
  */
 async function rowsBefore(
   client: GatewayClient,
@@ -130,7 +130,7 @@ async function rowsBefore(
 
 const slashCode = "/".charCodeAt(0);
 
-/** Undefined: a file that has no content yet. */
+/** Returns undefined for a file that has no content yet. */
 function rowOf(base: string, status: FileStatus): KeyRow | undefined {
   const name = baseName(status.path as Path);
   if (status.kind === "directory") return { key: `${base}${name}/`, status };
@@ -151,7 +151,7 @@ async function hasChildren(client: GatewayClient, path: Path, signal: AbortSigna
   return false;
 }
 
-/** By the bytes of UTF-8. As text in memory, what lies beyond the first plane comes before the last characters of it. */
+/** Compares in UTF-8 byte order. In UTF-16, surrogate pairs would sort before U+E000 to U+FFFF. */
 export function compareKeys(a: string, b: string): number {
   const length = Math.min(a.length, b.length);
   for (let i = 0; i < length; i++) {

@@ -1,4 +1,7 @@
-/** Listings of buckets: ListObjects and ListObjectsV2, in pages. A page goes on by the last key that the one before it told, on any worker. */
+/**
+ * ListObjects, ListObjectsV2 and ListObjectVersions. A page resumes after the last key of the previous page, so any
+ * worker can serve it.
+ */
 
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
@@ -28,23 +31,23 @@ export type BucketListing = {
   readonly signal: AbortSignal;
 };
 
-/** The document that answers `GET /bucket`. Throws `InvalidArgument`, and `not-found` if the bucket is gone. */
+/** Builds the response to `GET /bucket`. Throws `InvalidArgument`, or `not-found` if the bucket is gone. */
 export async function listObjects(listing: BucketListing): Promise<string> {
   const { query } = listing;
-  const isSecond = query.get("list-type") === "2";
+  const isV2 = query.get("list-type") === "2";
   const prefix = query.get("prefix") ?? "";
   const delimiter = query.get("delimiter") ?? "";
   const maxKeys = readCount(query, "max-keys", pageKeysMax, pageKeysMax);
-  const told = spelling(query);
+  const encode = keyEncoder(query);
   const token = query.get("continuation-token");
-  const startAfter = query.get(isSecond ? "start-after" : "marker") ?? "";
-  const after = isSecond && token !== null && token !== "" ? decodeToken(token) : startAfter;
+  const startAfter = query.get(isV2 ? "start-after" : "marker") ?? "";
+  const after = isV2 && token !== null && token !== "" ? decodeToken(token) : startAfter;
   const page = await readPage(listing, { prefix, delimiter, after, maxKeys });
-  const hasOwner = !isSecond || query.get("fetch-owner") === "true";
+  const hasOwner = !isV2 || query.get("fetch-owner") === "true";
   const head = [
     xmlText("Name", listing.bucket),
-    xmlText("Prefix", told(prefix)),
-    delimiter === "" ? "" : xmlText("Delimiter", told(delimiter)),
+    xmlText("Prefix", encode(prefix)),
+    delimiter === "" ? "" : xmlText("Delimiter", encode(delimiter)),
     xmlText("MaxKeys", maxKeys),
     xmlText("EncodingType", query.get("encoding-type") ?? undefined),
     xmlText("IsTruncated", page.isTruncated),
@@ -53,49 +56,49 @@ export async function listObjects(listing: BucketListing): Promise<string> {
     ...page.objects.map(({ key, status }) =>
       xmlElement(
         "Contents",
-        xmlText("Key", told(key)),
+        xmlText("Key", encode(key)),
         ...objectElements(status),
         hasOwner ? ownerElement : "",
         xmlText("StorageClass", "STANDARD"),
       ),
     ),
-    ...commonPrefixElements(page, told),
+    ...commonPrefixElements(page, encode),
   ];
-  const place = isSecond
+  const position = isV2
     ? [
         xmlText("KeyCount", rows.length),
-        startAfter === "" ? "" : xmlText("StartAfter", told(startAfter)),
+        startAfter === "" ? "" : xmlText("StartAfter", encode(startAfter)),
         token === null ? "" : xmlText("ContinuationToken", token),
         page.isTruncated ? xmlText("NextContinuationToken", encodeToken(page.last)) : "",
       ]
-    : [xmlText("Marker", told(startAfter)), page.isTruncated ? xmlText("NextMarker", told(page.last)) : ""];
-  return xmlDocument("ListBucketResult", ...head, ...place, ...rows);
+    : [xmlText("Marker", encode(startAfter)), page.isTruncated ? xmlText("NextMarker", encode(page.last)) : ""];
+  return xmlDocument("ListBucketResult", ...head, ...position, ...rows);
 }
 
-/** The document that answers `GET /bucket?versions`: of each object the one version that S3 calls `null`. */
+/** Builds the response to `GET /bucket?versions`. Each object has one version, `null`. */
 export async function listVersions(listing: BucketListing): Promise<string> {
   const { query } = listing;
   const prefix = query.get("prefix") ?? "";
   const delimiter = query.get("delimiter") ?? "";
   const marker = query.get("key-marker") ?? "";
   const maxKeys = readCount(query, "max-keys", pageKeysMax, pageKeysMax);
-  const told = spelling(query);
+  const encode = keyEncoder(query);
   const page = await readPage(listing, { prefix, delimiter, after: marker, maxKeys });
   return xmlDocument(
     "ListVersionsResult",
     xmlText("Name", listing.bucket),
-    xmlText("Prefix", told(prefix)),
-    xmlText("KeyMarker", told(marker)),
+    xmlText("Prefix", encode(prefix)),
+    xmlText("KeyMarker", encode(marker)),
     xmlText("VersionIdMarker", query.get("version-id-marker") ?? ""),
-    delimiter === "" ? "" : xmlText("Delimiter", told(delimiter)),
+    delimiter === "" ? "" : xmlText("Delimiter", encode(delimiter)),
     xmlText("MaxKeys", maxKeys),
     xmlText("EncodingType", query.get("encoding-type") ?? undefined),
     xmlText("IsTruncated", page.isTruncated),
-    page.isTruncated ? xmlText("NextKeyMarker", told(page.last)) + xmlText("NextVersionIdMarker", "null") : "",
+    page.isTruncated ? xmlText("NextKeyMarker", encode(page.last)) + xmlText("NextVersionIdMarker", "null") : "",
     ...page.objects.map(({ key, status }) =>
       xmlElement(
         "Version",
-        xmlText("Key", told(key)),
+        xmlText("Key", encode(key)),
         xmlText("VersionId", "null"),
         xmlText("IsLatest", true),
         ...objectElements(status),
@@ -103,12 +106,12 @@ export async function listVersions(listing: BucketListing): Promise<string> {
         xmlText("StorageClass", "STANDARD"),
       ),
     ),
-    ...commonPrefixElements(page, told),
+    ...commonPrefixElements(page, encode),
   );
 }
 
-/** How keys are told: some cannot be said in XML. Throws `InvalidArgument`. */
-function spelling(query: URLSearchParams): (text: string) => string {
+/** Returns the encoder for keys, since XML cannot represent all of them. Throws `InvalidArgument`. */
+function keyEncoder(query: URLSearchParams): (text: string) => string {
   const encoding = query.get("encoding-type");
   if (encoding === null) return (text) => text;
   if (encoding === "url") return encodeUriPath;
@@ -123,8 +126,8 @@ function objectElements(status: FileStatus): readonly string[] {
   ];
 }
 
-function commonPrefixElements({ commonPrefixes }: Page, told: (text: string) => string): readonly string[] {
-  return commonPrefixes.map((each) => xmlElement("CommonPrefixes", xmlText("Prefix", told(each))));
+function commonPrefixElements({ commonPrefixes }: Page, encode: (text: string) => string): readonly string[] {
+  return commonPrefixes.map((each) => xmlElement("CommonPrefixes", xmlText("Prefix", encode(each))));
 }
 
 export const ownerElement = xmlElement("Owner", xmlText("ID", "headpond"), xmlText("DisplayName", "headpond"));
@@ -142,7 +145,7 @@ async function readPage({ client, path, signal }: BucketListing, query: PageQuer
   const commonPrefixes: string[] = [];
   let last = "";
   if (maxKeys === 0) return { objects, commonPrefixes, isTruncated: false, last };
-  // What is in a directory need not be read where its name is all that is told.
+  // Skip the contents of a directory that is reported only as a common prefix.
   const descends = (key: string): boolean => delimiter !== "/" || key.length <= prefix.length;
   for await (const row of keysInOrder(client, path, { prefix, after, descends, signal })) {
     const at = delimiter === "" ? -1 : row.key.indexOf(delimiter, prefix.length);
@@ -156,7 +159,7 @@ async function readPage({ client, path, signal }: BucketListing, query: PageQuer
   return { objects, commonPrefixes, isTruncated: false, last };
 }
 
-/** Clients hand it back as it is; a key in it would tempt them to read it. */
+/** Encodes the key so that clients treat the token as opaque. */
 function encodeToken(key: string): string {
   return Buffer.from(key).toString("base64url");
 }

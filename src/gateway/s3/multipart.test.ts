@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -18,7 +19,7 @@ test("a list of uploads goes on if another worker has more of them than it told"
   assert.match(listed, /<NextKeyMarker>k<\/NextKeyMarker><NextUploadIdMarker>u<.*<IsTruncated>true</);
 });
 
-test("an upload is put together once, also when the caller's rights were looked at anew before he asks again", async () => {
+test("an upload is assembled once, even if the caller's permissions are refreshed before the retry", async () => {
   const part = { number: 1, sizeBytes: 1, md5: "0".repeat(32), storedMs: 0 };
   let written = 0;
   const parts = {
@@ -31,7 +32,7 @@ test("an upload is put together once, also when the caller's rights were looked 
     relay: { pass: async () => false },
     writer: { write: async () => ({ etag: `written-${++written}` }) },
     clock: new ManualClock(),
-    completed: new Map(),
+    completed: new BoundedMap({ entriesMax: 10 }),
   } as unknown as MultipartParts;
   const named = xmlElement("Part", xmlText("PartNumber", 1), xmlText("ETag", part.md5));
   const stream = async function* (): AsyncGenerator<Uint8Array> {

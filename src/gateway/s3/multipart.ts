@@ -1,15 +1,16 @@
 /**
- * Uploads in parts. The parts wait on the disk of the worker that began the upload (upload-store.ts), and go to the under store as one object
- * when the upload is completed: so the object is there whole or not at all in any store, and is written there once. Other workers pass requests
- * on (upload-relay.ts). When that worker is lost, its uploads are, and must be begun again.
+ * Multipart uploads. Parts are staged on the disk of the worker that created the upload (upload-store.ts), and written
+ * to the under store as one object on completion. The object is therefore written once and atomically in any store.
+ * Other workers relay requests (upload-relay.ts). If the staging worker is lost, its uploads must be restarted.
  */
 
+import type { BoundedMap } from "../../base/bounded-map.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { CheckedRequest } from "./authentication.ts";
-import { BodyChecks, sumKindOf } from "./checksums.ts";
+import { BodyChecks, checksumTypeOf } from "./checksums.ts";
 import type { CopySource } from "./copy-source.ts";
 import { compareKeys } from "./key-order.ts";
 import { ownerElement } from "./listing.ts";
@@ -28,8 +29,8 @@ import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 const partBytesMax = 5 * 1024 ** 3;
 const documentBytesMax = 8 * 1024 * 1024;
 const pageMax = 1000;
-/** Answers to ends of uploads, for clients that lost theirs and ask again. */
-const completedMax = 1000;
+/** Number of completion results retained for clients that lost the response and retry. */
+export const completedMax = 1000;
 
 export type UploadRequest = {
   readonly request: HttpRequest;
@@ -44,12 +45,12 @@ export type MultipartParts = {
   readonly relay: UploadRelay;
   readonly writer: ObjectWriter;
   readonly clock: Clock;
-  /** The same for all callers: one whose rights were looked at anew is still the one who has ended his upload. */
+  /** Shared by all callers, so that a retry finds its result even after the caller's identity was refreshed. */
   readonly completed: CompletedUploads;
 };
 
-/** Answers by upload, bucket and key, oldest first; also those that are under way. */
-export type CompletedUploads = Map<string, Promise<string>>;
+/** Pending and finished completion results, by upload, bucket and key. */
+export type CompletedUploads = BoundedMap<string, Promise<string>>;
 
 export class MultipartUploads {
   readonly #store: UploadStore;
@@ -69,14 +70,14 @@ export class MultipartUploads {
   /** `POST ?uploads`. */
   async create({ request, bucket, key }: UploadRequest, notes: ObjectNotes): Promise<string> {
     const id = this.#relay.newId();
-    const sums = sumKindOf(request.headers);
+    const sums = checksumTypeOf(request.headers);
     const startedMs = this.#clock.wallMs();
     await this.#store.create(id, { bucket, key, notes, startedMs, ...(sums === undefined ? {} : { sums }) });
     const elements = [xmlText("Bucket", bucket), xmlText("Key", key), xmlText("UploadId", id)];
     return xmlDocument("InitiateMultipartUploadResult", ...elements);
   }
 
-  /** Whatever names an upload. `copy`: of a part that is a copy. */
+  /** Serves a request with an `uploadId`. `copy` opens the source of UploadPartCopy. */
   async serve(each: UploadRequest, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
     const { request, response } = each;
     if (await this.#relay.pass(uploadId, request, response)) return;
@@ -101,7 +102,7 @@ export class MultipartUploads {
     }
   }
 
-  /** `GET ?uploads`: those of all workers. */
+  /** `GET ?uploads`: lists the uploads of all workers. */
   async list(request: HttpRequest, bucket: string): Promise<string> {
     const { query } = request;
     const prefix = query.get("prefix") ?? "";
@@ -121,12 +122,12 @@ export class MultipartUploads {
         rows.push({ key, id, begun });
       }
     }
-    const isBehind = ({ key, id }: Row): boolean => {
+    const isAfterMarker = ({ key, id }: Row): boolean => {
       const order = compareKeys(key, keyMarker);
       return order > 0 || (order === 0 && idMarker !== "" && id > idMarker);
     };
     const found = rows
-      .filter((row) => row.key.startsWith(prefix) && (keyMarker === "" || isBehind(row)))
+      .filter((row) => row.key.startsWith(prefix) && (keyMarker === "" || isAfterMarker(row)))
       .sort((a, b) => compareKeys(a.key, b.key) || (a.id < b.id ? -1 : 1));
     const delimiter = query.get("delimiter") ?? "";
     const commonOf = ({ key }: Row): string | undefined => {
@@ -138,10 +139,10 @@ export class MultipartUploads {
     let taken = 0;
     for (const row of found) {
       const common = commonOf(row);
-      const isTold = common !== undefined && (commons.has(common) || keyMarker.startsWith(common));
-      if (!isTold && page.length + commons.size === max) break;
+      const isListed = common !== undefined && (commons.has(common) || keyMarker.startsWith(common));
+      if (!isListed && page.length + commons.size === max) break;
       if (common === undefined) page.push(row);
-      else if (!isTold) commons.add(common);
+      else if (!isListed) commons.add(common);
       taken++;
     }
     const isTruncated = (othersHaveMore || found.length > taken) && taken > 0;
@@ -170,12 +171,12 @@ export class MultipartUploads {
     );
   }
 
-  /** Its bucket is gone. */
+  /** Removes the uploads of a deleted bucket. */
   async removeOf(bucket: string): Promise<void> {
     for (const { id, about } of this.#store.list()) if (about.bucket === bucket) await this.#store.remove(id);
   }
 
-  /** An id names an upload of this key only. */
+  /** Checks that the upload belongs to this bucket and key. */
   #check({ bucket, key }: UploadRequest, uploadId: string): void {
     const about = this.#store.about(uploadId);
     if (about.bucket !== bucket || about.key !== key) throw noSuchUpload();
@@ -197,20 +198,16 @@ export class MultipartUploads {
   async #complete(each: UploadRequest, uploadId: string, path: Path): Promise<string> {
     const body = new RequestBody(each.request, each.checked, "document");
     const document = readXml(await body.text(documentBytesMax), "CompleteMultipartUpload");
-    // Who may not write this key hears nothing of it.
+    // The name includes bucket and key, so that only a caller authorized for them gets the result.
     const name = JSON.stringify([uploadId, each.bucket, each.key]);
     const before = this.#completed.get(name);
     if (before !== undefined) return before;
     this.#check(each, uploadId);
     const parts = chosenParts(document, this.#store.parts(uploadId));
-    // Goes on when the client leaves: it will ask again.
+    // Continues if the client disconnects, because it will retry.
     const completing = this.#assemble(each, uploadId, path, parts);
     this.#completed.set(name, completing);
     completing.catch(() => this.#completed.delete(name));
-    for (const oldest of this.#completed.keys()) {
-      if (this.#completed.size <= completedMax) break;
-      this.#completed.delete(oldest);
-    }
     return completing;
   }
 
@@ -253,9 +250,9 @@ export class MultipartUploads {
   #listParts({ request, bucket, key }: UploadRequest, uploadId: string): string {
     const marker = readCount(request.query, "part-number-marker", 0);
     const max = readCount(request.query, "max-parts", pageMax, pageMax);
-    const behind = this.#store.parts(uploadId).filter(({ number }) => number > marker);
-    const page = behind.slice(0, max);
-    const isTruncated = behind.length > page.length && page.length > 0;
+    const remaining = this.#store.parts(uploadId).filter(({ number }) => number > marker);
+    const page = remaining.slice(0, max);
+    const isTruncated = remaining.length > page.length && page.length > 0;
     return xmlDocument(
       "ListPartsResult",
       xmlText("Bucket", bucket),
@@ -280,7 +277,7 @@ export class MultipartUploads {
   }
 }
 
-/** The parts that the client names, in its order. Throws `InvalidPart`, `InvalidPartOrder`. */
+/** Returns the parts that the client lists, in its order. Throws `InvalidPart` or `InvalidPartOrder`. */
 function chosenParts(document: XmlNode, stored: readonly UploadPart[]): readonly UploadPart[] {
   const known = new Map(stored.map((part) => [part.number, part]));
   let last = 0;

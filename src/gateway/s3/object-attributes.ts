@@ -1,4 +1,4 @@
-/** GetObjectAttributes: those that the client names, in a document. Every object is of one part, so `ObjectParts` has nothing to tell. */
+/** GetObjectAttributes. Every object has a single part, so `ObjectParts` is omitted. */
 
 import type { Path } from "../../base/path.ts";
 import { httpDate } from "../../io/http/conditions.ts";
@@ -11,7 +11,7 @@ import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 
 const known = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
-/** Throws `InvalidRequest`, `InvalidArgument`, or as the client's `open`. */
+/** Throws `InvalidRequest`, `InvalidArgument`, or the errors of `open`. */
 export async function answerAttributes(
   client: GatewayClient,
   path: Path,

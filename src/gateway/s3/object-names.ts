@@ -1,9 +1,10 @@
 /**
- * Buckets and keys as paths. A bucket is a directory below the root that the gateway shows, a key the path below it, as it comes.
+ * Maps buckets and keys to paths. A bucket is a directory below the gateway's root, and a key is the path below it. A
+ * key with a trailing slash is a directory.
  *
- * S3 takes any text as a key; a path cannot say all of it: no empty, `.` or `..` parts (`a//b`, `/a`), no NUL, no part of more than 255
- * bytes, and no file beside a directory of the same name (`x` and `x/y`). Nothing can be stored under such a key, so reads answer that
- * nothing is there, and writes say why they cannot be. A key that ends with a slash is a directory.
+ * Not every S3 key is a valid path: there are no empty, `.` or `..` segments (`a//b`, `/a`), no NUL, no segments over
+ * 255 bytes, and no file and directory with the same name (`x` and `x/y`). Reads of such keys report a missing object,
+ * and writes report the reason.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -16,11 +17,11 @@ export type S3Target = {
   readonly bucket: string;
   /** "" for the bucket itself. */
   readonly key: string;
-  /** The path of the request as signatures are made over it. */
+  /** The request path in the form that is signed. */
   readonly canonicalPath: string;
 };
 
-/** `host`: as the client sent it; `BUCKET.domain` is the style that has the bucket in the name of the host. */
+/** `host` is the request's Host header. `BUCKET.domain` selects virtual-hosted-style addressing. */
 export function readTarget(rawPath: string, host: string | undefined, domain: string): S3Target {
   const path = decodeUri(rawPath);
   const canonicalPath = encodeUriPath(path);
@@ -39,17 +40,17 @@ function bucketIn(host: string | undefined, domain: string): string | undefined 
   return host.slice(0, begin - 1);
 }
 
-/** Undefined: no directory can have this name. */
+/** Returns undefined if the name is not a valid directory name. */
 export function bucketPath(root: Path, bucket: string): Path | undefined {
   return bucket.includes("/") ? undefined : pathOf(root, bucket);
 }
 
-/** Where an object is; undefined: nothing can be there. */
+/** Returns undefined if the key is not a valid path. */
 export function objectPath(bucket: Path, key: string): Path | undefined {
   return pathOf(bucket, key.endsWith("/") ? key.slice(0, -1) : key);
 }
 
-/** As `objectPath`, for a write, which is told why. Throws `InvalidArgument`, `KeyTooLongError`. */
+/** Like `objectPath`, but throws the reason: `InvalidArgument` or `KeyTooLongError`. */
 export function writablePath(bucket: Path, key: string): Path {
   const path = objectPath(bucket, key);
   if (path !== undefined) return path;

@@ -1,6 +1,6 @@
 /**
- * What S3 keeps beside an object's bytes: headers that came with them (`Content-Type`, `x-amz-meta-…`) and tags. They are attributes of the
- * file, and hold for the content that they came with: one that takes its place has none of them.
+ * Stores S3 object metadata (`Content-Type`, `x-amz-meta-…`) and tags as file attributes. They are bound to one content
+ * version, so new content does not inherit them.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -11,39 +11,39 @@ import { S3Error } from "./s3-error.ts";
 
 const headersAttribute = "s3.headers";
 const tagsAttribute = "s3.tags";
-/** As at AWS; together they fit into one attribute. */
+/** The limits of AWS. Each fits into one attribute. */
 const metadataBytesMax = 2048;
 const tagsMax = 10;
-/** To keep notes while others change other things of the file. */
+/** Attempts to store metadata while the file is being changed concurrently. */
 const attemptsMax = 10;
 
 type Headers = Readonly<Record<string, string | undefined>>;
 export type ObjectHeaders = Readonly<Record<string, string>>;
 export type ObjectTags = Readonly<Record<string, string>>;
 
-const keptNames = ["cache-control", "content-disposition", "content-language", "expires"];
-/** What clients say when they know nothing. */
+const storedHeaders = ["cache-control", "content-disposition", "content-language", "expires"];
+/** Default types that clients send when they do not know the real one. */
 const vagueTypes = new Set(["binary/octet-stream", "application/octet-stream", "application/x-www-form-urlencoded"]);
 
-/** Of a request that stores the object `key`: what is to be told with it later. Throws `MetadataTooLarge`. */
+/** Selects the request headers to store with the object `key`. Throws `MetadataTooLarge`. */
 export function headersToKeep(headers: Headers, key: string): ObjectHeaders {
-  const kept: Record<string, string> = {};
+  const stored: Record<string, string> = {};
   let metadataBytes = 0;
   for (const name in headers) {
     const value = headers[name] ?? "";
     if (name.startsWith("x-amz-meta-")) {
       metadataBytes += name.length - "x-amz-meta-".length + Buffer.byteLength(value);
-      kept[name] = value;
-    } else if (keptNames.includes(name)) kept[name] = value;
+      stored[name] = value;
+    } else if (storedHeaders.includes(name)) stored[name] = value;
   }
   const type = headers["content-type"];
-  if (type !== undefined && !vagueTypes.has(type) && type !== contentType(key)) kept["content-type"] = type;
+  if (type !== undefined && !vagueTypes.has(type) && type !== contentType(key)) stored["content-type"] = type;
   const encoding = (headers["content-encoding"] ?? "")
     .split(",")
     .map((each) => each.trim())
     .filter((each) => each !== "" && each !== "aws-chunked" && each !== "identity");
-  if (encoding.length > 0) kept["content-encoding"] = encoding.join(", ");
-  if (metadataBytes <= metadataBytesMax) return kept;
+  if (encoding.length > 0) stored["content-encoding"] = encoding.join(", ");
+  if (metadataBytes <= metadataBytesMax) return stored;
   const details = { Size: String(metadataBytes), MaxSizeAllowed: String(metadataBytesMax) };
   throw new S3Error("MetadataTooLarge", "Your metadata headers exceed the maximum allowed metadata size", { details });
 }
@@ -65,7 +65,7 @@ export function checkTags(tags: readonly (readonly [string, string])[]): ObjectT
   return Object.fromEntries(tags);
 }
 
-/** `a=1&b=2`, as the header `x-amz-tagging` has it. */
+/** Parses the `x-amz-tagging` header (`a=1&b=2`). */
 export function parseTags(text: string | undefined): ObjectTags {
   return text === undefined ? {} : checkTags([...new URLSearchParams(text)]);
 }
@@ -80,11 +80,12 @@ export function tagsOf(status: FileStatus): ObjectTags {
 
 export type ObjectNotes = { readonly headers?: ObjectHeaders; readonly tags?: ObjectTags };
 
-/** A file as it was when its notes were decided on: `version` moves with every change of it, `contentVersion` with its bytes. */
+/** The file state that metadata refers to. `version` increases on any change, `contentVersion` on new content. */
 export type NotedFile = { readonly version: number; readonly contentVersion: number };
 
 /**
- * What is absent stays as it is, what is empty goes. If the file has another content by now, nothing is kept: that one has notes of its own.
+ * Stores headers and tags. Omitted ones are unchanged and empty ones are removed. Does nothing if the content has been
+ * replaced in the meantime.
  */
 export async function keepNotes(
   client: GatewayClient,
@@ -128,7 +129,7 @@ function noteOf({ attributes, contentVersion }: FileStatus, name: string): Reado
     const [of, note] = JSON.parse(text) as [number, Record<string, string>];
     return of === contentVersion ? note : {};
   } catch {
-    // Somebody else's attribute of that name.
+    // An unrelated attribute with the same name.
     return {};
   }
 }

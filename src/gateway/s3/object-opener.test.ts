@@ -24,7 +24,7 @@ function makeOpener(): {
   return { opener: new ObjectOpener({ client, clock: new NodeClock(), timeoutMs: 1000 }), answers, content };
 }
 
-test("whoever comes while a question is on its way shares the next one, and hears of nothing older than his own", async () => {
+test("requests that arrive during an open share the next one, and never get an older result", async () => {
   const { opener, answers, content } = makeOpener();
   const first = opener.open(path, undefined);
   content.etag = "b-2";

@@ -1,7 +1,7 @@
 /**
- * GetObject and HeadObject. HEAD is answered as GET would be, ranges included: some clients open every download so. A checksum goes only
- * with the whole content that it is of. The head of an answer goes out soon, also when the first block must still be fetched: clients take a
- * server that says nothing for a second for dead.
+ * GetObject and HeadObject. HEAD is handled like GET, including ranges, because some clients start every download with
+ * one. A checksum is sent only with the whole content. Response headers go out early, even if the first block must
+ * still be fetched, because clients consider a server dead after a second of silence.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -23,7 +23,7 @@ import type { ObjectOpener } from "./object-opener.ts";
 import { readPartNumber } from "./query-numbers.ts";
 import { S3Error } from "./s3-error.ts";
 
-/** A cold miss that goes on for longer has begun to be answered: an error that comes later can only cut the connection. */
+/** On a slower cache miss the headers are sent first. A later error can then only close the connection. */
 const headWithinMs = 400;
 
 export type ObjectReadingParts = {
@@ -31,8 +31,8 @@ export type ObjectReadingParts = {
   readonly opener: ObjectOpener;
   readonly clock: Clock;
   readonly refused: RefusedEnds;
-  /** How long to go on while no worker gives a byte. */
-  readonly patienceMs: number;
+  /** Timeout while no worker delivers a byte. */
+  readonly idleTimeoutMs: number;
   readonly sender?: FileSender | undefined;
 };
 
@@ -48,7 +48,7 @@ export async function readObject(
     const opening = parts.opener.open(path, ifMatch);
     const [file, notes] = await Promise.all([opening, notesFor(parts, path, request)]);
     const { contentVersion } = file.descriptor;
-    await answer(
+    await respond(
       parts,
       file,
       notes?.contentVersion === contentVersion ? headersOf(notes) : {},
@@ -61,26 +61,26 @@ export async function readObject(
     await tryNow();
   } catch (error) {
     if (!isHeadpondError(error, "compacted")) throw error;
-    // Replaced in its under store: the masters have looked at it anew by now.
+    // The object was replaced in its under store, and the masters have synced it by now.
     parts.opener.forget(path);
     if (response.headSent) throw error;
     await tryNow();
   }
 }
 
-/** Only with the whole object: engines that read in a thousand ranges do not want to know who uploaded it. */
+/** Fetches user metadata for whole-object reads only. Engines that read thousands of ranges do not need it. */
 async function notesFor(
   { client }: ObjectReadingParts,
   path: Path,
   { headers, signal }: HttpRequest,
 ): Promise<FileStatus | undefined> {
   if (headers["range"] !== undefined) return undefined;
-  // If the object cannot be opened, either, that says why.
+  // If `open` fails too, its error is reported.
   return client.stat(path, { signal }).catch(() => undefined);
 }
 
-async function answer(
-  { clock, refused, patienceMs, sender }: ObjectReadingParts,
+async function respond(
+  { clock, refused, idleTimeoutMs, sender }: ObjectReadingParts,
   file: HeadpondFile,
   notes: HttpHeaders,
   part: number | undefined,
@@ -136,7 +136,7 @@ async function answer(
           ...overrides(request),
         },
         clock,
-        patienceMs,
+        idleTimeoutMs,
         headWithinMs,
         refused,
         sender,
@@ -147,7 +147,7 @@ async function answer(
 
 type Facts = { readonly etag: string; readonly "last-modified": string; readonly "accept-ranges": "bytes" };
 
-/** The same for thousands of ranges of one file. */
+/** Cached, because they are the same for thousands of range requests. */
 const facts = new WeakMap<FileDescriptor, Facts>();
 
 function factsOf(file: FileDescriptor): Facts {
@@ -159,7 +159,7 @@ function factsOf(file: FileDescriptor): Facts {
   return known;
 }
 
-/** `partNumber`: every object is told to be of one part, which is its whole content. */
+/** Reads `partNumber`. Every object appears to have a single part. */
 function partOf(request: HttpRequest): number | undefined {
   if (!request.target.includes("partNumber=")) return undefined;
   const part = readPartNumber(request);
@@ -176,7 +176,7 @@ const overridable: Readonly<Record<string, string>> = {
   "response-content-encoding": "content-encoding",
 };
 
-/** Headers of the answer that the (signed) query asks for. */
+/** Returns the response headers that the signed query overrides. */
 function overrides(request: HttpRequest): HttpHeaders {
   if (!request.target.includes("response-")) return {};
   const headers: Record<string, string> = {};
@@ -189,12 +189,12 @@ function overrides(request: HttpRequest): HttpHeaders {
   return headers;
 }
 
-/** S3 takes an ETag without its quotes, too. */
+/** S3 also accepts an ETag without quotes. */
 function quoted(etag: string | undefined): string | undefined {
   return etag === undefined || etag.includes('"') || etag.trim() === "*" ? etag : `"${etag.trim()}"`;
 }
 
-/** A directory as the object that some tools make to have one. */
+/** Serves a directory as the empty marker object that some tools create. */
 export function answerDirectory(request: HttpRequest, response: HttpResponse, modifiedMs: number): void {
   if (request.headers["range"] !== undefined) throw new S3Error("InvalidRange", "The object has no bytes.");
   response.head(200, {

@@ -1,6 +1,6 @@
 /**
- * Objects removed, one or a thousand at once. What is not there is removed already. A directory that holds nothing any more goes with its last
- * object, as if it had never been: S3 has none.
+ * DeleteObject and DeleteObjects. Deleting a missing object succeeds. S3 has no directories, so a directory is removed
+ * with its last object.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -13,19 +13,19 @@ import { malformed, readXml } from "./xml-reading.ts";
 import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 
 const keysMax = 1000;
-const atOnce = 32;
-/** To remove a file under a condition while others change what is kept beside its bytes. */
+const concurrency = 32;
+/** Attempts at a conditional delete while the file's attributes are being changed concurrently. */
 const attemptsMax = 5;
 
 type Removal = { readonly key: string; readonly ifMatch?: string | undefined };
 
-/** Throws `PreconditionFailed`, or as the client's `remove`. */
+/** Throws `PreconditionFailed` or the errors of `remove`. */
 export async function removeObject(client: GatewayClient, bucket: Path, removal: Removal): Promise<void> {
   const path = await removeFile(client, bucket, removal);
   if (path !== undefined) await removeEmptyParents(client, bucket, [path]);
 }
 
-/** The answer to a `Delete` document. */
+/** Executes a `Delete` document and returns the result document. */
 export async function removeObjects(client: GatewayClient, bucket: Path, document: string): Promise<string> {
   const request = readXml(document, "Delete");
   const removals = request.all("Object").map((object): Removal => {
@@ -36,10 +36,10 @@ export async function removeObjects(client: GatewayClient, bucket: Path, documen
   if (removals.length === 0 || removals.length > keysMax)
     throw malformed(`it names ${removals.length} keys, not 1 to ${keysMax}`);
   const isQuiet = request.value("Quiet")?.trim() === "true";
-  const answers: string[] = new Array(removals.length);
+  const results: string[] = new Array(removals.length);
   const removed: Path[] = [];
   let next = 0;
-  const lane = async (): Promise<void> => {
+  const removeRemaining = async (): Promise<void> => {
     while (next < removals.length) {
       const index = next++;
       const removal = removals[index] as Removal;
@@ -47,19 +47,19 @@ export async function removeObjects(client: GatewayClient, bucket: Path, documen
       try {
         const path = await removeFile(client, bucket, removal);
         if (path !== undefined) removed.push(path);
-        answers[index] = isQuiet ? "" : xmlElement("Deleted", key);
+        results[index] = isQuiet ? "" : xmlElement("Deleted", key);
       } catch (thrown) {
         const { code, message } = toS3Error(thrown);
-        answers[index] = xmlElement("Error", key, xmlText("Code", code), xmlText("Message", message));
+        results[index] = xmlElement("Error", key, xmlText("Code", code), xmlText("Message", message));
       }
     }
   };
-  await Promise.all(Array.from({ length: Math.min(atOnce, removals.length) }, lane));
+  await Promise.all(Array.from({ length: Math.min(concurrency, removals.length) }, removeRemaining));
   await removeEmptyParents(client, bucket, removed);
-  return xmlDocument("DeleteResult", ...answers);
+  return xmlDocument("DeleteResult", ...results);
 }
 
-/** Undefined: there was nothing. */
+/** Returns the removed path, or undefined if there was no such object. */
 async function removeFile(client: GatewayClient, bucket: Path, { key, ifMatch }: Removal): Promise<Path | undefined> {
   const path = objectPath(bucket, key);
   if (path === undefined) return undefined;
@@ -70,15 +70,15 @@ async function removeFile(client: GatewayClient, bucket: Path, { key, ifMatch }:
       await client.remove(path, { expect, ...condition });
       return path;
     } catch (error) {
-      // `a` is no key of the directory `a/`, and one with something in it is no object.
+      // The key `a` does not match the directory `a/`, and a non-empty directory is not an object.
       if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "not-empty")) return undefined;
-      // Something of the file has changed since it was looked at: perhaps not its content.
+      // The file changed after the `stat`, but possibly not its content.
       if (!isHeadpondError(error, "version-mismatch") || attempt === attemptsMax) throw error;
     }
   }
 }
 
-/** Of the file that has this ETag: it is removed as it is now, or not at all. Throws `PreconditionFailed`. */
+/** Returns the version to delete if the file has this ETag. Throws `PreconditionFailed`. */
 async function versionOf(client: GatewayClient, path: Path, ifMatch: string): Promise<{ readonly ifVersion: number }> {
   const { etag = emptyEtag, version } = await client.stat(path);
   if (unquoted(ifMatch) === unquoted(objectEtag(etag))) return { ifVersion: version };
@@ -89,7 +89,7 @@ function unquoted(etag: string): string {
   return etag.trim().replace(/^"(.*)"$/, "$1");
 }
 
-/** The deepest first. Whoever puts something there meanwhile keeps its directory, or makes it anew. */
+/** Removes the deepest first. A concurrent writer keeps its directory, or creates it again. */
 async function removeEmptyParents(client: GatewayClient, bucket: Path, removed: readonly Path[]): Promise<void> {
   let parents = new Set(removed.map(parentPath));
   while (parents.size > 0) {
@@ -102,7 +102,7 @@ async function removeEmptyParents(client: GatewayClient, bucket: Path, removed: 
         await client.remove(path);
         above.add(parentPath(path));
       } catch {
-        // It is gone, or is a mount, or has something in it again: the objects are removed in any case.
+        // Already gone, a mount, or no longer empty. The objects are deleted either way.
       }
     }
     parents = above;

@@ -1,4 +1,4 @@
-/** What is asked of one object: which of the operations a request is. */
+/** Routes object-level S3 requests to their operations. */
 
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -20,7 +20,7 @@ import { answerSlowly } from "./slow-answer.ts";
 import { readTagging, taggingDocument } from "./tagging.ts";
 
 const documentBytesMax = 64 * 1024;
-/** Parts of the API that have no meaning here. */
+/** Subresources of the S3 API that are not supported. */
 const unserved = ["legal-hold", "retention", "torrent", "select", "restore", "renameObject"];
 
 export type ObjectRequestsParts = {
@@ -57,16 +57,16 @@ export class ObjectRequests {
     }
   }
 
-  /** False: the query only says how. */
+  /** Serves operations selected by the query. Returns false if the query only has parameters. */
   async #serveQuery(exchange: S3Exchange): Promise<boolean> {
     const { request, response, bucketPath, key } = exchange;
     const { method, query } = request;
     const version = query.get("versionId");
     if (version !== null && version !== "null" && version !== "") {
-      throw new S3Error("NoSuchVersion", "Objects have no versions here.");
+      throw new S3Error("NoSuchVersion", "Object versions are not supported.");
     }
     const other = unserved.find((name) => query.has(name));
-    if (other !== undefined) throw new S3Error("NotImplemented", `Objects have no ${other} here.`);
+    if (other !== undefined) throw new S3Error("NotImplemented", `The object subresource ${other} is not supported.`);
     const { uploads, client, root } = this.#parts;
     const uploadId = query.get("uploadId");
     if (uploadId !== null) {
@@ -76,7 +76,10 @@ export class ObjectRequests {
     }
     if (query.has("uploads")) {
       if (method !== "POST" || key.endsWith("/"))
-        throw new S3Error("InvalidRequest", "An upload is begun by POST, for a file.");
+        throw new S3Error(
+          "InvalidRequest",
+          "Creating a multipart upload requires POST and a key without a trailing slash.",
+        );
       writablePath(bucketPath, key);
       await requireBucket(client, bucketPath, exchange.bucket);
       sendXml(response, await uploads.create(exchange, notesToKeep(request.headers, key)));
@@ -93,7 +96,7 @@ export class ObjectRequests {
       return true;
     }
     if (!query.has("acl")) return false;
-    if (method !== "GET") throw new S3Error("NotImplemented", "Objects have no access lists of their own here.");
+    if (method !== "GET") throw new S3Error("NotImplemented", "Object ACLs are not supported.");
     sendXml(response, accessControlDocument);
     return true;
   }
@@ -111,7 +114,7 @@ export class ObjectRequests {
     const { client, clock, root, storing } = this.#parts;
     const at = { path: writablePath(bucketPath, key), key };
     const { headers } = request;
-    // Parents of a key are made, buckets are not.
+    // A write creates parent directories, but not the bucket.
     await requireBucket(client, bucketPath, bucket);
     if (headers["x-amz-copy-source"] === undefined) return putObject(storing, at, request, response, checked);
     const source = await openCopySource(client, root, headers);

@@ -1,4 +1,4 @@
-/** PutObject and CopyObject: one object from a request's body, or from another object. */
+/** PutObject and CopyObject. */
 
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -43,13 +43,13 @@ export async function putObject(
   const written = await writer
     .write({ path, body: stream, sizeBytes, headers, notes, signal })
     .catch((error: unknown) => {
-      // On its way through the client, an error of the body became one of the write.
+      // The client wraps body errors as write errors. Report the original.
       throw body.failure ?? error;
     });
   response.empty(200, { etag: objectEtag(written.etag), ...body.confirmed });
 }
 
-/** The answering document. */
+/** Returns the result document. */
 export async function copyObject(
   { client, clock, writer }: StoringParts,
   { path, key }: StoredAt,
@@ -70,7 +70,7 @@ export async function copyObject(
     tags: replaces("x-amz-tagging-directive") ? (given.tags ?? {}) : tagsOf(status),
   };
   if (source.path === path) {
-    // How clients change what is kept beside the bytes, e.g. rclone the time.
+    // Clients copy an object to itself to change its metadata; rclone sets the modification time this way.
     if (!replaces("x-amz-metadata-directive") && !replaces("x-amz-tagging-directive")) {
       const message =
         "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.";
@@ -81,7 +81,7 @@ export async function copyObject(
   }
   const { sizeBytes } = file;
   const conditions = { "if-match": headers["if-match"], "if-none-match": headers["if-none-match"] };
-  // The write may still have a piece when it asks for the next one.
+  // Use owned chunks: the write may still hold one when it requests the next.
   const written = await writer.write({ path, body: file.stream(), sizeBytes, headers: conditions, notes });
   return copyResult(written.etag, clock.wallMs());
 }
@@ -94,14 +94,17 @@ function copyResult(etag: string, modifiedMs: number): string {
   );
 }
 
-/** Throws also what a client must not take for granted: `InvalidRequest`, `NotImplemented`. */
+/** Returns the metadata to store. Throws `InvalidRequest` for object locks and `NotImplemented` for SSE-C. */
 export function notesToKeep(headers: HttpRequest["headers"], key: string): ObjectNotes {
   for (const name in headers) {
     if (name.startsWith("x-amz-object-lock-")) {
       throw new S3Error("InvalidRequest", "Bucket is missing ObjectLockConfiguration");
     }
     if (name.startsWith("x-amz-server-side-encryption-customer-")) {
-      throw new S3Error("NotImplemented", "Nothing is encrypted with a client's key here: send it encrypted.");
+      throw new S3Error(
+        "NotImplemented",
+        "Encryption with customer-provided keys is not supported: encrypt before uploading.",
+      );
     }
   }
   return { headers: headersToKeep(headers, key), tags: parseTags(headers["x-amz-tagging"]) };

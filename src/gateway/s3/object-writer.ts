@@ -1,6 +1,6 @@
 /**
- * Objects written through to the under store, under the conditions of S3: `If-None-Match: *` (there is none) and `If-Match` (it is still that
- * one), each of which has one winner. Of writers without a condition the last one wins.
+ * Writes objects through to the under store, with S3's conditions `If-None-Match: *` and `If-Match`. Of concurrent
+ * conditional writes exactly one wins; of unconditional ones the last wins.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -14,22 +14,22 @@ import { S3Error } from "./s3-error.ts";
 
 export type ObjectToWrite = {
   readonly path: Path;
-  /** If it fails at its very end, nothing is written. */
+  /** Nothing is written if it fails, even at its very end. */
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
-  /** Of the request: `if-match` and `if-none-match` count. */
+  /** Request headers; only `if-match` and `if-none-match` are used. */
   readonly headers: Readonly<Record<string, string | undefined>>;
   readonly notes: ObjectNotes;
   readonly signal?: AbortSignal;
 };
 
-/** A smaller body is taken whole before anything is written: another worker can be tried with it, too. */
-const bytesAtOnce = 1024 * 1024;
-/** Of a write in whose place another one came that began later: both are to be stored, in whatever order. */
+/** Bodies up to this size are buffered, so that the write can be retried on another worker. */
+const bufferedBytesMax = 1024 * 1024;
+/** Attempts of a write that a later one superseded. Both must succeed, in either order. */
 const attemptsMax = 5;
-/** How long the other one is waited for before each. */
-const patienceMs = 500;
-const lookEveryMs = 25;
+/** How long each attempt waits for the other write. */
+const supersededWaitMs = 500;
+const pollMs = 25;
 
 export class ObjectWriter {
   readonly #client: GatewayClient;
@@ -40,12 +40,15 @@ export class ObjectWriter {
     this.#clock = parts.clock;
   }
 
-  /** Throws `PreconditionFailed`, `ConditionalRequestConflict`, `NoSuchKey`, what the body throws, or as the client's `write`. */
+  /** Throws `PreconditionFailed`, `ConditionalRequestConflict`, `NoSuchKey`, or the errors of the body or `write`. */
   async write(object: ObjectToWrite): Promise<WrittenFile> {
     const { path, headers, notes } = object;
     const ifNoneMatch = headers["if-none-match"]?.trim();
     if (ifNoneMatch !== undefined && ifNoneMatch !== "*") {
-      throw new S3Error("NotImplemented", "Of If-None-Match, writes know only *: if there is no such object.");
+      throw new S3Error(
+        "NotImplemented",
+        "Writes support only If-None-Match: *, which creates the object unless it exists.",
+      );
     }
     const ifMatch = headers["if-match"]?.trim();
     const written = await (ifMatch === undefined
@@ -61,7 +64,8 @@ export class ObjectWriter {
     condition: { readonly exclusive?: boolean; readonly ifEtag?: string },
   ): Promise<WrittenFile> {
     const size = sizeBytes === undefined ? {} : { sizeBytes };
-    const bytes = sizeBytes !== undefined && sizeBytes <= bytesAtOnce ? await collect(body) : endingWell(body);
+    const bytes =
+      sizeBytes !== undefined && sizeBytes <= bufferedBytesMax ? await collect(body) : withholdLastChunk(body);
     const options = { ...condition, ...size, ...(signal === undefined ? {} : { signal }) };
     const isUnconditional = condition.exclusive !== true && condition.ifEtag === undefined;
     try {
@@ -76,7 +80,7 @@ export class ObjectWriter {
         }
       }
     } catch (error) {
-      if (isHeadpondError(error, "is-a-directory", "not-a-directory")) throw inTheWay(error);
+      if (isHeadpondError(error, "is-a-directory", "not-a-directory")) throw nameConflict(error);
       if (condition.exclusive === true && isHeadpondError(error, "already-exists")) throw preconditionFailed(error);
       if (!isHeadpondError(error, "version-mismatch")) throw error;
       if (condition.ifEtag !== undefined) {
@@ -84,24 +88,27 @@ export class ObjectWriter {
           ? conflict(error)
           : preconditionFailed(error);
       }
-      // The other one has won so far: who tries again writes after it, as if this had taken as long.
-      throw new S3Error("SlowDown", "Another write of this key has taken the place of this one: try again.", {
+      // The other write is ahead. A retry is ordered after it.
+      throw new S3Error("SlowDown", "A concurrent write of this key superseded this one: try again.", {
         cause: error,
       });
     }
   }
 
-  /** Of two writes at once both are stored, one after the other. Undefined: the other one may still fail, and then there would be none. */
+  /**
+   * Reports a superseded write as stored and then overwritten. Returns undefined while the other write may still fail
+   * and leave no object.
+   */
   async #replaced(path: Path, error: unknown): Promise<WrittenFile | undefined> {
     const etag = toHeadpondError(error).details?.["writtenEtag"];
     if (typeof etag !== "string") return undefined;
-    for (let waitedMs = 0; waitedMs < patienceMs; waitedMs += lookEveryMs) {
+    for (let waitedMs = 0; waitedMs < supersededWaitMs; waitedMs += pollMs) {
       const now = await this.#client.stat(path).catch(() => undefined);
-      // Of no content that the file has: nothing is noted for it.
+      // Version 0 matches no content of the file, so no metadata is stored for it.
       if (now?.kind === "file" && now.complete) {
         return { inodeId: now.inodeId, version: 0, contentVersion: 0, sizeBytes: 0, etag };
       }
-      await this.#clock.sleep(lookEveryMs);
+      await this.#clock.sleep(pollMs);
     }
     return undefined;
   }
@@ -116,10 +123,10 @@ export class ObjectWriter {
 }
 
 /**
- * The last piece only when the body has ended well: sums and signatures are compared at its end, and who has as many bytes as were announced
- * takes them for the whole.
+ * Withholds the last chunk until the body has ended cleanly. Checksums and signatures are verified at the end, and a
+ * receiver that has the announced number of bytes would commit them.
  */
-async function* endingWell(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void, undefined> {
+async function* withholdLastChunk(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void, undefined> {
   let last: Uint8Array | undefined;
   for await (const piece of body) {
     if (piece.length === 0) continue;
@@ -144,7 +151,7 @@ function conflict(cause: unknown): S3Error {
   return new S3Error("ConditionalRequestConflict", message, { cause });
 }
 
-function inTheWay(cause: unknown): S3Error {
+function nameConflict(cause: unknown): S3Error {
   const message = "A file and a directory cannot have the same name here: x and x/y exclude each other.";
   return new S3Error("InvalidRequest", message, { cause });
 }

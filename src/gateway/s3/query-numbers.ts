@@ -1,4 +1,4 @@
-/** Numbers in queries, refused as S3 refuses them. */
+/** Parses numeric query parameters, with S3's errors. */
 
 import type { HttpRequest } from "../../io/http/request.ts";
 import { S3Error } from "./s3-error.ts";
@@ -14,7 +14,7 @@ export function readPartNumber({ query }: HttpRequest): number {
   throw new S3Error("InvalidArgument", `Part number must be an integer between 1 and ${partsMax}, inclusive`);
 }
 
-/** Of rows that come after a marker, or at most at once. Throws `InvalidArgument`. */
+/** Reads a marker or page size, capped at `max`. Throws `InvalidArgument`. */
 export function readCount(query: URLSearchParams, name: string, absent: number, max = numberMax): number {
   const text = query.get(name);
   if (text === null || text === "") return absent;

@@ -1,4 +1,4 @@
-/** The bytes that a client wants to have stored, out of whatever they come in, with every sum and signature checked before the end. */
+/** Decodes an S3 request body, and verifies every checksum and signature before the stream ends. */
 
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { CheckedRequest } from "./authentication.ts";
@@ -14,17 +14,17 @@ const payloads: Readonly<Record<string, { readonly isSigned: boolean; readonly h
 };
 
 export class RequestBody {
-  /** Undefined: the client does not say. */
+  /** Undefined if the client announces no size. */
   readonly sizeBytes: number | undefined;
   readonly #request: HttpRequest;
   readonly #checked: CheckedRequest;
   readonly #checks: BodyChecks;
-  /** Headers that confirm the sums; complete when the body was read to its end. */
+  /** Response headers that confirm the checksums. Set once the body has been read. */
   confirmed: Readonly<Record<string, string>> = {};
-  /** Why the body ended before its end: whoever read it may know less. */
+  /** The original error if the body failed, since its consumer may wrap it. */
   failure: unknown;
 
-  /** `of`: the sums in the headers of a `document` may be of something else than the document. Throws what is wrong with the headers. */
+  /** For a `document`, checksum headers may describe the object instead of the body. Throws on invalid headers. */
   constructor(request: HttpRequest, checked: CheckedRequest, of: "object" | "document" = "object") {
     this.#request = request;
     this.#checked = checked;
@@ -37,12 +37,12 @@ export class RequestBody {
     if (!checked.payload.startsWith(streaming)) this.sizeBytes = request.lengthBytes;
     else if (decoded !== undefined) {
       if (!/^[0-9]{1,15}$/.test(decoded))
-        throw new S3Error("InvalidArgument", "x-amz-decoded-content-length is no size.");
+        throw new S3Error("InvalidArgument", "x-amz-decoded-content-length is not a valid size.");
       this.sizeBytes = Number(decoded);
     }
   }
 
-  /** Ends well only if all that the client said of the bytes is true. */
+  /** Ends without an error only if the size, checksums and signatures all match. */
   async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
     try {
       yield* this.#checkedStream(bytesMax);
@@ -52,7 +52,7 @@ export class RequestBody {
     }
   }
 
-  /** A document. */
+  /** Reads the body as UTF-8 text. */
   async text(bytesMax: number): Promise<string> {
     const chunks: Uint8Array[] = [];
     for await (const bytes of this.stream(bytesMax)) chunks.push(bytes);
@@ -65,7 +65,7 @@ export class RequestBody {
     for await (const bytes of this.#decoded(bytesMax)) {
       count += bytes.length;
       if (count > bytesMax) throw tooLarge(bytesMax);
-      // A small one is taken into memory whole, by the size that was announced.
+      // Small bodies are buffered on the strength of their announced size.
       if (count > (this.sizeBytes ?? count)) throw this.#otherSize(`more than ${this.sizeBytes}`);
       this.#checks.update(bytes);
       yield bytes;
@@ -86,7 +86,7 @@ export class RequestBody {
     const kind = Object.hasOwn(payloads, payload) ? payloads[payload] : undefined;
     if (kind === undefined) throw new S3Error("InvalidRequest", `${JSON.stringify(payload)} is not supported.`);
     return decodeChunks({
-      // The least chunk that clients send has 8 KiB; its line is far shorter.
+      // Allows for framing: clients send chunks of at least 8 KiB, with a much shorter header.
       source: this.#request.stream(bytesMax * 2 + 1024 * 1024),
       signing: kind.isSigned ? signing : undefined,
       hasTrailer: kind.hasTrailer,

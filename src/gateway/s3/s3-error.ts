@@ -1,6 +1,6 @@
 /**
- * Errors as S3 clients read them: they act on the code, and where an answer has no body on the status. The codes are those of the S3 API
- * reference ("Error responses"); which of them a client tries again was looked up in botocore and the CRT.
+ * S3 error codes. Clients act on the code, or on the status if there is no body. The codes come from the S3 API
+ * reference ("Error responses"), and the retry behaviour from botocore and the CRT.
  */
 
 import { type ErrorCode, type HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -59,7 +59,7 @@ export type S3Code = keyof typeof statuses;
 
 export type S3ErrorOptions = {
   readonly headers?: HttpHeaders;
-  /** Elements of the answer beside code and message. */
+  /** Additional elements of the error document. */
   readonly details?: Readonly<Record<string, string>>;
   readonly cause?: unknown;
 };
@@ -97,7 +97,7 @@ const translations: Readonly<Record<ErrorCode, S3Code>> = {
   overloaded: "SlowDown",
   "no-space": "InsufficientCapacity",
   corrupt: "InternalError",
-  // Clients come back after 500, 502, 503 and 504 alike; not all of them know a code for the last two.
+  // Clients retry 500, 502, 503 and 504 alike, but not all know an error code for 502 and 504.
   "under-store": "ServiceUnavailable",
   timeout: "ServiceUnavailable",
   cancelled: "RequestTimeout",
@@ -115,7 +115,7 @@ export function noSuchBucket(bucket: string): S3Error {
   return new S3Error("NoSuchBucket", "The specified bucket does not exist.", { details: { BucketName: bucket } });
 }
 
-/** Every throwable as an answer. */
+/** Converts any thrown value to an S3 error. */
 export function toS3Error(thrown: unknown): S3Error {
   if (thrown instanceof S3Error) return thrown;
   const error: HeadpondError = toHeadpondError(thrown);

@@ -1,4 +1,4 @@
-/** A request whose signature holds, with what it is about, and its answer. */
+/** An authenticated S3 request with its target and response. */
 
 import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -9,7 +9,6 @@ export type S3Exchange = {
   readonly request: HttpRequest;
   readonly response: HttpResponse;
   readonly checked: CheckedRequest;
-  /** The bucket's name, and where it is. */
   readonly bucket: string;
   readonly bucketPath: Path;
   /** "" for the bucket itself. */

@@ -1,12 +1,12 @@
 /**
- * The S3 gateway: stock S3 clients read and write the cluster's files. Buckets are directories, keys are paths (object-names.ts). What the
- * clients send, and what breaks them, is in docs/s3.md.
+ * The S3 gateway, through which stock S3 clients read and write the cluster's files. Buckets are directories and keys
+ * are paths (object-names.ts). Client behaviour is described in docs/s3.md.
  *
- * Promises: no request is served before its signature was checked; no answer is a redirect; an absence is never remembered; what was answered
- * as stored is in the under store.
- * Leaves out: versions of objects, access lists and policies, which are answered as of a bucket that has none.
+ * Signatures are checked before a request is served. There are no redirects and no negative caching, and an
+ * acknowledged write is in the under store. Versions, ACLs and policies are answered as for a bucket that has none.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -25,7 +25,7 @@ import { BucketRequests } from "./bucket-requests.ts";
 import { sendError } from "./error-answer.ts";
 import type { S3Keys } from "./keys.ts";
 import { ownerElement } from "./listing.ts";
-import { type CompletedUploads, MultipartUploads } from "./multipart.ts";
+import { type CompletedUploads, completedMax, MultipartUploads } from "./multipart.ts";
 import { xmlTime } from "./object-facts.ts";
 import { bucketPath, readTarget, type S3Target } from "./object-names.ts";
 import { ObjectOpener } from "./object-opener.ts";
@@ -38,17 +38,17 @@ import { UploadRelay } from "./upload-relay.ts";
 import type { UploadStore } from "./upload-store.ts";
 import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 
-/** In one answer, as at AWS. */
+/** Maximum buckets per response, as at AWS. */
 const bucketsMax = 10_000;
 
 export type S3Limits = {
-  /** How long a master may take for an answer. */
+  /** Timeout of a request to the masters. */
   readonly metadataTimeoutMs: number;
-  /** How long to go on while no worker gives a byte. */
-  readonly patienceMs: number;
+  /** Timeout while no worker delivers a byte. */
+  readonly idleTimeoutMs: number;
 };
 
-const defaultLimits: S3Limits = { metadataTimeoutMs: 10_000, patienceMs: 30_000 };
+const defaultLimits: S3Limits = { metadataTimeoutMs: 10_000, idleTimeoutMs: 30_000 };
 
 export type S3GatewayParts = {
   readonly client: HeadpondClient;
@@ -57,20 +57,20 @@ export type S3GatewayParts = {
   readonly keys: S3Keys;
   /** Id of the worker that this gateway runs in. */
   readonly worker: string;
-  /** For parts of uploads. Whoever opened it closes it. */
+  /** Staging store for multipart uploads. The caller closes it. */
   readonly uploads: UploadStore;
-  /** For requests that are another worker's. */
+  /** Relays requests to other workers. */
   readonly http: HttpClient;
-  /** Sends what this machine holds past this process. */
+  /** Sends locally cached data with `sendfile`. */
   readonly sender?: FileSender | undefined;
-  /** Its directories are the buckets. Default: all of the cluster's. */
+  /** The directory whose children are the buckets. Default `/`. */
   readonly root?: string;
-  /** `BUCKET.domain` is a host name that names the bucket. */
+  /** Base domain for virtual-hosted-style requests (`BUCKET.domain`). */
   readonly domain?: string;
   readonly limits?: Partial<S3Limits>;
 };
 
-/** Made for one caller, with what he may have of the cluster. */
+/** Request handlers bound to one caller's permissions. */
 type Servers = { readonly buckets: BucketRequests; readonly objects: ObjectRequests };
 
 export class S3Gateway {
@@ -86,7 +86,7 @@ export class S3Gateway {
   constructor(parts: S3GatewayParts) {
     const { client, clock, keys, http } = parts;
     const root = parsePath(parts.root ?? "/");
-    const { metadataTimeoutMs, patienceMs } = { ...defaultLimits, ...parts.limits };
+    const { metadataTimeoutMs, idleTimeoutMs } = { ...defaultLimits, ...parts.limits };
     this.#client = client;
     this.#logger = parts.logger;
     this.#authentication = new Authentication({ keys, clock });
@@ -94,12 +94,12 @@ export class S3Gateway {
     this.#domain = (parts.domain ?? "localhost").toLowerCase();
     const relay = new UploadRelay({ client, http, self: parts.worker, clock });
     const refused = new RefusedEnds(clock);
-    const completed: CompletedUploads = new Map();
+    const completed: CompletedUploads = new BoundedMap({ entriesMax: completedMax });
     this.#serversFor = (of) => {
       const writer = new ObjectWriter({ client: of, clock });
       const uploads = new MultipartUploads({ store: parts.uploads, relay, writer, clock, completed });
       const opener = new ObjectOpener({ client: of, clock, timeoutMs: metadataTimeoutMs });
-      const reading = { client: of, opener, clock, patienceMs, refused, sender: parts.sender };
+      const reading = { client: of, opener, clock, idleTimeoutMs, refused, sender: parts.sender };
       const storing = { client: of, clock, writer };
       return {
         buckets: new BucketRequests({ client: of, root, uploads }),
@@ -126,26 +126,22 @@ export class S3Gateway {
     }
   };
 
-  async #serve(
-    target: S3Target,
-    request: HttpRequest,
-    response: HttpResponse,
-  ): Promise<void> {
+  async #serve(target: S3Target, request: HttpRequest, response: HttpResponse): Promise<void> {
     joinRepeated(request);
     const checked = await this.#authentication.check(request, target.canonicalPath);
-    checked.caller.door?.enter(request);
+    checked.caller.identity?.enter(request);
     const moved = queryHeaders(request);
     if (moved !== undefined) request.headers = { ...moved, ...request.headers };
     const isRead = request.method === "GET" || request.method === "HEAD";
     if (!isRead && !checked.caller.mayWrite) throw new S3Error("AccessDenied", "This caller may only read.");
     const { bucket, key } = target;
-    const client = checked.caller.door?.client ?? this.#client;
+    const client = checked.caller.identity?.client ?? this.#client;
     if (bucket === "") {
       if (isRead) return this.#listBuckets(client, request, response);
       throw new S3Error("MethodNotAllowed", "The specified method is not allowed against this resource.");
     }
     const path = bucketPath(this.#root, bucket);
-    if (path === undefined) throw new S3Error("InvalidBucketName", "No directory can have this name.");
+    if (path === undefined) throw new S3Error("InvalidBucketName", "The bucket name is not a valid directory name.");
     requireAccess(checked.caller, request, path, key);
     let servers = this.#servers.get(client);
     if (servers === undefined) this.#servers.set(client, (servers = this.#serversFor(client)));
@@ -176,7 +172,7 @@ export class S3Gateway {
     sendXml(response, xmlDocument("ListAllMyBucketsResult", ...elements));
   }
 
-  /** Clients tell a missing key from a missing bucket; only who hears the difference is worth the question. */
+  /** Distinguishes a missing key from a missing bucket. HEAD skips the lookup, since its response has no error code. */
   async #absence(thrown: unknown, target: S3Target | undefined, { method }: HttpRequest): Promise<unknown> {
     if (target === undefined || !isHeadpondError(thrown, "not-found", "not-a-directory", "is-a-directory"))
       return thrown;
@@ -191,7 +187,7 @@ export class S3Gateway {
   }
 }
 
-/** Unique enough to find a request in logs: a beginning that the process draws, then a count. */
+/** Request ids for log searches: a random per-process prefix and a counter. */
 class RequestIds {
   readonly #begin = Buffer.from(crypto.getRandomValues(new Uint8Array(5)))
     .toString("hex")

@@ -1,13 +1,14 @@
 /**
- * AWS Signature Version 4, the server's side (AWS: "Authenticating Requests (AWS Signature Version 4)"): what was signed, and what the
- * signature must be. Pure; `authentication.ts` knows requests and callers.
+ * Pure functions for the server side of AWS Signature Version 4 (AWS: "Authenticating Requests (AWS Signature Version
+ * 4)"). `authentication.ts` applies them to requests.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { digestHex, hmacSha256 } from "../../io/hash/hash.ts";
 
 export const signatureAlgorithm = "AWS4-HMAC-SHA256";
 
-/** What a signature holds for: `20130524/us-east-1/s3/aws4_request`. */
+/** The credential scope: `20130524/us-east-1/s3/aws4_request`. */
 export type SignatureScope = { readonly date: string; readonly region: string; readonly service: string };
 
 export function scopeText({ date, region, service }: SignatureScope): string {
@@ -16,13 +17,13 @@ export function scopeText({ date, region, service }: SignatureScope): string {
 
 export type SignedRequest = {
   readonly method: string;
-  /** In the canonical spelling, both (uri-encoding.ts). */
+  /** Path and query are both in canonical form (uri-encoding.ts). */
   readonly path: string;
   readonly query: string;
   readonly headers: Readonly<Record<string, string | undefined>>;
   /** Names of the headers that were signed, in lower case, as the client lists them. */
   readonly signedHeaders: readonly string[];
-  /** SHA-256 of the body, or the word that stands for it. */
+  /** The body's SHA-256, or a keyword such as `UNSIGNED-PAYLOAD`. */
   readonly payload: string;
 };
 
@@ -47,32 +48,28 @@ export function deriveSigningKey(secretAccessKey: string, { date, region, servic
   return hmacSha256(hmacSha256(hmacSha256(ofDate, region), service), "aws4_request");
 }
 
-/** A key serves one region for one day: as many are kept as callers and regions can reasonably be. */
+/** A signing key is valid for one caller, region and day. */
 const signingKeysMax = 1000;
 
-/** Derived keys: to derive one costs four times what a signature does. */
+/** Caches derived keys. Deriving one costs four times as much as a signature. */
 export class SigningKeys {
-  /** Oldest first. */
-  readonly #keys = new Map<string, { readonly secret: string; readonly key: Uint8Array }>();
+  readonly #keys = new BoundedMap<string, { readonly secret: string; readonly key: Uint8Array }>({
+    entriesMax: signingKeysMax,
+  });
 
   of(accessKeyId: string, secretAccessKey: string, scope: SignatureScope): Uint8Array {
     const name = `${accessKeyId}/${scope.date}/${scope.region}/${scope.service}`;
     const known = this.#keys.get(name);
     if (known?.secret === secretAccessKey) return known.key;
     const key = deriveSigningKey(secretAccessKey, scope);
-    this.#keys.delete(name);
     this.#keys.set(name, { secret: secretAccessKey, key });
-    for (const oldest of this.#keys.keys()) {
-      if (this.#keys.size <= signingKeysMax) break;
-      this.#keys.delete(oldest);
-    }
     return key;
   }
 }
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** Headers arrive as bytes, one character each. Clients sign the text, and send it as UTF-8, or as Latin-1 where that has it. */
+/** Headers arrive as one character per byte. Clients sign the text, and send it as UTF-8 or Latin-1. */
 function asSigned(value: string): string {
   if (!/[\x80-\xff]/.test(value)) return value;
   try {
@@ -82,7 +79,7 @@ function asSigned(value: string): string {
   }
 }
 
-/** One space in place of many. */
+/** Trims the value and collapses runs of spaces. */
 function trimmed(value: string): string {
   const text = value.trim();
   return text.includes("  ") ? text.replace(/ {2,}/g, " ") : text;

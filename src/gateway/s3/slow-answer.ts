@@ -1,6 +1,6 @@
 /**
- * Answers that take their time: a copy or the end of an upload can last for minutes, and clients give up on a silent server. As S3 does, the
- * answer begins with its head and spaces, which XML may have before its root; so an error that comes later is a document under the status 200.
+ * Keeps the connection alive during a copy or upload completion, which can take minutes. Like S3, it sends the headers
+ * and then whitespace, which XML allows before the root. A later error is an error document with status 200.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -9,13 +9,13 @@ import { errorDocument } from "./error-answer.ts";
 import { toS3Error } from "./s3-error.ts";
 import { xmlDeclaration } from "./xml-writing.ts";
 
-const patienceMs = 10_000;
+const keepAliveMs = 10_000;
 
-/** `work` resolves with a document; until the head is out its errors are thrown. */
+/** Sends the document that `work` resolves with. Its errors are thrown if the headers have not been sent yet. */
 export async function answerSlowly(response: HttpResponse, clock: Clock, work: Promise<string>): Promise<void> {
   let timer: Timer | undefined;
   const wait = (): void => {
-    timer = clock.timer(patienceMs, () => {
+    timer = clock.timer(keepAliveMs, () => {
       if (response.ended) return;
       const isFirst = !response.headSent;
       if (isFirst) response.head(200, { "content-type": "application/xml" });

@@ -1,4 +1,4 @@
-/** Tags of an object as documents. */
+/** XML encoding of object tags. */
 
 import { checkTags, type ObjectTags } from "./object-notes.ts";
 import { readXml } from "./xml-reading.ts";

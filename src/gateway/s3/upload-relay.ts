@@ -1,6 +1,6 @@
 /**
- * The parts of one upload lie on one worker, whose name is in the upload's id. Clients behind a balancer send parts to any worker: it passes the
- * request on as it came, signature and all, and the other one checks it again.
+ * Relays multipart requests to the worker that stages the upload, whose id is part of the upload id. Clients behind a
+ * load balancer may reach any worker. The request is forwarded unchanged, and its signature is checked again.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,10 +12,10 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { queryHeaders } from "./amz-headers.ts";
 
-/** Says that a request was passed on already. */
+/** Marks a request that has already been relayed. */
 const relayedHeader = "x-headpond-relayed";
-/** Of the connection, and not of the request. */
-const ownHeaders = new Set([
+/** Hop-by-hop headers. */
+const hopByHopHeaders = new Set([
   "connection",
   "keep-alive",
   "transfer-encoding",
@@ -25,10 +25,10 @@ const ownHeaders = new Set([
   "proxy-connection",
 ]);
 const bodyBytesMax = 16 * 1024 ** 3;
-/** The end of an upload takes as long as the under store does; the other worker says every ten seconds that it is at it. */
+/** Completion takes as long as the under store needs, but the other worker sends a keep-alive every ten seconds. */
 const idleTimeoutMs = 120_000;
-/** Of a worker that does not come back for so long, uploads are lost. */
-const uploadsKeptMs = 24 * 3600_000;
+/** Age after which an upload on an absent worker counts as lost. */
+const uploadRetentionMs = 24 * 3600_000;
 
 export class UploadRelay {
   readonly #client: HeadpondClient;
@@ -53,7 +53,7 @@ export class UploadRelay {
     return `${Buffer.from(this.#self).toString("base64url")}.${begun}.${crypto.randomUUID().replaceAll("-", "")}`;
   }
 
-  /** Answers the request if another worker has the upload; false: it is this one's business. */
+  /** Relays the request if another worker has the upload. Returns false if this worker should serve it. */
   async pass(uploadId: string, request: HttpRequest, response: HttpResponse): Promise<boolean> {
     const worker = Buffer.from(uploadId.split(".", 1)[0] ?? "", "base64url").toString("utf8");
     if (worker === this.#self || request.headers[relayedHeader] !== undefined) return false;
@@ -61,44 +61,44 @@ export class UploadRelay {
     const address = workers.find(({ id }) => id === worker)?.gateways["s3"];
     if (address === undefined) {
       if (!this.#mayComeBack(uploadId)) return false;
-      const message = `the worker ${worker}, which has the parts of this upload, is away: try again`;
+      const message = `the worker ${worker}, which has the parts of this upload, is unavailable: try again`;
       throw new HeadpondError("unavailable", message);
     }
-    const answer = await this.#send(address, request, request.stream(bodyBytesMax));
+    const reply = await this.#send(address, request, request.stream(bodyBytesMax));
     response.head(
-      answer.status,
-      Object.fromEntries(Object.entries(answer.headers).filter(([name]) => !ownHeaders.has(name))),
+      reply.status,
+      Object.fromEntries(Object.entries(reply.headers).filter(([name]) => !hopByHopHeaders.has(name))),
     );
-    await answer.consume((bytes) => response.write(bytes));
+    await reply.consume((bytes) => response.write(bytes));
     response.end();
     return true;
   }
 
-  /** A worker that starts anew still has its uploads: who heard that there is none would begin from the start. */
+  /** A restarted worker still has its uploads, and `NoSuchUpload` would make the client start over. */
   #mayComeBack(uploadId: string): boolean {
     const match = /^[A-Za-z0-9_-]+\.(?:([0-9a-z]{1,9})\.)?[0-9a-f]{32}$/.exec(uploadId);
     if (match === null) return false;
     const [, begun] = match;
-    return begun === undefined || this.#clock.wallMs() - Number.parseInt(begun, 36) < uploadsKeptMs;
+    return begun === undefined || this.#clock.wallMs() - Number.parseInt(begun, 36) < uploadRetentionMs;
   }
 
-  /** What all other workers answer to the same question; those that do not answer are left out. */
+  /** Sends the request to all other workers and returns their successful responses. */
   async ask(request: HttpRequest, bytesMax: number): Promise<readonly string[]> {
     if (request.headers[relayedHeader] !== undefined) return [];
     const { workers } = await this.#client.workers({ signal: request.signal });
     const others = workers.flatMap(({ id, gateways }) => (id === this.#self ? [] : (gateways["s3"] ?? [])));
-    const answers = await Promise.all(
+    const replies = await Promise.all(
       others.map(async (address) => {
         try {
-          const answer = await this.#send(address, request, undefined);
-          const text = await answer.text(bytesMax);
-          return answer.status === 200 ? [text] : [];
+          const reply = await this.#send(address, request, undefined);
+          const text = await reply.text(bytesMax);
+          return reply.status === 200 ? [text] : [];
         } catch {
           return [];
         }
       }),
     );
-    return answers.flat();
+    return replies.flat();
   }
 
   async #send(
@@ -109,8 +109,8 @@ export class UploadRelay {
     const headers: Record<string, string> = { [relayedHeader]: this.#self.replace(/[^!-~]/g, "?") };
     const moved = queryHeaders(request);
     for (const [name, value] of Object.entries(request.headers)) {
-      // As a header it would have to be signed.
-      if (value !== undefined && !ownHeaders.has(name) && value !== moved?.[name]) headers[name] = value;
+      // Skip headers that came from the query: as headers they would have to be signed.
+      if (value !== undefined && !hopByHopHeaders.has(name) && value !== moved?.[name]) headers[name] = value;
     }
     const { method, target, signal } = request;
     const hasBody = method === "PUT" || method === "POST";

@@ -1,8 +1,7 @@
 /**
- * Parts of uploads that are not complete yet, as files on the worker's disk: `UPLOAD/about.json` and `UPLOAD/PART.SIZE.MD5`. They survive a
- * restart. Nothing is flushed for them: after a crash of the machine a part may be damaged, which its name shows when the upload is completed.
- *
- * All of them together have a limit of room, and one that nobody has touched for a day goes.
+ * Stages the parts of multipart uploads on the worker's disk, as `UPLOAD/about.json` and `UPLOAD/PART.SIZE.MD5`. They
+ * survive a restart but are not fsynced; the MD5 in the name detects crash damage on completion. Total size is limited,
+ * and uploads idle for a day are removed.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,11 +10,11 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { SumKind } from "./checksums.ts";
+import type { ChecksumType } from "./checksums.ts";
 import type { ObjectNotes } from "./object-notes.ts";
 import { S3Error } from "./s3-error.ts";
 
-const keptMs = 24 * 3600_000;
+const retentionMs = 24 * 3600_000;
 const sweepMs = 10 * 60_000;
 const readBytes = 1024 * 1024;
 const aboutBytesMax = 64 * 1024;
@@ -25,14 +24,14 @@ export type UploadAbout = {
   readonly key: string;
   readonly startedMs: number;
   readonly notes: ObjectNotes;
-  /** What the client's checksum of the whole will be of, if it has said so. */
-  readonly sums?: SumKind;
+  /** The type of the client's whole-object checksum, if it gave one. */
+  readonly sums?: ChecksumType;
 };
 
 export type UploadPart = {
   readonly number: number;
   readonly sizeBytes: number;
-  /** In hexadecimal digits: its ETag. */
+  /** Hex digest, which is also the part's ETag. */
   readonly md5: string;
   readonly storedMs: number;
 };
@@ -62,7 +61,7 @@ export class UploadStore {
     this.#options = options;
   }
 
-  /** With the uploads that an earlier process left. */
+  /** Opens the store and recovers the uploads of a previous process. */
   static async open(options: UploadStoreOptions): Promise<UploadStore> {
     const store = new UploadStore(options);
     const { disk, directory } = options;
@@ -76,7 +75,7 @@ export class UploadStore {
     return this.#usedBytes;
   }
 
-  /** `id`: of letters, digits, dots and hyphens. */
+  /** `id` consists of letters, digits, dots and hyphens. */
   async create(id: string, about: UploadAbout): Promise<void> {
     const { disk, clock } = this.#options;
     await disk.makeDirectory(this.#path(id));
@@ -94,7 +93,7 @@ export class UploadStore {
     return this.#upload(id).about;
   }
 
-  /** In the order of their numbers. Throws `NoSuchUpload`. */
+  /** Returns the parts, sorted by number. Throws `NoSuchUpload`. */
   parts(id: string): readonly UploadPart[] {
     return [...this.#upload(id).parts.values()].sort((a, b) => a.number - b.number);
   }
@@ -103,7 +102,10 @@ export class UploadStore {
     return [...this.#uploads].map(([id, { about }]) => ({ id, about }));
   }
 
-  /** A part takes the place of one with its number when all of it is here. Throws `NoSuchUpload`, `no-space`, or what `body` throws. */
+  /**
+   * Stores a part, replacing one with the same number once it is complete. Throws `NoSuchUpload`, `no-space` or the
+   * errors of `body`.
+   */
   async writePart(id: string, number: number, body: AsyncIterable<Uint8Array>): Promise<UploadPart> {
     const { disk, clock } = this.#options;
     const upload = this.#upload(id);
@@ -124,11 +126,11 @@ export class UploadStore {
         await file.close();
       }
       const part: UploadPart = { number, sizeBytes, md5: digest.hex(), storedMs: clock.wallMs() };
-      // Aborted meanwhile.
+      // The upload was aborted in the meantime.
       if (this.#uploads.get(id) !== upload) throw noSuchUpload();
       await disk.rename(path, this.#partPath(id, part));
       if (this.#uploads.get(id) !== upload) throw noSuchUpload();
-      // Only now: the same part may have come twice at once.
+      // Read this only now, because the same part may be uploaded twice concurrently.
       const before = upload.parts.get(number);
       upload.parts.set(number, part);
       if (before !== undefined) await this.#removePart(id, before, part);
@@ -143,7 +145,7 @@ export class UploadStore {
     }
   }
 
-  /** The bytes of these parts, one after the other. Throws `InvalidPart` for one that was damaged. */
+  /** Yields the bytes of the parts in order. Throws `InvalidPart` for a damaged part. */
   async *read(id: string, parts: readonly UploadPart[]): AsyncGenerator<Uint8Array, void, undefined> {
     const upload = this.#upload(id);
     upload.users++;
@@ -187,8 +189,8 @@ export class UploadStore {
   }
 
   #noSpace(cause?: unknown): HeadpondError {
-    const room = formatBytes(this.#options.roomBytes);
-    const message = `parts of uploads have ${room} here (gateways.s3UploadRoom), and no more fits: complete or abort some`;
+    const capacity = formatBytes(this.#options.roomBytes);
+    const message = `multipart uploads have used up their ${capacity} on this worker (gateways.s3UploadRoom): complete or abort some`;
     return new HeadpondError("no-space", message, { cause });
   }
 
@@ -210,7 +212,7 @@ export class UploadStore {
         const [, number = "", size = "", md5 = ""] = match ?? [];
         const other = parts.get(Number(number));
         const stat = match === null ? undefined : await disk.stat(`${path}/${name}`);
-        // A process that ended in the middle left the rest, or two parts of one number: the later one counts.
+        // A crash may leave partial files, or two parts with one number. The newer part wins.
         const isRight = stat?.sizeBytes === Number(size) && (other?.storedMs ?? 0) <= stat.modifiedMs;
         if (isRight)
           parts.set(Number(number), {
@@ -225,14 +227,14 @@ export class UploadStore {
       for (const { sizeBytes } of parts.values()) this.#usedBytes += sizeBytes;
       this.#uploads.set(id, { about, parts, touchedMs: modifiedMs, users: 0 });
     } catch (error) {
-      logger.warn("an upload could not be taken up again, and goes", { path, error });
+      logger.warn("removing an upload that could not be recovered", { path, error });
       await disk.removeTree(path);
     }
   }
 
   #sweepLater(): void {
     this.#sweep = this.#options.clock.timer(sweepMs, () => {
-      const oldestMs = this.#options.clock.wallMs() - keptMs;
+      const oldestMs = this.#options.clock.wallMs() - retentionMs;
       for (const [id, { touchedMs, users }] of this.#uploads) {
         if (users > 0 || touchedMs >= oldestMs) continue;
         this.remove(id).catch((error: unknown) => {
@@ -266,7 +268,7 @@ async function readAbout(disk: Disk, path: string): Promise<UploadAbout> {
 async function* readPart(file: DiskFile, part: UploadPart): AsyncGenerator<Uint8Array, void, undefined> {
   const digest = new Digest("md5");
   for (let at = 0; at < part.sizeBytes; ) {
-    // Whoever takes a piece may keep it for a while.
+    // Allocate a new buffer, because the consumer may retain it.
     const buffer = new Uint8Array(Math.min(readBytes, part.sizeBytes - at));
     const count = await file.read(buffer, at);
     if (count === 0) break;

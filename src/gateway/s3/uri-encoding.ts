@@ -1,6 +1,6 @@
 /**
- * URIs in the one spelling that signatures are made over (AWS: "Create a canonical request"): UTF-8 in percent-encoding, in capitals, with
- * nothing but letters, digits and `-._~` left as it is. Clients may send another spelling than they signed.
+ * The canonical URI encoding of signatures (AWS: "Create a canonical request"): upper-case percent-encoded UTF-8 for
+ * everything except letters, digits and `-._~`. Clients may send a different encoding than they signed.
  */
 
 import { S3Error } from "./s3-error.ts";
@@ -8,7 +8,7 @@ import { S3Error } from "./s3-error.ts";
 const plainPath = /^[A-Za-z0-9\-._~/]*$/;
 const plainText = /^[A-Za-z0-9\-._~]*$/;
 
-/** Also slashes. */
+/** Encodes slashes too. */
 export function encodeUriText(text: string): string {
   if (plainText.test(text)) return text;
   return encodeURIComponent(text).replace(
@@ -32,7 +32,7 @@ export function decodeUri(text: string): string {
   }
 }
 
-/** Sorted, without the signature itself. Throws `InvalidURI`. */
+/** Returns the sorted query without the signature. Throws `InvalidURI`. */
 export function canonicalQuery(query: string): string {
   if (query === "") return "";
   const pairs: { readonly name: string; readonly value: string }[] = [];

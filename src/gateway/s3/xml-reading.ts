@@ -1,6 +1,6 @@
 /**
- * XML that clients send: read strictly, because a lenient reader would delete something else than was meant. No document types, no entities
- * of one's own, and nothing deep: the API's documents need neither.
+ * Strict parser for request XML; a lenient one could delete the wrong object. It rejects DTDs, custom entities and deep
+ * nesting, which the API does not use.
  */
 
 import { SAXParser } from "sax";
@@ -9,7 +9,7 @@ import { S3Error } from "./s3-error.ts";
 const depthMax = 8;
 
 export class XmlNode {
-  /** Without its prefix. */
+  /** The name without its namespace prefix. */
   readonly name: string;
   readonly children: XmlNode[] = [];
   text = "";
@@ -61,7 +61,7 @@ export function readXml(text: string, rootName: string): XmlNode {
     throw malformed((error as Error).message, error);
   }
   const root = document.child(rootName);
-  if (root === undefined) throw malformed(`The document is no ${rootName}`);
+  if (root === undefined) throw malformed(`The root element is not ${rootName}`);
   return root;
 }
 

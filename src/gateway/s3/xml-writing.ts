@@ -1,25 +1,25 @@
-/** XML as S3 answers it: elements without attributes, in the namespace that the clients' parsers expect. */
+/** Builds S3 response XML: elements without attributes, in the namespace that clients expect. */
 
 const namespace = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 export const xmlDeclaration = '<?xml version="1.0" encoding="UTF-8"?>\n';
 
-/** The root, with `children` that are XML already. */
+/** Builds a document. `children` must already be XML. */
 export function xmlDocument(root: string, ...children: readonly string[]): string {
   return `${xmlDeclaration}<${root} xmlns="${namespace}">${children.join("")}</${root}>`;
 }
 
-/** An element around XML. */
+/** Builds an element. `children` must already be XML. */
 export function xmlElement(name: string, ...children: readonly string[]): string {
   return `<${name}>${children.join("")}</${name}>`;
 }
 
-/** An element around a text; nothing if there is none. */
+/** Builds an element with escaped text, or nothing if `value` is undefined. */
 export function xmlText(name: string, value: string | number | boolean | undefined): string {
   return value === undefined ? "" : `<${name}>${escapeXml(String(value))}</${name}>`;
 }
 
-/** Parsers make a newline of a bare carriage return, and refuse other control characters: written as S3 writes them. */
+/** Escapes control characters as S3 does. Parsers turn a bare carriage return into a newline, and reject others. */
 function escapeXml(text: string): string {
   // biome-ignore lint/suspicious/noControlCharactersInRegex: names may have them
   return text.replace(/[&<>"\x00-\x1f\x7f\ufffe\uffff]/g, (character) => {
