@@ -31,7 +31,7 @@ import { Master } from "./master.ts";
 import type { MasterOptions } from "./options.ts";
 import type { OpenUnderStore } from "./state/under-stores.ts";
 
-/** By which the workers of a test are parts of its cluster. */
+/** Authenticates a test's workers as cluster nodes. */
 export const partToken = "known-to-all-parts-of-a-test-cluster";
 export const clusterId = "test-cluster" as ClusterId;
 const self = { software: "test", role: "client", name: "test" };
@@ -46,7 +46,7 @@ export class TestMaster {
   namespace!: Namespace;
   journal!: LocalJournal<CommandResult>;
   client!: RpcClient;
-  /** Why its state must not be relied on. */
+  /** The reason, if any, why its state cannot be trusted. */
   alarm: string | undefined;
   readonly #openUnderStore: OpenUnderStore;
   readonly #limits: Partial<MasterLimits>;
@@ -61,12 +61,12 @@ export class TestMaster {
       readonly limits?: Partial<MasterLimits>;
       readonly listPageMax?: number;
       readonly digestsByHead?: boolean;
-      /** What is behind each mount; `store` behind all if absent. */
+      /** The store behind each mount. Default: `store` for all. */
       readonly openUnderStore?: OpenUnderStore;
       readonly clock?: Clock;
       readonly clusterId?: string;
       readonly secrets?: SecretKeys;
-      /** What it shows and asks for at its ports, and its own client, too. */
+      /** TLS configuration of its ports and of its own client. */
       readonly tls?: MutualTls;
       readonly requestsPerSecond?: number;
       readonly issuers?: MasterOptions["issuers"];
@@ -195,10 +195,10 @@ export type FakeWorkerOptions = {
   readonly id: string;
   readonly place?: string;
   readonly capacityBytes?: number;
-  /** Where it says that its data port is. */
+  /** Its advertised data port. */
   readonly data?: string;
   readonly takesChanges?: boolean;
-  /** It can be told to keep a file that is nowhere else. */
+  /** It can store `workers://` files. */
   readonly keeps?: boolean;
   /** What the worker does with a file that it is ordered to load; by default it has it at once. */
   readonly onLoad?: (file: FileDescriptor) => Verdict | Promise<Verdict>;
@@ -210,7 +210,7 @@ export type Verdict = {
   readonly originBytes?: number;
 };
 
-/** A worker as the master sees one: it attaches, reports, obeys. It holds no bytes. */
+/** A fake worker: it attaches, reports and follows orders, but stores no bytes. */
 export class FakeWorker {
   readonly id: WorkerId;
   readonly orders: WorkerOrder[] = [];
@@ -267,7 +267,7 @@ export class FakeWorker {
       try {
         for (let next = await items.next(); next.done !== true; next = await items.next()) {
           this.orders.push(next.value);
-          // What it was told to load may take for ever, or be reported to a master that is gone.
+          // A load may never finish, or be reported to a master that is gone.
           if (next.value.kind === "load") this.#load(next.value).catch(() => {});
           if (next.value.kind === "report-all") await this.#reportAll();
           if (next.value.kind === "free") await this.drop(next.value.versions.filter((id) => !this.pinned.has(id)));
@@ -285,7 +285,7 @@ export class FakeWorker {
     await this.#done;
   }
 
-  /** The same life, at the master as it is now. */
+  /** Reattaches the same incarnation to the current master. */
   async reattach(): Promise<void> {
     await this.detach();
     await this.#client.close();
@@ -293,7 +293,7 @@ export class FakeWorker {
     await this.attach();
   }
 
-  /** A new life on the same disk, at the master as it is now. */
+  /** Attaches a new incarnation with the same disk to the current master. */
   async restart(): Promise<void> {
     await this.detach();
     await this.#client.close();
@@ -365,7 +365,7 @@ export class FakeWorker {
   }
 }
 
-/** Waits for something that must come, a bounded time. */
+/** Waits for a condition, with a timeout. */
 export async function eventually<T>(what: string, look: () => T | undefined | Promise<T | undefined>): Promise<T> {
   const clock = new NodeClock();
   for (let waitedMs = 0; waitedMs < 10_000; waitedMs += 10) {

@@ -1,4 +1,4 @@
-/** What masters are asked and answer about who may do what: identities, grants, tokens and keys (base/auth/access.ts has the words). */
+/** Wire schemas of access control: identities, grants, tokens and keys. base/auth/access.ts defines the types. */
 
 import { type Credential, type Grant, type Identification, type Limit, rights } from "../base/auth/access.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../base/schema.ts";
@@ -21,9 +21,7 @@ const CallerSchema = Type.Object({
   within: Type.Optional(Limits),
 });
 
-/**
- * Who somebody is. An empty one: the one who asks. Doors, which are parts of the cluster, ask for others: by what their own caller showed them.
- */
+/** A credential to identify; empty means the sender's own. Gateways forward their clients' credentials. */
 export const CredentialSchema = Type.Unsafe<Credential>(
   Type.Object({
     isNobody: Type.Optional(Type.Boolean()),
@@ -37,7 +35,7 @@ export const IdentificationSchema = Type.Unsafe<Identification>(
     isOn: Type.Boolean(),
     caller: CallerSchema,
     grants: Grants,
-    /** Grows with each change of the policy. */
+    /** Increases with each change of the policy. */
     version: Count,
     /** When the credential expires, if it does. */
     expiresMs: Type.Optional(TimeMs),
@@ -46,8 +44,8 @@ export const IdentificationSchema = Type.Unsafe<Identification>(
 );
 
 /**
- * A token or key, as whoever makes it sends it. The secret of a token stays with its maker, who draws it: masters are told its SHA-256 (hexadecimal). The secret of
- * a key that signs (S3) has to be told, and is kept sealed. One of the two.
+ * A new token or access key, with exactly one of `hash` and `secret`. The client generates a token's secret and sends
+ * only its hexadecimal SHA-256. An S3 key's secret must be sent, and is stored encrypted.
  */
 const NewCredential = Type.Object({
   id: CredentialIdText,
@@ -62,12 +60,12 @@ const NewCredential = Type.Object({
 });
 export type NewCredential = Static<typeof NewCredential>;
 
-/** All of it happens, or nothing: what is taken back goes first. */
+/** An atomic change. Removals and revocations apply first. */
 export const AccessChange = Type.Object({
   isOn: Type.Optional(Type.Boolean()),
   addCredentials: Type.Optional(Type.Array(NewCredential, { maxItems: 100 })),
   removeCredentials: Type.Optional(Type.Array(CredentialIdText, { maxItems: 100 })),
-  /** In the place of what the same one had on the same path. */
+  /** Each replaces the grantee's existing grant on the same path. */
   grant: Type.Optional(
     Type.Array(Type.Object({ to: NameText, right: RightSchema, path: PathText }), { maxItems: 1000 }),
   ),
@@ -75,7 +73,7 @@ export const AccessChange = Type.Object({
 });
 export type AccessChange = Static<typeof AccessChange>;
 
-/** A token or key as it is listed: nothing that could be used. */
+/** A listed token or key, without its secret or hash. */
 export const CredentialInfo = Type.Object({
   id: Type.String(),
   kind: oneOf("token", "key"),
@@ -86,12 +84,14 @@ export const CredentialInfo = Type.Object({
   expiresMs: Type.Optional(TimeMs),
   madeMs: TimeMs,
   madeBy: Type.String(),
-  /** At the master that answers, since it started. */
+  /** Last use at the responding master since it started. */
   usedMs: Type.Optional(TimeMs),
 });
 export type CredentialInfo = Static<typeof CredentialInfo>;
 
-/** As far as whoever asks may see it: grants where he may change them and his own, his own tokens; an administrator sees all. */
+/**
+ * The policy as far as the caller may see it: its own grants and tokens, and the grants on paths that it administers.
+ */
 export const AccessState = Type.Object({
   isOn: Type.Boolean(),
   version: Count,

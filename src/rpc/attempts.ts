@@ -1,4 +1,4 @@
-/** What one call of a client of several masters has been through, and what its caller is told in the end. */
+/** Retry state of one call across several masters, and the error that its caller finally gets. */
 
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
@@ -14,9 +14,9 @@ export class Attempts {
   #failures = 0;
   /** Whether some attempt may have taken effect. */
   #unknown = false;
-  /** In a row: certificates were not taken. */
+  /** Consecutive authentication failures. */
   #refusals = 0;
-  /** The last master that answered knew of no leader: that says more than which of the others is dead. */
+  /** The last master that replied knew no leader, which is more informative than another master being down. */
   #isLeaderless = false;
 
   constructor(
@@ -42,24 +42,24 @@ export class Attempts {
     if (error.code === "not-leader") this.#isLeaderless = error.details?.["leader"] === undefined;
   }
 
-  /** Another master leads: it is asked as if it were the first. */
-  startAnew(): void {
+  /** Resets the retry counters after a leader change. */
+  restart(): void {
     this.redirects = 0;
     this.backoffs = 0;
     this.#isLeaderless = false;
   }
 
-  /** Whether every one of `count` masters has been asked since the last wait. */
+  /** Whether all `count` masters have been tried since the last wait. */
   triedAll(count: number): boolean {
     return this.#failures % count === 0;
   }
 
-  /** Whether one after the other of `count` masters refused to talk, or was refused: waiting does not help then. */
+  /** Whether authentication failed at `count` masters in a row, so that waiting will not help. */
   allRefused(count: number): boolean {
     return this.#refusals >= count;
   }
 
-  /** What the caller is told: an earlier attempt may have taken effect, whatever the last one says. */
+  /** The error for the caller. An earlier attempt may have taken effect, whatever the last one returned. */
   final(last: HeadpondError, methodName: string): HeadpondError {
     const error = this.#isLeaderless && isAboutMasters(last.code) ? leaderless(last) : last;
     const { code, message, details } = error;

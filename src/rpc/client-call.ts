@@ -1,6 +1,6 @@
 /**
- * The client's end of one request or stream: waits for a connection, is written, then gets its answer. It is settled
- * exactly once, whatever comes first: the answer, the deadline, its signal, or the loss of the connection.
+ * Client side of one request or stream. It is settled exactly once, by whichever comes first: the reply, the deadline,
+ * its signal, or the loss of the connection.
  */
 
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
@@ -12,14 +12,14 @@ export interface CallOwner {
   onSettled(call: ClientCall): void;
 }
 
-/** What a call needs of the connection that it was written to. */
+/** The connection that a call was written to. */
 export interface CallCarrier {
   mayHaveSent(call: ClientCall): boolean;
   cancel(call: ClientCall): void;
   grant(call: ClientCall, items: number, bytes: number): void;
 }
 
-/** Until it is written, nothing can have happened at the server; after that, anything. */
+/** A call has no effect until it is written. After that, its outcome is unknown until the reply. */
 export abstract class ClientCall {
   readonly methodName: string;
   readonly requestCodec: Codec;
@@ -31,12 +31,12 @@ export abstract class ClientCall {
   id = 0;
   /** The connection's `writtenBytes` when its frame began. */
   writtenAt = 0;
-  /** Is told when it is settled and no longer counts. */
+  /** Notified when the call is settled. */
   owner: CallOwner | undefined;
-  /** Its caller sends it again elsewhere when it is not known what became of it: no reason to wait for a server that is of no use. */
+  /** The caller retries elsewhere if the outcome is unknown, so it need not wait for an unresponsive server. */
   repeatable = false;
   #settled = false;
-  /** Most calls have no signal, and make no listener. */
+  /** Most calls have no signal and need no listener. */
   #unlisten: (() => void) | undefined;
 
   constructor(
@@ -73,19 +73,19 @@ export abstract class ClientCall {
     this.#unlisten = () => signal.removeEventListener("abort", onAbort);
   }
 
-  /** Whether the server may know of it. */
+  /** Whether the server may have received it. */
   get outcome(): "none" | "unknown" {
     return this.connection !== undefined && this.connection.mayHaveSent(this) ? "unknown" : "none";
   }
 
-  /** Ends it from this side; the server is told. */
+  /** Fails the call and sends a cancellation to the server. */
   abandon(error: HeadpondError): void {
     if (this.#settled) return;
     this.connection?.cancel(this);
     this.fail(error);
   }
 
-  /** As `abandon`, with the outcome that is true for it. */
+  /** Like `abandon`, with this call's own outcome. */
   abandonWith({ code, message, details }: HeadpondError): void {
     const options = { outcome: this.outcome, ...(details === undefined ? {} : { details }) };
     this.abandon(new HeadpondError(code, `${this.methodName}: ${message}`, options));
@@ -100,7 +100,7 @@ export abstract class ClientCall {
     if (this.settle()) this.reject(error);
   }
 
-  /** True the first time. */
+  /** Returns true only the first time. */
   protected settle(): boolean {
     if (this.#settled) return false;
     this.#settled = true;

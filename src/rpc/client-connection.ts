@@ -1,6 +1,6 @@
 /**
- * One connection of a client to a server: introduces itself, writes requests, hands answers to those who wait, pings
- * when it is quiet. When it breaks, each request learns whether it may have reached the server.
+ * One client connection: sends the hello and requests, dispatches replies, and pings when idle. When it breaks, each
+ * request learns whether it may have reached the server.
  */
 
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
@@ -16,30 +16,30 @@ import { Reader } from "./message-reader.ts";
 import { Outbox } from "./outbox.ts";
 
 export type ClientConnectionLimits = {
-  /** Answers larger than this break the connection. */
+  /** A larger reply breaks the connection. */
   readonly replyFrameBytesMax: number;
-  /** Bytes that wait to be sent; beyond, requests wait in the client. */
+  /** Maximum unsent bytes. Further requests wait in the client. */
   readonly queuedBytesMax: number;
-  /** After so long without a byte from the server it is asked for a sign of life ... */
+  /** Silence after which the client sends a ping. */
   readonly pingIntervalMs: number;
-  /** ... after so long while a unary request waits for its answer ... */
+  /** The same, while a unary request is waiting. */
   readonly busyPingIntervalMs: number;
-  /** ... and given up when none comes within this. */
+  /** The connection is broken if nothing arrives this long after a ping. */
   readonly pingTimeoutMs: number;
-  /** After so long without a byte while a unary request waits, whoever has another server to ask is told (`onQuiet`). */
+  /** Silence during a unary request after which `onQuiet` fires, so that the owner can try another server. */
   readonly quietMs: number;
 };
 
 export type ClientConnectionEvents = {
-  /** The server has introduced itself: requests can be sent. */
+  /** The server's hello has arrived, so requests can be sent. */
   readonly onReady: (hello: ServerHello) => void;
-  /** More requests can be sent than before. */
-  readonly onRoom: () => void;
-  /** The server takes no new requests; those under way go on. */
+  /** Capacity for more requests has become available. */
+  readonly onCapacity: () => void;
+  /** The server accepts no new requests; pending ones continue. */
   readonly onFarewell: () => void;
-  /** Nothing has come for `quietMs` though a request waits and a sign of life was asked for. Again after it was heard. */
+  /** Nothing has arrived for `quietMs` despite a pending request and a ping. Fires once per silence. */
   readonly onQuiet: () => void;
-  /** It is over. Called once. */
+  /** The connection has ended. Called once. */
   readonly onBroken: (error: HeadpondError) => void;
 };
 
@@ -47,7 +47,7 @@ const reader = new Reader();
 const maxTimeoutMs = 0xffff_ffff;
 
 export class ClientConnection implements CallCarrier {
-  /** Whether it has been of use. */
+  /** Whether any reply has arrived. */
   hasAnswered = false;
   readonly #connection: Connection;
   readonly #limits: ClientConnectionLimits;
@@ -57,7 +57,7 @@ export class ClientConnection implements CallCarrier {
   readonly #outbox: Outbox;
   readonly #deadlines: Deadlines;
   readonly #calls = new SequenceMap<ClientCall>();
-  /** Cancelled, and still held by the server until its handler has noticed: they keep their slots. */
+  /** Cancelled calls keep their slots until the server's handler has ended. */
   readonly #cancelled = new Map<number, ClientCall["kind"]>();
   #hello: ServerHello | undefined;
   #nextId = 0;
@@ -65,17 +65,17 @@ export class ClientConnection implements CallCarrier {
   #streamCount = 0;
   #farewell = false;
   #broken = false;
-  #heard = false;
-  /** Short while requests wait. */
+  #received = false;
+  /** Shorter while requests are pending. */
   #tickMs: number;
   readonly #busyTickMs: number;
   readonly #idleTickMs: number;
   #tickTimer: Timer;
   #quietForMs = 0;
-  /** Since when, in the same measure, a sign of life was asked for; undefined: it was not. */
+  /** Tick time since the outstanding ping, if any. */
   #pingedForMs: number | undefined;
-  #quietTold = false;
-  /** Streams, too, wait for a server that may be gone: as if requests did, until it is heard. */
+  #quietReported = false;
+  /** The server may be gone: until it sends something, streams are monitored like pending requests. */
   #isSuspected = false;
 
   constructor(options: {
@@ -92,7 +92,7 @@ export class ClientConnection implements CallCarrier {
     this.#events = options.events;
     this.#parser = new FrameParser({ onFrame: this.#onFrame, maxFrameBytes: limits.replyFrameBytesMax });
     this.#outbox = new Outbox(connection);
-    this.#outbox.onDrain = () => this.#events.onRoom();
+    this.#outbox.onDrain = () => this.#events.onCapacity();
     this.#deadlines = new Deadlines({ clock, expire: (nowMs) => this.#expire(nowMs) });
     this.#idleTickMs = Math.min(limits.pingIntervalMs, limits.pingTimeoutMs);
     this.#busyTickMs = Math.min(this.#idleTickMs, limits.busyPingIntervalMs, limits.quietMs);
@@ -100,7 +100,7 @@ export class ClientConnection implements CallCarrier {
     this.#tickTimer = clock.timer(this.#tickMs, this.#onTick);
     connection.onClose = (error) => {
       const what = error === undefined ? "was closed" : `broke: ${error.message}`;
-      // Whoever is not let in is told so as it is.
+      // Authentication failures are passed on unchanged.
       const isRefusal = isHeadpondError(error, "unauthenticated");
       this.break(isRefusal ? error : new HeadpondError("unavailable", `the connection ${what}`));
     };
@@ -112,13 +112,13 @@ export class ClientConnection implements CallCarrier {
     this.#outbox.endFrame();
   }
 
-  /** Requests and streams under way. */
+  /** Pending requests and streams. */
   get callCount(): number {
     return this.#calls.size;
   }
 
   /** Whether a request can be written now. */
-  hasRoom(kind: ClientCall["kind"]): boolean {
+  hasCapacity(kind: ClientCall["kind"]): boolean {
     if (this.#hello === undefined || this.#farewell || this.#broken) return false;
     if (kind === "unary" ? this.#unaryCount >= this.#hello.requestsMax : this.#streamCount >= this.#hello.streamsMax)
       return false;
@@ -130,7 +130,7 @@ export class ClientConnection implements CallCarrier {
     return call.writtenAt < this.#outbox.handedOverBytes;
   }
 
-  /** Writes a request; fails it when it cannot be written. Only while `hasRoom`. */
+  /** Writes a request, or fails it if it cannot be written. Requires `hasCapacity`. */
   send(call: ClientCall, nowMs: number): void {
     const hello = this.#hello as ServerHello;
     const method = hello.methods[call.methodName];
@@ -186,12 +186,12 @@ export class ClientConnection implements CallCarrier {
     this.#deadlines.expect(call.deadlineMs);
   }
 
-  /** Whether nothing has come for so long that `onQuiet` was called. */
+  /** Whether `onQuiet` has fired for the current silence. */
   get isQuiet(): boolean {
-    return this.#quietTold;
+    return this.#quietReported;
   }
 
-  /** Somebody else is asked from now on. What can be sent there again need not wait here; the rest waits as long as the server gives signs of life. */
+  /** The client has switched servers. Repeatable calls fail at once; the rest wait while the server answers pings. */
   retreat(error: HeadpondError): void {
     for (const call of [...this.#calls.values()]) if (call.repeatable) call.abandonWith(error);
     if (this.#calls.size === 0) return;
@@ -199,7 +199,7 @@ export class ClientConnection implements CallCarrier {
     if (this.#tickMs !== this.#busyTickMs) this.#tickFaster();
   }
 
-  /** The caller no longer waits: the answer will be ignored. */
+  /** Cancels a call. Its reply will be ignored. */
   cancel(call: ClientCall): void {
     if (this.#calls.get(call.id) !== call) return;
     this.#calls.delete(call.id);
@@ -216,7 +216,7 @@ export class ClientConnection implements CallCarrier {
     outbox.endFrame();
   }
 
-  /** Ends the connection; what is under way fails with `error`, each with the outcome that is true for it. */
+  /** Ends the connection. Pending calls fail with `error`, each with its own outcome. */
   break(error: HeadpondError): void {
     if (this.#broken) return;
     this.#broken = true;
@@ -246,13 +246,13 @@ export class ClientConnection implements CallCarrier {
     else this.#streamCount--;
   }
 
-  /** The server is done with a request that was cancelled. */
+  /** The server has finished a cancelled request. */
   #forgetCancelled(id: number): void {
     const kind = this.#cancelled.get(id);
     if (kind === undefined) return;
     this.#cancelled.delete(id);
     this.#freeSlot(kind);
-    this.#events.onRoom();
+    this.#events.onCapacity();
   }
 
   #newId(): number {
@@ -263,7 +263,7 @@ export class ClientConnection implements CallCarrier {
 
   #onData(chunk: Uint8Array): void {
     if (this.#broken) return;
-    this.#heard = true;
+    this.#received = true;
     try {
       this.#parser.push(chunk);
     } catch (error) {
@@ -281,7 +281,7 @@ export class ClientConnection implements CallCarrier {
           this.hasAnswered = true;
           this.#forget(call);
           this.#onReply(call, buffer, start, end);
-          this.#events.onRoom();
+          this.#events.onCapacity();
         } else if (call === undefined) {
           this.#forgetCancelled(id);
         }
@@ -293,7 +293,7 @@ export class ClientConnection implements CallCarrier {
         if (call instanceof ClientStream) {
           this.#forget(call);
           call.finish();
-          this.#events.onRoom();
+          this.#events.onCapacity();
         } else if (call === undefined) {
           this.#forgetCancelled(id);
         }
@@ -351,9 +351,9 @@ export class ClientConnection implements CallCarrier {
     if (call !== undefined) {
       this.#forget(call);
       call.fail(error);
-      this.#events.onRoom();
+      this.#events.onCapacity();
     } else if (id === 0) {
-      // About the connection: the server refuses it.
+      // Id 0 refers to the connection: the server refuses it.
       this.break(error);
     } else {
       this.#forgetCancelled(id);
@@ -375,7 +375,7 @@ export class ClientConnection implements CallCarrier {
     return nextMs;
   }
 
-  /** The first request after a while without any: from now on silence means something. */
+  /** Switches to the short tick for the first request after an idle period. */
   #tickFaster(): void {
     this.#tickTimer.clear();
     this.#tickMs = this.#busyTickMs;
@@ -385,18 +385,18 @@ export class ClientConnection implements CallCarrier {
   }
 
   /**
-   * Silence is counted in ticks, not in time: after a pause of this process one tick has passed, and what came meanwhile
-   * is read before the next.
+   * Silence is counted in ticks instead of elapsed time. A pause of this process counts as one tick, and data that
+   * arrived meanwhile is read before the next.
    */
   readonly #onTick = (): void => {
     const { pingIntervalMs, busyPingIntervalMs, pingTimeoutMs, quietMs } = this.#limits;
     const passedMs = this.#tickMs;
-    if (this.#heard) this.#isSuspected = false;
+    if (this.#received) this.#isSuspected = false;
     const isBusy = this.#unaryCount > 0 || this.#isSuspected;
-    this.#quietForMs = this.#heard ? 0 : this.#quietForMs + passedMs;
-    if (this.#heard) this.#quietTold = false;
-    this.#heard = false;
-    // One at a time, requests leave gaps between them: only after a whole tick without any it ticks slower.
+    this.#quietForMs = this.#received ? 0 : this.#quietForMs + passedMs;
+    if (this.#received) this.#quietReported = false;
+    this.#received = false;
+    // Sequential requests leave short gaps, so slow down only after a whole idle tick.
     if (!isBusy && this.#quietForMs > 0) this.#tickMs = this.#idleTickMs;
     this.#tickTimer = this.#clock.timer(this.#tickMs, this.#onTick);
     if (this.#quietForMs < (isBusy ? busyPingIntervalMs : pingIntervalMs)) {
@@ -414,18 +414,18 @@ export class ClientConnection implements CallCarrier {
       this.#pingedForMs += passedMs;
     }
     if (this.#pingedForMs >= pingTimeoutMs) {
-      this.break(new HeadpondError("unavailable", `no sign of life from the server for ${this.#quietForMs} ms`));
+      this.break(new HeadpondError("unavailable", `no response from the server for ${this.#quietForMs} ms`));
       return;
     }
-    if (!isBusy || this.#quietTold || this.#quietForMs < quietMs) return;
-    this.#quietTold = true;
+    if (!isBusy || this.#quietReported || this.#quietForMs < quietMs) return;
+    this.#quietReported = true;
     this.#events.onQuiet();
   };
 }
 
 function badAnswer(error: unknown): HeadpondError {
   const { message } = toHeadpondError(error);
-  return new HeadpondError("internal", `the server's answer is of no use: ${message}`, {
+  return new HeadpondError("internal", `the server's reply is invalid: ${message}`, {
     cause: error,
     outcome: "unknown",
   });

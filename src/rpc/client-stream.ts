@@ -1,6 +1,6 @@
 /**
- * The client's end of a stream: items wait here until they are taken, at most as many as credit was granted for. Credit is
- * granted again as they are taken, in halves of the window, so that a reader that keeps up is never waited for.
+ * Client side of a stream. It buffers at most as many items as it has granted credit for. Credit is returned in half
+ * windows as items are consumed, so a reader that keeps up never stalls the server.
  */
 
 import type { HeadpondError } from "../base/errors.ts";
@@ -36,7 +36,7 @@ export class ClientStream extends ClientCall {
     this.window = window;
   }
 
-  /** Items that came and were not taken yet. */
+  /** Items received but not yet consumed. */
   get bufferedItems(): number {
     return this.#items.length - this.#taken;
   }
@@ -88,7 +88,7 @@ export class ClientStream extends ClientCall {
     return new Promise((resolve, reject) => this.#waiting.push({ resolve, reject }));
   }
 
-  /** The reader wants no more. */
+  /** Called when the reader stops early. */
   close(error: HeadpondError): void {
     this.abandon(error);
     this.#error = undefined;

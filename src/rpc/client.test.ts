@@ -231,7 +231,7 @@ test("a half-open connection is found by its silence, idle or with a call under 
   await clock.sleep(200);
   assert.equal(client.connected, true);
   network.silent = true;
-  await assert.rejects(call, { code: "unavailable", outcome: "unknown", message: /no sign of life/ });
+  await assert.rejects(call, { code: "unavailable", outcome: "unknown", message: /no response from the server/ });
   network.silent = false;
   await client.call(echo, { text: "again" });
   network.silent = true;

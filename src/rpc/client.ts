@@ -1,8 +1,7 @@
 /**
- * The client of one server: calls and streams multiplexed on one connection, which is made when it is first needed and
- * again after it broke. It promises that every call is settled, with an outcome that is true: `none` when no byte of the
- * request was handed to the connection, `unknown` when it may have reached the server. It retries nothing
- * (cluster-client.ts does).
+ * RPC client of one server. Calls and streams are multiplexed on one connection, which is opened on demand and reopened
+ * after a failure. Every call settles with an accurate outcome: `none` if no byte of it was handed to the connection,
+ * `unknown` if it may have reached the server. It never retries (cluster-client.ts does).
  */
 
 import { type Address, formatAddress } from "../base/address.ts";
@@ -22,16 +21,16 @@ import { type ClientHello, type PeerInfo, protocolVersions } from "./hello.ts";
 import type { AnyMethod, Method, Service, StreamMethod } from "./method.ts";
 
 export type ClientLimits = ClientConnectionLimits & {
-  /** Calls and streams that are waiting or under way; beyond, they are refused as `overloaded`. */
+  /** Maximum queued and pending calls and streams. More are refused as `overloaded`. */
   readonly outstandingMax: number;
-  /** For calls that name no timeout. */
+  /** Default timeout of a call. */
   readonly timeoutMs: number;
-  /** Until the server has answered the hello. */
+  /** Includes the server's hello. */
   readonly connectTimeoutMs: number;
-  /** After a failed attempt to connect, calls are refused for a while that doubles from the first to the second. */
+  /** After a failed connection attempt, calls are refused for a backoff that doubles from min to max. */
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
-  /** Items and bytes that a stream may have on the way or waiting to be taken. */
+  /** Flow control window of a stream: items and bytes in flight or buffered. */
   readonly streamWindowItems: number;
   readonly streamWindowBytes: number;
 };
@@ -54,13 +53,13 @@ export const defaultClientLimits: ClientLimits = {
 
 export type CallOptions = {
   readonly signal?: AbortSignal | undefined;
-  /** Until the answer; Infinity for none. Default: the limit `timeoutMs` for calls, none for streams. */
+  /** Infinity for none. Default: the limit `timeoutMs` for calls, none for streams. */
   readonly timeoutMs?: number;
-  /** The caller repeats it when its outcome is not known: `retreat` ends it at once. */
+  /** The caller retries if the outcome is unknown, so `retreat` may end the call at once. */
   readonly repeatable?: boolean;
 };
 
-/** The token that is good now. */
+/** Returns the currently valid token. */
 export type TokenSource = () => string | Promise<string>;
 
 export type RpcClientOptions = {
@@ -68,15 +67,15 @@ export type RpcClientOptions = {
   readonly address: Address;
   readonly service: Service;
   readonly self: PeerInfo;
-  /** Asked before each connection, in place of the token in `self`: one that does not last. */
+  /** For short-lived tokens: called before each connection, and replaces the token in `self`. */
   readonly token?: TokenSource | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly random?: Random;
   readonly limits?: Partial<ClientLimits>;
-  /** Why a server that introduces itself must not be asked anything; undefined: it may. */
+  /** Checks the server's hello. Returns the reason, if any, not to use this server. */
   readonly refuses?: (server: PeerInfo) => string | undefined;
-  /** Calls wait, and the server has given no sign of life, or not answered the hello, for `quietMs`. */
+  /** Calls are pending, and the server has been silent or has not answered the hello for `quietMs`. */
   readonly onQuiet?: () => void;
 };
 
@@ -92,10 +91,10 @@ export class RpcClient implements CallOwner {
   readonly #name: string;
   readonly #onQuiet: () => void;
   readonly #refuses: (server: PeerInfo) => string | undefined;
-  /** Calls for which there is no connection, or no room on it, yet. */
+  /** Calls waiting for a connection, or for capacity on it. */
   readonly #waiting = new Set<ClientCall>();
   readonly #waitingDeadlines: Deadlines;
-  /** All that are open, also those that the server has said farewell on. */
+  /** All open connections, including those that the server is closing. */
   readonly #connections = new Set<ClientConnection>();
   #current: ClientConnection | undefined;
   #attempt: AbortController | undefined;
@@ -130,7 +129,7 @@ export class RpcClient implements CallOwner {
     this.#waitingDeadlines = new Deadlines({ clock, expire: (nowMs) => this.#expireWaiting(nowMs) });
   }
 
-  /** What the server said about itself when it was last connected. */
+  /** The server's identity from the last connection. */
   get server(): PeerInfo | undefined {
     return this.#server;
   }
@@ -157,8 +156,8 @@ export class RpcClient implements CallOwner {
   }
 
   /**
-   * Another server is to be asked from now on. What waits to be sent fails as `unavailable`, nothing done; what was sent and is
-   * repeatable, with an unknown outcome. The rest is still answered here, unless the server gives no sign of life.
+   * Switches away from this server. Unsent calls fail as `unavailable`, and sent repeatable calls with an unknown
+   * outcome. The rest continue unless the server is unresponsive.
    */
   retreat(reason: string): void {
     const error = new HeadpondError("unavailable", reason);
@@ -170,8 +169,8 @@ export class RpcClient implements CallOwner {
   }
 
   /**
-   * The items that the server answers with, in order. The request is sent when the first is asked for; leaving the loop
-   * cancels it. After an error the stream is over.
+   * The server's items, in order. The request is sent when iteration starts, and leaving the loop cancels it. An error
+   * ends the stream.
    */
   openStream<Request, Item>(
     method: StreamMethod<Request, Item>,
@@ -215,7 +214,7 @@ export class RpcClient implements CallOwner {
     }
     this.#outstanding++;
     call.owner = this;
-    if (this.#waiting.size === 0 && this.#current?.hasRoom(call.kind) === true) {
+    if (this.#waiting.size === 0 && this.#current?.hasCapacity(call.kind) === true) {
       this.#current.send(call, nowMs);
       return;
     }
@@ -250,14 +249,14 @@ export class RpcClient implements CallOwner {
     if (this.#waiting.size > 0) this.#waiting.delete(call);
   }
 
-  /** Writes what waits, in order; a stream for which there is no room does not hold up unary calls. */
+  /** Writes queued calls in order. A stream without a free slot does not block unary calls. */
   #dispatch(): void {
     const connection = this.#current;
     if (connection === undefined || this.#waiting.size === 0) return;
     const nowMs = this.#clock.monotonicMs();
     for (const call of this.#waiting) {
-      if (!connection.hasRoom(call.kind)) {
-        if (!connection.hasRoom(call.kind === "unary" ? "stream" : "unary")) return;
+      if (!connection.hasCapacity(call.kind)) {
+        if (!connection.hasCapacity(call.kind === "unary" ? "stream" : "unary")) return;
         continue;
       }
       this.#waiting.delete(call);
@@ -289,7 +288,7 @@ export class RpcClient implements CallOwner {
     const connecting =
       this.#token === undefined
         ? this.#network.connect(this.address, attempt.signal)
-        : this.#learnToken(attempt.signal).then(() => this.#network.connect(this.address, attempt.signal));
+        : this.#refreshToken(attempt.signal).then(() => this.#network.connect(this.address, attempt.signal));
     connecting.then(
       (connection) => {
         if (attempt.signal.aborted) {
@@ -320,7 +319,7 @@ export class RpcClient implements CallOwner {
         this.#current = client;
         this.#dispatch();
       },
-      onRoom: () => {
+      onCapacity: () => {
         if (this.#waiting.size > 0 && this.#current === client) this.#dispatch();
       },
       onFarewell: () => {
@@ -352,7 +351,7 @@ export class RpcClient implements CallOwner {
     this.#refuseWaiting(new HeadpondError(code, `${this.#name}: ${message}`, { cause: error, retryable }));
   }
 
-  /** A connection that breaks before it has been of use is like one that cannot be made. */
+  /** A connection that breaks before any reply counts as a failed connection attempt. */
   #onBroken(client: ClientConnection, error: HeadpondError, livedMs: number): void {
     if (!this.#closed) this.#logger.debug("rpc connection lost", { server: this.#name, error: error.message });
     if (this.#current !== client) return;
@@ -377,7 +376,10 @@ export class RpcClient implements CallOwner {
     }
   }
 
-  /** The server does not take the token any more. If there is another one, calls go over a connection that shows it; what is under way goes on over the old one. */
+  /**
+   * Called when the server rejects the token. If there is a newer one, new calls use a new connection with it, and
+   * pending calls finish on the old one.
+   */
   async renewToken(): Promise<void> {
     const refused = this.#hello.peer.token;
     const asking = new AbortController();
@@ -385,15 +387,15 @@ export class RpcClient implements CallOwner {
     const timer = this.#clock.timer(connectTimeoutMs, () => {
       asking.abort(new HeadpondError("unauthenticated", `no newer token has come within ${connectTimeoutMs} ms`));
     });
-    await this.#learnToken(asking.signal).finally(() => timer.clear());
+    await this.#refreshToken(asking.signal).finally(() => timer.clear());
     if (this.#hello.peer.token === refused || this.#closed) return;
     this.#current = undefined;
     const error = new HeadpondError("unavailable", "another connection shows a newer token");
     for (const connection of [...this.#connections]) if (connection.callCount === 0) connection.break(error);
   }
 
-  /** Whoever knows it may never answer. */
-  async #learnToken(signal: AbortSignal): Promise<void> {
+  /** Abortable, because the token source may never return. */
+  async #refreshToken(signal: AbortSignal): Promise<void> {
     const ask = async (): Promise<string | undefined> => this.#token?.();
     const token = await untilAborted(ask(), signal);
     if (token === undefined || token === this.#hello.peer.token) return;

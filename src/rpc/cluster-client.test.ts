@@ -158,7 +158,7 @@ test("who asks masters without a majority is told that nobody leads, not which o
   await assert.rejects(client.call(echo, { text: "" }, { readOnly: true, timeoutMs: 200 }), /ECONNREFUSED/);
 });
 
-test("whoever waits for masters hears why, and for how long", async () => {
+test("a caller waiting for masters is told why, and for how long", async () => {
   const gone = await startServer({});
   await gone[Symbol.asyncDispose]();
   const waits: string[] = [];

@@ -1,10 +1,10 @@
 /**
- * The client of a group of masters, of which one leads. It finds the leader, follows it, and tries again what may be tried
- * again, until the call's deadline. It needs to be given one master only: the masters tell who they are (master-group.ts).
+ * RPC client of a group of masters. It finds and follows the leader, and retries until the call's deadline. One address
+ * is enough, because the masters report their members (master-clients.ts).
  *
- * A request whose outcome is unknown is only repeated when the caller says `retryUnknown`: for reads, and for changes that
- * carry a session and sequence, so that the same request takes effect once however often it is sent. For others the call
- * ends as `unknown-outcome`. Streams are opened at the leader, and are the caller's to open again once items have come.
+ * A request with an unknown outcome is retried only with `retryUnknown`: for reads, and for changes whose session and
+ * sequence make them take effect once. Other calls end as `unknown-outcome`. Streams are opened at the leader; once
+ * items have arrived, reopening is up to the caller.
  */
 
 import { type Address, formatAddress, parseAddress } from "../base/address.ts";
@@ -23,12 +23,12 @@ import type { Method, Service, StreamMethod } from "./method.ts";
 
 export type ClusterClientLimits = ClientLimits &
   MasterClientsLimits & {
-    /** One attempt at one master; beyond, it is asked no longer and its outcome is unknown. */
+    /** Timeout of one attempt at one master. After it, the attempt's outcome is unknown. */
     readonly attemptTimeoutMs: number;
-    /** The wait between attempts doubles from the first to the second, with jitter; news of a leader end it. */
+    /** Backoff between attempts, doubling from min to max with jitter. Learning of a new leader ends the wait. */
     readonly retryMinMs: number;
     readonly retryMaxMs: number;
-    /** The first call waits so long for masters that were given, do not answer, and are not known to the others by that address. */
+    /** How long the first call waits for configured addresses that are silent and that no other master lists. */
     readonly meetingMs: number;
   };
 
@@ -47,23 +47,23 @@ const defaultClusterLimits = {
 
 const noOptions: ClusterCallOptions = Object.freeze({});
 
-/** Redirects followed at once; a longer chain means that the masters disagree, and needs a moment. */
+/** Redirects followed without delay. A longer chain means that the masters disagree and need time. */
 const promptRedirectsMax = 3;
-/** An attempt with less time than this is not made: cut short, it would tell less than the last one, and turn a refusal into an unknown outcome. */
+/** Minimum time for an attempt. A shorter one would time out and turn a clear refusal into an unknown outcome. */
 const attemptMinMs = 10;
-/** A read that any master may answer waits so long to hear who they are, then asks one of those that were given. */
+/** How long a read from any master waits for the member list before it uses a configured address. */
 const membersWaitMs = 200;
 
 export type ClusterCallOptions = Omit<CallOptions, "repeatable"> & {
-  /** Whether the same request may be sent again when it is not known whether it took effect. Default: no. */
+  /** Whether to retry when the outcome is unknown. Default: false. */
   readonly retryUnknown?: boolean;
-  /** The request changes nothing: it is repeated as with `retryUnknown`, and its outcome is never unknown. */
+  /** The request changes nothing: it is retried as with `retryUnknown`, and its outcome is never unknown. */
   readonly readOnly?: boolean;
-  /** Of reads. Default: the leader. What only a leader can answer is asked of the leader also with `any`. */
+  /** For reads. Default: the leader. With `any`, reads that need the leader are still redirected to it. */
   readonly from?: ReadFrom;
   /**
-   * The work itself takes long: one attempt may take all the time of the call. A master that hangs is noticed all the same, and a leader
-   * is looked for no longer than otherwise.
+   * For slow operations: one attempt may use the call's whole timeout. A hung master is still detected, and the search
+   * for a leader has its usual limit.
    */
   readonly isLong?: boolean;
 };
@@ -76,17 +76,17 @@ export type ClusterClientOptions = {
   readonly addresses: readonly Address[];
   readonly service: Service;
   readonly self: PeerInfo;
-  /** In place of the one in `self`: asked before each connection, and when a master refuses the last one. */
+  /** Replaces the token in `self`. Called before each connection, and when a master rejects the last token. */
   readonly token?: TokenSource | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly random?: Random;
   readonly limits?: Partial<ClusterClientLimits>;
-  /** False: asks only the first address and takes `not-leader` for an answer. */
+  /** False: use only the first address, and return `not-leader` to the caller. */
   readonly follow?: boolean;
-  /** A call cannot go on now, and is tried again for `remainingMs` at most: called before each wait. */
+  /** Called before each wait between attempts. The call is retried for at most `remainingMs`. */
   readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
-  /** How the masters tell who they are; absent: only those that are given, or named by others, are known. */
+  /** The method that streams the master list. Without it, only configured addresses and redirects are known. */
   readonly mastersMethod?: StreamMethod<object, MasterList>;
 };
 
@@ -126,7 +126,7 @@ export class ClusterClient {
     });
   }
 
-  /** The master that is asked first: the leader, as far as is known. */
+  /** The master that is tried first: the presumed leader. */
   get target(): Address {
     return parseAddress(this.#masters.target);
   }
@@ -155,12 +155,12 @@ export class ClusterClient {
     if (options.from !== undefined && options.from !== "leader" && this.#follow) {
       return this.#callFrom(options.from, startMs, timeoutMs, method, request, options);
     }
-    // Nearly all calls succeed at once, so what further attempts need is made after the first has failed.
+    // Nearly all calls succeed at once, so retry state is allocated only after a failure.
     const { target } = this.#masters;
     const attemptMs = this.#attemptMs(timeoutMs, options);
     return this.#attempt(target, method, request, options, attemptMs).catch((error: unknown) => {
-      const patienceMs = options.isLong === true ? Math.min(timeoutMs, this.#timeoutMs) : timeoutMs;
-      const attempts = new Attempts(this.#clock, startMs, patienceMs, options);
+      const retryForMs = options.isLong === true ? Math.min(timeoutMs, this.#timeoutMs) : timeoutMs;
+      const attempts = new Attempts(this.#clock, startMs, retryForMs, options);
       return this.#callAgain(attempts, target, error, method, request, options);
     });
   }
@@ -231,7 +231,7 @@ export class ClusterClient {
     return this.#masters.client(address).call(method, request, { signal, timeoutMs, repeatable });
   }
 
-  /** `timeoutMs` bounds how long a master is looked for, and the stream itself only when it is given. */
+  /** `timeoutMs` limits the search for a master. It also limits the stream itself, but only if it is given. */
   async *openStream<Request, Item>(
     method: StreamMethod<Request, Item>,
     request: NoInfer<Request>,
@@ -269,7 +269,7 @@ export class ClusterClient {
     await this.#masters.close();
   }
 
-  /** Returns when the call is to be tried again, at the target; throws what the caller is to be told otherwise. */
+  /** Returns when the call should be retried at the target. Otherwise throws the caller's error. */
   async #recover(
     attempts: Attempts,
     asked: string,
@@ -293,7 +293,7 @@ export class ClusterClient {
         waitMs = Math.max(Number(error.details?.["retryAfterMs"] ?? 0), this.#backoff(attempts));
         break;
       case "unauthenticated":
-        // Over certificates, when a connection is made. What a master itself says is not to be tried again.
+        // Only TLS handshake failures are retryable. A master's own refusal is final.
         if (!error.retryable || attempts.allRefused(this.#masters.known.addresses.length)) {
           throw attempts.final(withoutRetry(error), methodName);
         }
@@ -302,7 +302,7 @@ export class ClusterClient {
       case "unavailable":
       case "timeout":
       case "unknown-outcome":
-        // Another change was in its way: the state gives every copy of this request the same answer.
+        // A conflicting change blocked it, and the state returns the same result for every retry.
         if (error.details?.["intentId"] !== undefined) throw error;
         if (!error.retryable) throw attempts.final(error, methodName);
         if (error.outcome === "unknown" && !attempts.retryUnknown) throw attempts.final(error, methodName);
@@ -310,16 +310,17 @@ export class ClusterClient {
         waitMs = this.#moveOn(attempts, asked);
         break;
       default:
-        // What the state answers is the answer of the first attempt, too. A master that did not ask it knows nothing of that one.
+        // An error from the state also covers earlier attempts. An error raised before the state was consulted does
+        // not.
         throw error.retryable || isBeforeState(code) ? attempts.final(error, methodName) : error;
     }
     if (!this.#isWorthwhile(attempts, waitMs)) throw attempts.final(error, methodName);
     if (waitMs > 0) this.#onWait?.(error, attempts.remainingMs());
-    if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.startAnew();
+    if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.restart();
     if (isAborted(signal)) throw cancelled(attempts, methodName, signal);
   }
 
-  /** Whether a master is worth asking again because there may be a newer token: once for each call. */
+  /** Renews a rejected token, once per call. Returns whether to retry. */
   async #renewToken(attempts: Attempts, asked: string, error: HeadpondError, methodName: string): Promise<boolean> {
     const { code, retryable } = error;
     if (code !== "unauthenticated" || retryable || !this.#renewsToken || attempts.hasRenewedToken) return false;
@@ -332,14 +333,14 @@ export class ClusterClient {
     return true;
   }
 
-  /** To whom another call has moved already, or to the next one. Returns how long to wait first. */
+  /** Moves to the next master, unless another call already has. Returns how long to wait first. */
   #moveOn(attempts: Attempts, asked: string): number {
     if (this.#masters.target !== asked) return attempts.redirects++ < promptRedirectsMax ? 0 : this.#backoff(attempts);
     this.#masters.moveOn(asked);
     return attempts.triedAll(this.#masters.known.addresses.length) ? this.#backoff(attempts) : 0;
   }
 
-  /** As `#recover`, for reads that are not bound to the leader. */
+  /** Like `#recover`, for reads that do not need the leader. */
   async #recoverElsewhere(
     attempts: Attempts,
     asked: string,
@@ -361,11 +362,11 @@ export class ClusterClient {
     const waitMs = Math.max(retryAfterMs, isRound ? this.#backoff(attempts) : 0);
     if (!this.#isWorthwhile(attempts, waitMs)) throw attempts.final(error, methodName);
     if (waitMs > 0) this.#onWait?.(error, attempts.remainingMs());
-    if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.startAnew();
+    if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.restart();
     if (isAborted(signal)) throw cancelled(attempts, methodName, signal);
   }
 
-  /** Where to read: in turn at those that answered, or at the one that was named, once it is known where that is. */
+  /** Chooses the master for a read: round robin over healthy ones, or the named one once its address is known. */
   async #choose(
     from: Exclude<ReadFrom, "leader">,
     attempts: Attempts,
@@ -381,13 +382,13 @@ export class ClusterClient {
     const address = known.members.get(from.master);
     if (address !== undefined) return address;
     const ids = [...known.members.keys()].join(", ");
-    // Not `not-found`: who asks for a path would take it for the answer of a master.
+    // Not `not-found`, which the caller would take to mean that its path does not exist.
     throw known.isComplete
       ? new HeadpondError("unavailable", `${from.master} is no master of this cluster: there are ${ids}`)
       : new HeadpondError("unavailable", `no master told where ${from.master} is: check the addresses of the masters`);
   }
 
-  /** Whether an attempt after the wait can still be answered. */
+  /** Whether enough time remains for an attempt after the wait. */
   #isWorthwhile(attempts: Attempts, waitMs: number): boolean {
     return attempts.remainingMs() > waitMs + attemptMinMs;
   }
@@ -415,7 +416,7 @@ function isAborted(signal: AbortSignal | undefined): boolean {
   return signal?.aborted === true;
 }
 
-/** Refusals of a master that need not have asked its state: another release, other rights, a defect. */
+/** Errors that a master may return without consulting its state: another release, other permissions, a bug. */
 const codesBeforeState: ReadonlySet<ErrorCode> = new Set([
   "internal",
   "corrupt",

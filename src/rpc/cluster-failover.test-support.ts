@@ -1,6 +1,6 @@
 /**
- * Masters in memory, as clients see them: a network that can hang and break, a clock that a test moves, and one shared log that
- * stands for all that consensus does. Who leads, who knows of it, and what becomes of a request is the test's to say.
+ * In-memory masters for client tests: a network that can hang and break, a manual clock, and one shared log in place of
+ * consensus. The test decides which master leads, which ones know it, and what happens to each request.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -17,7 +17,7 @@ import { service, stream, unary } from "./method.ts";
 import { type Handlers, RpcServer } from "./server.ts";
 
 export const ledgerService = service("ledger", 1, {
-  /** Once for each key; without one, as often as it comes. */
+  /** Applied once per key; without a key, each time it arrives. */
   put: unary(
     "put",
     Type.Object({ key: Type.Optional(Type.String()), text: Type.String() }),
@@ -34,10 +34,10 @@ export class Master {
   readonly id: MasterId;
   /** Also its host. */
   readonly address: string;
-  /** What it knows of who leads; its own leadership included. */
+  /** Its view of the leader, which may be itself. */
   knows: { readonly leader: Master | undefined; readonly term: number } = { leader: undefined, term: 0 };
   asked = 0;
-  /** A leader that was elected and does not answer as one yet. */
+  /** Elected, but still taking over. */
   takesOver = false;
   /** Runs at a leader when a request was applied and is not answered yet. */
   onApplied: () => Promise<void> | void = () => {};
@@ -80,7 +80,7 @@ export class Master {
     this.#ledger.network.partition("client", this.id);
   }
 
-  /** It hears of a leader (or that there is none any more), and tells who listens. */
+  /** Learns of a leader, or that there is none, and notifies its watchers. */
   hear(leader: Master | undefined, term: number): void {
     this.knows = { leader, term };
     this.changed();
@@ -142,7 +142,7 @@ export class Ledger implements AsyncDisposable {
   readonly network = new MemoryNetwork({ clock: this.clock, latencyMs });
   /** Whatever runs. */
   readonly masters: Master[] = [];
-  /** Who belongs to the cluster. */
+  /** The cluster's members. */
   members: Master[] = [];
   term = 0;
   readonly log: string[] = [];
@@ -170,7 +170,7 @@ export class Ledger implements AsyncDisposable {
     return master;
   }
 
-  /** `leader` leads in a new term; those that `hear` know of it, by default everybody but who led before. */
+  /** Elects `leader` in a new term. The masters in `hear` learn of it; by default, all but the previous leader. */
   elect(leader: Master, hear: readonly Master[] = this.masters.filter((each) => each.knows.leader !== each)): void {
     this.term++;
     for (const master of new Set([leader, ...hear])) master.hear(leader, this.term);

@@ -1,12 +1,12 @@
 /**
- * Messages as bytes. An encoder and a decoder are compiled per schema: an object travels as an array of its fields in the
- * order of the schema, so no names are sent, and reading one is straight-line code: faster than a general library, which keeps
- * state for a connection or sends the names.
+ * Message encoding. An encoder and a decoder are compiled per schema. An object is sent as an array of its fields in
+ * schema order, without names, and decoded by straight-line code. That is faster than a general library, which keeps
+ * per-connection state or sends the names.
  *
- * Schemas evolve by appending optional fields: what a newer peer appended is skipped, what an older one did not send is
- * absent. A decoder makes no judgement about types; `check` does, and names the field.
+ * Schemas evolve by appending optional fields: a newer peer's extra fields are skipped, and those that an older peer
+ * omits are absent. Decoders do not validate types; `check` does, and names the field.
  *
- * What has no positional form (records, free values, unions without a discriminator) travels as plain MessagePack.
+ * Values without a positional form (records, free values, unions without a discriminator) are plain MessagePack.
  */
 
 import type { TSchema } from "typebox";
@@ -19,7 +19,7 @@ import type { Writer } from "./message-writer.ts";
 export type Codec = {
   /** Throws `internal` when the value is not of the schema's shape and cannot be written. */
   readonly encode: (writer: Writer, value: unknown) => void;
-  /** Throws `invalid` when the bytes are malformed; what it returns is not yet checked. */
+  /** Throws `invalid` for malformed bytes. The result is not validated yet. */
   readonly decode: (reader: Reader) => unknown;
   /** Throws `invalid`, naming `what` and the field. */
   readonly check: (value: unknown, what: string) => void;
@@ -27,7 +27,7 @@ export type Codec = {
 
 const codecs = new WeakMap<TSchema, Codec>();
 
-/** The codec of a schema. Each part is compiled when it is first used, and once: a process knows hundreds of messages and sends a few. */
+/** The codec of a schema. Each function is compiled on first use, because a process sends few of its many messages. */
 export function codecOf(schema: TSchema): Codec {
   const known = codecs.get(schema);
   if (known !== undefined) return known;
@@ -67,7 +67,7 @@ function compileCheck(schema: TSchema): Codec["check"] {
   };
 }
 
-/** How a schema travels. */
+/** The wire layout of a schema. */
 export type Shape =
   | { readonly kind: "string" | "number" | "boolean" | "value" }
   | { readonly kind: "bytes" }
@@ -76,7 +76,7 @@ export type Shape =
   /** `isNamed`: sent as a map, read as either. */
   | { readonly kind: "object"; readonly fields: readonly Field[]; readonly isNamed: boolean }
   | { readonly kind: "variants"; readonly tag: string; readonly variants: ReadonlyMap<string, readonly Field[]> }
-  /** Nothing, where other releases have fields. */
+  /** A reserved position: nothing is sent, but other releases have fields there. */
   | { readonly kind: "held"; readonly field: HeldPosition };
 
 export type Field = { readonly name: string; readonly optional: boolean; readonly shape: Shape };
@@ -96,7 +96,7 @@ type JsonSchema = {
 
 const freeValue: Shape = { kind: "value" };
 
-/** Of a message, for whoever compares releases. */
+/** The layout of a message, for comparing releases. */
 export function layoutOf(schema: TSchema): Shape {
   return shapeOf(schema as JsonSchema);
 }
@@ -169,7 +169,7 @@ function fieldsOf(schema: JsonSchema): readonly Field[] {
   return fields.toSpliced(held.position, 0, { name: "", optional: true, shape: { kind: "held", field: held.field } });
 }
 
-/** Code is compiled from schemas only, never from anything that came over a wire. */
+/** Code is compiled only from schemas, never from received data. */
 function compile<T>(parameter: string, body: string): T {
   // oxlint-disable-next-line no-new-func, no-implied-eval -- straight-line code per schema is what makes this codec fast
   return new Function(parameter, `"use strict";\n${body}`) as T;
@@ -323,7 +323,7 @@ function decodeFields(source: Source, fields: readonly Field[], first: number, c
   ].join("\n");
 }
 
-/** What another release has sent at a position that we hold, as the field that it is. */
+/** Assigns a value that another release sent at a reserved position to its field. */
 function heldFields(field: HeldPosition, value: string): string[] {
   return Object.entries(field).map(([type, name]) => {
     const target = `o[${JSON.stringify(name)}]`;

@@ -1,12 +1,12 @@
 /**
- * One timer for all deadlines of a connection. Requests are many and short, their deadlines far away and rarely reached:
- * so nothing is kept per request, and when the earliest deadline that was ever announced has passed, the owner looks
- * through what is still under way and says when to look again.
+ * One timer for all deadlines of a connection. Requests are many and short and rarely reach their deadlines, so nothing
+ * is stored per request. When the earliest announced deadline passes, the owner scans its pending requests and returns
+ * the next one.
  */
 
 import type { Clock, Timer } from "../io/clock.ts";
 
-/** The owner is not asked more often than this: deadlines are kept with this precision. */
+/** Minimum interval between scans, and so the precision of deadlines. */
 const precisionMs = 5;
 
 export class Deadlines {
@@ -21,7 +21,7 @@ export class Deadlines {
     this.#expire = options.expire;
   }
 
-  /** Something is due at `deadlineMs` of the monotonic clock, or Infinity. */
+  /** Announces a deadline on the monotonic clock, or Infinity. */
   expect(deadlineMs: number): void {
     if (deadlineMs < this.#nextMs) this.#arm(deadlineMs);
   }

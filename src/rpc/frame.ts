@@ -1,15 +1,15 @@
 /**
- * Frames: the pieces of a connection's byte stream. `u32 length | u8 kind | u32 request id | payload`, big-endian;
- * `length` counts what follows it. The layout is fixed for ever, as the preface and the hello are (hello.ts).
+ * Framing of a connection's byte stream: `u32 length | u8 kind | u32 request id | payload`, big-endian. `length` counts
+ * the bytes after it. Like the preface and the hello (hello.ts), this layout never changes.
  *
- * The parser hands out payloads inside the chunk they came in; only a frame that crosses the border of two chunks is
- * copied, once. It does not know what payloads mean.
+ * The parser returns payloads inside the chunk that they arrived in. Only a frame that spans chunks is copied, once. It
+ * does not interpret payloads.
  */
 
 import { HeadpondError } from "../base/errors.ts";
 
 export const frameKinds = {
-  /** Client: who I am. Server: who I am and which methods I have. */
+  /** The sender's identity; from the server, also its methods. */
   hello: 1,
   /** A unary request: method id, timeout, message. */
   request: 2,
@@ -19,34 +19,34 @@ export const frameKinds = {
   /** Opens a stream: method id, timeout, first credit, message. */
   open: 5,
   item: 6,
-  /** The stream has ended well. */
+  /** The stream has ended successfully. */
   end: 7,
-  /** The client takes more of a stream: items, bytes. */
+  /** Flow control credit for a stream: items, bytes. */
   credit: 8,
   /** The client no longer wants the answer. */
   cancel: 9,
   ping: 10,
   pong: 11,
-  /** The server is closing: what is under way is finished, new requests are refused. */
+  /** The server is closing: it finishes pending requests and refuses new ones. */
   farewell: 12,
 } as const;
 
 export type FrameKind = (typeof frameKinds)[keyof typeof frameKinds];
 
-/** What `length` covers of the head: kind and request id. */
+/** The part of the header that `length` covers: kind and request id. */
 export const headAfterLengthBytes = 5;
 export const frameHeadBytes = 4 + headAfterLengthBytes;
 
-/** Called with bytes that are only valid during the call. False: take no more frames now. */
+/** The bytes are valid only during the call. Return false to pause parsing. */
 export type OnFrame = (kind: number, id: number, buffer: Buffer, start: number, end: number) => boolean;
 
 export class FrameParser {
   readonly #onFrame: OnFrame;
-  /** Larger frames are refused. Small until the peer has introduced itself. */
+  /** Larger frames are refused. Small until the peer's hello has arrived. */
   maxFrameBytes: number;
-  /** A frame of which more is to come (or, after a stop, whole frames). Holds `#heldBytes`. */
+  /** An incomplete frame or, while paused, complete ones. Contains `#heldBytes` bytes. */
   #held: Buffer | undefined;
-  /** The memory of the frame held last, for the next one: frames are used up during `onFrame`. */
+  /** The previous frame's buffer, reusable because `onFrame` consumes frames synchronously. */
   #scratch: Buffer | undefined;
   #heldBytes = 0;
   #stopped = false;
@@ -56,12 +56,12 @@ export class FrameParser {
     this.maxFrameBytes = options.maxFrameBytes;
   }
 
-  /** Bytes kept because their frame is not complete, or was not wanted yet. */
+  /** Bytes buffered because their frame is incomplete or parsing is paused. */
   get heldBytes(): number {
     return this.#heldBytes;
   }
 
-  /** Throws `invalid` when the stream is not one of frames; the connection is then of no use. */
+  /** Throws `invalid` for a malformed stream, after which the connection is unusable. */
   push(chunk: Uint8Array): void {
     let bytes = Buffer.isBuffer(chunk) ? chunk : Buffer.from(chunk.buffer, chunk.byteOffset, chunk.byteLength);
     if (this.#stopped) {
@@ -86,7 +86,7 @@ export class FrameParser {
     this.#parse(bytes);
   }
 
-  /** After `onFrame` returned false: goes on with what was kept. */
+  /** Continues with the buffered bytes after `onFrame` returned false. */
   resume(): void {
     if (!this.#stopped) return;
     this.#stopped = false;
@@ -95,7 +95,7 @@ export class FrameParser {
     if (held !== undefined) this.#parse(held);
   }
 
-  /** Gives back the memory of a connection that has become quiet. */
+  /** Frees the buffer of an idle connection. */
   trim(): void {
     this.#scratch = undefined;
   }
@@ -147,7 +147,7 @@ export class FrameParser {
     return 4 + this.#frameLength(held, 0) - this.#heldBytes;
   }
 
-  /** Room for a whole frame at once if it is not large; else it grows with what came: the length may be a lie. */
+  /** Allocates a small frame at once. A large one grows with the data received, because its length is untrusted. */
   #hold(bytes: Buffer): void {
     const needed = this.#heldBytes + bytes.length;
     if (this.#held === undefined && this.#scratch !== undefined && this.#scratch.length >= needed) {
@@ -164,14 +164,14 @@ export class FrameParser {
     this.#heldBytes = needed;
   }
 
-  /** The size of the frame that is held, or that begins with `bytes`. */
+  /** The size of the buffered frame, or of the one that begins with `bytes`. */
   #announcedBytes(bytes: Buffer): number {
     const head = this.#heldBytes >= 4 ? this.#held : bytes;
     return head === undefined || head.length < 4 ? 0 : 4 + head.readUInt32BE(0);
   }
 }
 
-/** Larger memory is not kept for the next frame. */
+/** Larger buffers are not reused. */
 const scratchBytesMax = 1024 * 1024;
-/** So much is allocated on the word of a length that was announced. */
+/** Maximum allocation based only on an announced length. */
 const trustedFrameBytes = 256 * 1024;

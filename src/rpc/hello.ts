@@ -1,8 +1,8 @@
 /**
- * How two ends meet. The client sends the preface and a hello frame: who it is, which protocol versions it speaks, which
- * service and cluster it wants. The server answers with its own hello, which also gives the numbers of its methods, or
- * with an error frame that names both sides' versions. Preface and hello are maps of named fields and keep their form in
- * every version, so that any two releases can at least tell each other why they cannot talk.
+ * Connection handshake. The client sends the preface and a hello frame with its identity, protocol versions, and the
+ * service and cluster that it expects. The server replies with its own hello, which numbers its methods, or with an
+ * error that names both sides' versions. Hellos are maps of named fields and, like the preface, never change form, so
+ * any two releases can at least report why they are incompatible.
  */
 
 import type { Static } from "typebox";
@@ -16,27 +16,27 @@ import type { Service } from "./method.ts";
 /** The first bytes of every connection. The first is neither text (HTTP) nor the start of a TLS record. */
 export const preface = Buffer.from([0x8f, 0x48, 0x50, 0x44]);
 
-/** For a port that also serves HTTP: whether a connection that begins with `bytes` (one is enough) speaks this protocol. */
+/** For a port shared with HTTP: whether a connection that begins with `bytes` (one is enough) speaks RPC. */
 export function firstBytesAreRpc(bytes: Uint8Array): boolean {
   return bytes.length > 0 && preface.every((byte, i) => i >= bytes.length || bytes[i] === byte);
 }
 
 /** Versions of the protocol that this release speaks. */
 export const protocolVersions = { min: 1, max: 1 };
-/** A hello larger than this is refused, so that a stranger cannot make us hold much. */
+/** Limits the memory that an unauthenticated peer can consume. */
 export const helloBytesMax = 64 * 1024;
 
 const shortText = Type.String({ maxLength: 1024 });
 
-/** Who one end says it is. Nothing here is proof but `token`, which whoever answers its requests looks at. */
+/** A peer's claimed identity. Only `token` is evidence, and the request handlers verify it. */
 export const PeerInfo = Type.Object({
   /** Release of the software, e.g. "0.1.0". */
   software: shortText,
-  /** What it is: "master", "worker", "client". */
+  /** "master", "worker" or "client". */
   role: shortText,
-  /** Which one it is, for logs. */
+  /** For logs. */
   name: shortText,
-  /** The cluster it belongs to. Two ends that both name one must name the same. */
+  /** If both peers name a cluster, it must be the same. */
   clusterId: Type.Optional(shortText),
   token: Type.Optional(Type.String({ maxLength: 16_384 })),
 });
@@ -63,7 +63,7 @@ export const ServerHello = Type.Object({
   /** The number of each method by its name. */
   methods: Type.Record(Type.String(), Version),
   frameBytesMax: Limit,
-  /** Unary requests, and streams, that the server takes at a time; beyond, it stops reading or refuses. */
+  /** Maximum concurrent unary requests and streams. Beyond these, the server stops reading or refuses. */
   requestsMax: Limit,
   streamsMax: Limit,
   peer: PeerInfo,
@@ -92,8 +92,8 @@ function readHello(reader: Reader, schema: typeof ClientHello | typeof ServerHel
 }
 
 /**
- * The protocol version that both speak. Throws `unsupported` (versions, service) or `invalid` (cluster): the error goes
- * to the client, so it says what both sides have.
+ * Negotiates the protocol version. Throws `unsupported` (versions, service) or `invalid` (cluster). The error goes to
+ * the client, so it names both sides' values.
  */
 export function agree(hello: ClientHello, service: Service, self: PeerInfo): number {
   const { protocolMin, protocolMax, peer } = hello;

@@ -1,11 +1,11 @@
-/** What masters answer about their journal: its state, a backup in pieces, and the steps of a move to another one. */
+/** Wire schemas of the journal: its status, backup streams, and migration steps. */
 
 import type { Static } from "typebox";
 import { BytesSchema, ClusterIdSchema, Count, oneOf, TimeMs, Type } from "../base/schema.ts";
 
 const JournalTypeSchema = oneOf("local", "raft", "zookeeper");
 
-/** The journal of one master. Indexes count entries from 1; `checkpointIndex` is where its newest checkpoint lies. */
+/** The journal of one master. Indexes start at 1; `checkpointIndex` is that of the newest checkpoint. */
 export const JournalStatusSchema = Type.Object({
   type: JournalTypeSchema,
   role: oneOf("leader", "standby"),
@@ -22,11 +22,11 @@ export const JournalStatusSchema = Type.Object({
 });
 export type JournalStatus = Static<typeof JournalStatusSchema>;
 
-/** How a master stands to a move of the journal. */
+/** A master's progress in a journal migration. */
 export const MoveReportSchema = Type.Object({
   id: Type.String(),
   type: JournalTypeSchema,
-  /** Of the journal in force; each move begins a new one. */
+  /** Generation of the active journal; each migration starts a new one. */
   generation: Count,
   leads: Type.Boolean(),
   phase: oneOf("none", "preparing", "ready", "moving", "moved", "left-behind"),
@@ -36,15 +36,15 @@ export const MoveReportSchema = Type.Object({
   appliedIndex: Count,
   copiedIndex: Count,
   member: Type.Optional(Type.Object({ address: Type.String(), incarnation: Type.String() })),
-  /** Where the last move cut, and the digest of the state there. */
+  /** The cutover index of the last migration, and the state's digest there. */
   cut: Type.Optional(Type.Object({ index: Count, digest: Type.String() })),
-  /** Of the journal that the last move brought, if it is in shared storage: its URI. */
+  /** URI of the last migration's target, if that is shared storage. */
   store: Type.Optional(Type.String()),
   problem: Type.Optional(Type.String()),
 });
 export type MoveReport = Static<typeof MoveReportSchema>;
 
-/** A step of a move to another journal (docs/migration.md). `settings` and `members` are JSON objects. */
+/** A step of a journal migration (docs/migration.md). `settings` and `members` are JSON objects. */
 export const JournalMoveSchema = Type.Object({
   step: oneOf("report", "prepare", "commit", "abort"),
   move: Type.Optional(Type.String({ maxLength: 64 })),
@@ -55,14 +55,14 @@ export const JournalMoveSchema = Type.Object({
 });
 export type JournalMove = Static<typeof JournalMoveSchema>;
 
-/** Of a backup: first `about`, then the state of its checkpoint in pieces, then the entries behind it in pieces. */
+/** A backup stream: first `about`, then chunks of the checkpoint's state, then batches of the entries after it. */
 export const BackupItem = Type.Object({
   about: Type.Optional(
     Type.Object({
       clusterId: ClusterIdSchema,
       master: Type.String(),
       createdMs: TimeMs,
-      /** Absent: the entries begin with the first one ever. */
+      /** Absent if the entries start at the beginning of the log. */
       checkpoint: Type.Optional(
         Type.Object({
           index: Count,
@@ -70,11 +70,11 @@ export const BackupItem = Type.Object({
           digest: Type.String(),
           bytes: Count,
           xxh64: Type.String(),
-          /** Members as of then, as JSON; absent of a local journal. */
+          /** The members at the checkpoint, as JSON. Absent for a local journal. */
           configuration: Type.Optional(Type.String()),
         }),
       ),
-      /** Last entry that will come. */
+      /** Index of the last entry in the stream. */
       toIndex: Count,
     }),
   ),

@@ -17,7 +17,7 @@ function list(self: string, leader: string | undefined, term: number, members: r
   };
 }
 
-test("the leader of the highest term is believed, whoever says so, in whatever order", () => {
+test("the leader of the highest term is believed, from any sender and in any order", () => {
   const masters = new KnownMasters([at("m1")]);
   assert.equal(masters.note(at("m1"), list("m1", "m1", 5)), true);
   assert.equal(masters.note(at("m2"), list("m2", "m3", 7)), true);

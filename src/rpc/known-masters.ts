@@ -1,33 +1,32 @@
 /**
- * What one client or worker believes about the masters, from all that they tell it: who they are, where, and who leads. It asks
- * nobody and waits for nothing.
+ * A client's or worker's view of the masters, their addresses and the leader, merged from their reports. Does no I/O.
  *
- * Of two claims the one of the higher term counts, so an old leader that was cut off or paused is not believed once anybody
- * has told of its successor, and beliefs never go back and forth. Who belongs to the masters only a leader says; before one was
- * heard, everyone who was named counts.
+ * The claim with the higher term wins, so a partitioned or paused old leader is ignored once any master has reported
+ * its successor, and the view never oscillates. Only a leader defines the membership; until one has reported, every
+ * named master counts.
  */
 
 import type { MasterList } from "../base/masters.ts";
 
 export class KnownMasters {
   readonly #seeds: readonly string[];
-  /** Where the masters are, by id, as far as their addresses are known. */
+  /** The known addresses of the masters, by id. */
   #members = new Map<string, string>();
   #membersTerm = -1;
   #term = -1;
   #leader: string | undefined;
   #readyTerm = -1;
-  /** Who said that it does not lead, and in which term: claims that are older mean nothing. */
+  /** The last master that denied being the leader, and its term. Older claims are ignored. */
   #denied: { readonly address: string; readonly term: number } | undefined;
-  /** The addresses under which masters have answered, by id: one that was given may differ from the one that they tell. */
+  /** The addresses at which masters have replied, by id. These may differ from the advertised ones. */
   readonly #reachedAt = new Map<string, string>();
 
-  /** `seeds`: addresses that the user gave. */
+  /** `seeds` are the configured addresses. */
   constructor(seeds: readonly string[]) {
     this.#seeds = seeds;
   }
 
-  /** Highest term of a leader that was heard of; -1: none yet. */
+  /** Highest known term of a leader, or -1. */
   get term(): number {
     return this.#term;
   }
@@ -42,7 +41,7 @@ export class KnownMasters {
     return this.#readyTerm;
   }
 
-  /** Whether a leader has said who the masters are. */
+  /** Whether a leader has reported the membership. */
   get isComplete(): boolean {
     return this.#membersTerm >= 0;
   }
@@ -52,12 +51,12 @@ export class KnownMasters {
     return this.#members;
   }
 
-  /** All masters to ask: the members first; seeds that are no addresses of theirs may still lead to one. */
+  /** All addresses to try: members first, then other seeds, which may still lead to a member. */
   get addresses(): readonly string[] {
     return [...new Set([...this.#members.values(), ...this.#seeds])];
   }
 
-  /** What the master at `from` says. True: another one leads than before, or is where it was not. */
+  /** Records the list from the master at `from`. Returns true if the leader or its address changed. */
   note(from: string, list: MasterList): boolean {
     this.#reachedAt.set(list.self, from);
     this.#noteMembers(list);
@@ -68,10 +67,10 @@ export class KnownMasters {
     return address !== undefined && this.#claim(address, term);
   }
 
-  /** A master refused a request and named the one that leads, with its term if it gave one. True: it is believed, and new. */
+  /** Records a redirect to the leader, with its term if given. Returns true if it is accepted and new. */
   hint(address: string, term: number | undefined): boolean {
     if (term === undefined) {
-      // Of masters that tell no terms the last word counts.
+      // Without terms, the latest redirect wins.
       if (this.#term >= 0 || this.#leader === address) return false;
       this.#leader = address;
       return true;
@@ -79,7 +78,7 @@ export class KnownMasters {
     return this.#claim(address, term);
   }
 
-  /** The master at `address` says that it does not lead in `term`. True: so nobody is known to lead. */
+  /** Records that `address` does not lead in `term`. Returns true if that leaves no known leader. */
   deny(address: string, term: number | undefined): boolean {
     if (this.#leader !== address) return false;
     if (term !== undefined && term < this.#term) return false;
@@ -88,7 +87,7 @@ export class KnownMasters {
     return true;
   }
 
-  /** The master cannot be reached where it was: the address that it tells the others may be a better one. */
+  /** Forgets an unreachable address, so that the master's advertised one is tried. */
   unreachable(address: string): void {
     for (const [id, at] of this.#reachedAt) if (at === address) this.#reachedAt.delete(id);
   }
@@ -108,7 +107,7 @@ export class KnownMasters {
     if (isLeaders) this.#membersTerm = list.term;
   }
 
-  /** Members whose address the leader did not know yet, or that cannot be reached where it said. */
+  /** Updates members whose address the leader did not know, or reported as one that is unreachable. */
   #noteAddresses(list: MasterList): void {
     if (list.term < this.#membersTerm) return;
     for (const { id, rpc } of list.masters) {

@@ -1,7 +1,7 @@
 /**
- * The masters as one client has them: a connection to each that is asked, what it believes about them, and the one that it asks
- * first. It listens to all of them, so it hears of a new leader from whoever hears of it first; at that moment all that
- * waits at the old one is let go, whether or not that one's connection still stands: a stopped process closes nothing.
+ * A client's connections to the masters, its view of them, and the master that it tries first. It watches all of them,
+ * so it learns of a new leader from whichever knows first. It then releases the calls waiting at the old leader, even
+ * if that connection is still open, because a stopped process closes nothing.
  */
 
 import { normaliseAddress, parseAddress } from "../base/address.ts";
@@ -19,11 +19,11 @@ import type { Service, StreamMethod } from "./method.ts";
 import { OneCluster } from "./one-cluster.ts";
 
 export type MasterClientsLimits = {
-  /** Masters that connections are kept to. */
+  /** Maximum masters with open connections. */
   readonly mastersMax: number;
-  /** Masters are listened to from so long after the first call: a client that asks one thing and ends does not. */
+  /** Delay from the first call until the watch starts, so that short-lived clients skip it. */
   readonly watchDelayMs: number;
-  /** A master that failed is passed over for so long by reads that any master may answer. */
+  /** How long reads from any master skip one that has failed. */
   readonly restMs: number;
 };
 
@@ -39,7 +39,7 @@ export type MasterClientsOptions = {
   readonly random: Random;
   readonly limits: MasterClientsLimits;
   readonly clientLimits: Partial<ClientLimits>;
-  /** How masters tell who they are; absent: they are not listened to. */
+  /** The method that streams the master list. Without it, the masters are not watched. */
   readonly mastersMethod: StreamMethod<object, MasterList> | undefined;
 };
 
@@ -52,16 +52,16 @@ export class MasterClients {
   readonly #clients = new Map<string, RpcClient>();
   readonly #watch: MastersWatch | undefined;
   #isWatching = false;
-  /** All that were given are wanted, to see to which cluster they belong. */
+  /** While true, all seeds are contacted, to check which cluster they belong to. */
   #isMeeting = false;
   /** Masters whose streams are open. */
-  readonly #heard = new Set<string>();
+  readonly #streaming = new Set<string>();
   #watchTimer: Timer | undefined;
-  /** Monotonic times up to which masters are passed over. */
+  /** Monotonic times until which masters are skipped. */
   readonly #restingUntilMs = new Map<string, number>();
-  #turn: number;
+  #rotation: number;
   #target: string;
-  /** Called when something was learned. */
+  /** Woken when the view changes. */
   readonly #waiting = new Set<() => void>();
   #closed = false;
 
@@ -72,7 +72,7 @@ export class MasterClients {
     this.known = new KnownMasters(seeds);
     this.cluster = new OneCluster(mastersMethod === undefined ? [] : seeds);
     this.#target = seeds[0];
-    this.#turn = Math.floor(random.float() * 1024);
+    this.#rotation = Math.floor(random.float() * 1024);
     if (mastersMethod === undefined) return;
     this.#watch = new MastersWatch({
       open: (address, signal) => this.client(address).openStream(mastersMethod, {}, { signal }),
@@ -83,7 +83,7 @@ export class MasterClients {
     });
   }
 
-  /** Who is asked first: the leader, as far as is known. */
+  /** The master that is tried first: the presumed leader. */
   get target(): string {
     return this.#target;
   }
@@ -92,7 +92,7 @@ export class MasterClients {
     return this.#closed;
   }
 
-  /** The connection to one of them, made when it is needed. Not after `close`. */
+  /** The client for one master, created on demand. Do not call after `close`. */
   client(address: string): RpcClient {
     let client = this.#clients.get(address);
     if (client === undefined) {
@@ -119,43 +119,43 @@ export class MasterClients {
     return client;
   }
 
-  /** Something was asked: the masters are listened to soon. */
+  /** Starts watching the masters after `watchDelayMs`. */
   listenSoon(): void {
     if (this.#isWatching || this.#watch === undefined || this.#watchTimer !== undefined || this.#closed) return;
     this.#watchTimer = this.#clock.timer(this.#options.limits.watchDelayMs, () => this.listen());
   }
 
-  /** Something failed, or must be known: the masters are listened to now. */
+  /** Starts watching the masters now. */
   listen(): void {
     if (this.#watch === undefined || this.#closed) return;
     this.#isWatching = true;
     const { members, isComplete, addresses } = this.known;
-    // As long as a master tells who they are, addresses that were given and are none of theirs are not tried for ever.
-    const isKnown = isComplete && this.#heard.size > 0 && !this.#isMeeting;
+    // While some master reports the membership, stop dialling seeds that are not members.
+    const isKnown = isComplete && this.#streaming.size > 0 && !this.#isMeeting;
     const wanted = isKnown ? members.values() : addresses;
     this.#watch.watch([...new Set([this.#target, ...wanted])]);
   }
 
-  /** The one that was asked does not lead, it says. Whether somebody else is asked now. */
+  /** Handles a `not-leader` error. Returns whether the target changed. */
   redirect(asked: string, error: HeadpondError): boolean {
     const { leader, term } = error.details ?? {};
     const said = typeof term === "number" && Number.isSafeInteger(term) ? term : undefined;
     const named = typeof leader === "string" ? normaliseAddress(leader) : undefined;
-    // One that names itself was elected and is about to lead; one that names no term may lead on in it: it wanted to hand over.
+    // A master that names itself is about to lead. One that names no term was handing over, and may still lead.
     if (named !== asked && said !== undefined) this.known.deny(asked, said);
     if (named !== undefined && named !== asked && this.known.hint(named, said)) this.#followLeader();
     if (this.#target === asked && this.known.leader !== undefined) this.#target = this.known.leader;
     return this.#target !== asked;
   }
 
-  /** The one that was asked is of no use now: the next one is, unless somebody has moved on already. */
+  /** Makes the next master the target, unless another call has already changed it. */
   moveOn(asked: string): void {
     if (this.#target !== asked) return;
     const { addresses } = this.known;
     this.#target = addresses[(addresses.indexOf(asked) + 1) % addresses.length] as string;
   }
 
-  /** Waits so long at most: less when another one leads than at the call, or has taken over (true), or the signal fires. */
+  /** Waits for a new leader, or for the leader to finish taking over. Returns false on timeout or abort. */
   async untilLeader(waitMs: number, signal: AbortSignal | undefined): Promise<boolean> {
     const { known } = this;
     const { leader, term, readyTerm } = known;
@@ -165,7 +165,7 @@ export class MasterClients {
     return isNew();
   }
 
-  /** Waits so long at most for masters to have told who they are. */
+  /** Waits up to `waitMs` for the member list. */
   async untilMembersKnown(waitMs: number, signal: AbortSignal | undefined, id?: string): Promise<void> {
     if (this.#watch === undefined) return;
     const { known } = this;
@@ -176,7 +176,10 @@ export class MasterClients {
     await this.#until(isKnown, waitMs, signal);
   }
 
-  /** Before anything is asked: whether the addresses that were given lead to one cluster. Waits so long at most for those that are silent. Rejects when they lead to two. */
+  /**
+   * Before the first call, checks that the seeds belong to one cluster, and rejects otherwise. Waits up to `waitMs` for
+   * silent ones.
+   */
   async meet(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
     const { cluster, known } = this;
     this.#isMeeting = true;
@@ -187,17 +190,17 @@ export class MasterClients {
     if (signal?.aborted !== true) cluster.settle();
   }
 
-  /** One after the other of those that have not failed lately. */
+  /** Round robin over the masters that have not failed recently. */
   next(): string {
     const nowMs = this.#clock.monotonicMs();
     const { members, addresses } = this.known;
     const all = members.size > 0 ? [...members.values()] : addresses;
     const awake = all.filter((address) => (this.#restingUntilMs.get(address) ?? nowMs) <= nowMs);
     const candidates = awake.length > 0 ? awake : all;
-    return candidates[this.#turn++ % candidates.length] as string;
+    return candidates[this.#rotation++ % candidates.length] as string;
   }
 
-  /** It failed: `next` passes it over for a while. */
+  /** Makes `next` skip a failed master for a while. */
   rest(address: string): void {
     this.#restingUntilMs.set(address, this.#clock.monotonicMs() + this.#options.limits.restMs);
   }
@@ -213,19 +216,19 @@ export class MasterClients {
 
   #onLost(from: string): void {
     this.known.unreachable(from);
-    this.#heard.delete(from);
+    this.#streaming.delete(from);
     this.cluster.silent(from);
     this.#wake();
-    if (this.#heard.size === 0) this.listen();
+    if (this.#streaming.size === 0) this.listen();
   }
 
   #learn(from: string, list: MasterList): void {
     if (this.#closed) return;
-    this.#heard.add(from);
-    const isNews = this.known.note(from, list);
+    this.#streaming.add(from);
+    const leaderChanged = this.known.note(from, list);
     this.#restingUntilMs.delete(from);
     this.listen();
-    if (isNews) this.#followLeader();
+    if (leaderChanged) this.#followLeader();
     this.#wake();
   }
 
@@ -241,7 +244,7 @@ export class MasterClients {
     this.#wake();
   }
 
-  /** Calls wait at a master that gives no sign of life. A leader may come back, or be replaced; another one is not waited for. */
+  /** Calls are waiting at a silent master. They keep waiting only if it may be the leader. */
   #onQuiet(address: string): void {
     if (this.#closed) return;
     this.listen();
@@ -251,13 +254,13 @@ export class MasterClients {
       this.#target = leader;
     }
     this.rest(address);
-    this.#clients.get(address)?.retreat(`no sign of life from ${address}`);
+    this.#clients.get(address)?.retreat(`no response from ${address}`);
   }
 
-  /** Until what is waited for is there, the time is over, the signal fires, or the client is closed. */
-  async #until(isThere: () => boolean, waitMs: number, signal: AbortSignal | undefined): Promise<void> {
+  /** Waits until the condition holds, the time is up, the signal fires, or the client is closed. */
+  async #until(condition: () => boolean, waitMs: number, signal: AbortSignal | undefined): Promise<void> {
     const endMs = this.#clock.monotonicMs() + waitMs;
-    while (!this.#closed && signal?.aborted !== true && !isThere()) {
+    while (!this.#closed && signal?.aborted !== true && !condition()) {
       const leftMs = endMs - this.#clock.monotonicMs();
       if (leftMs <= 0) return;
       const pause = new AbortController();
@@ -276,7 +279,7 @@ export class MasterClients {
     for (const wake of waiting) wake();
   }
 
-  /** Makes room for a master that this client was referred to; those it knows to be masters stay. */
+  /** Closes one connection to make space for a redirect target. Known masters are kept. */
   #forgetOne(): void {
     const { addresses } = this.known;
     if (this.#clients.size < Math.max(this.#options.limits.mastersMax, addresses.length + 1)) return;

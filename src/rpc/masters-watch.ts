@@ -1,7 +1,6 @@
 /**
- * Listens to several masters at once for who they are and who leads. Each is listened to by a stream that is opened again, for
- * as long as the watch lives, when it ends; what comes is handed on. So a client hears of a new leader from whoever hears of it
- * first, and needs no answer from the old one.
+ * Watches several masters for the member list and the leader, with one stream each that is reopened whenever it ends. A
+ * client thus learns of a new leader from whichever master knows first, without a reply from the old one.
  */
 
 import { backoffMs } from "../base/backoff.ts";
@@ -11,9 +10,9 @@ import type { Random } from "../base/random.ts";
 import type { Clock } from "../io/clock.ts";
 
 export type MastersWatchLimits = {
-  /** Masters that are listened to at the same time: the first so many that are named. */
+  /** Only the first this many addresses are watched. */
   readonly watchedMax: number;
-  /** The wait before a stream is opened again doubles from the first to the second, with jitter. */
+  /** Backoff before reopening a stream, doubling from min to max with jitter. */
   readonly reopenMinMs: number;
   readonly reopenMaxMs: number;
 };
@@ -36,7 +35,7 @@ export class MastersWatch {
   readonly #options: MastersWatchOptions;
   readonly #limits: MastersWatchLimits;
   readonly #watched = new Map<string, Watched>();
-  /** Those that were ended and have not noticed. */
+  /** Aborted streams that have not finished yet. */
   readonly #ending = new Set<Promise<void>>();
   #closed = false;
 
@@ -45,7 +44,7 @@ export class MastersWatch {
     this.#limits = { ...mastersWatchLimits, ...options.limits };
   }
 
-  /** Listens to these and no others. */
+  /** Watches exactly these addresses. */
   watch(addresses: readonly string[]): void {
     if (this.#closed) return;
     const wanted = new Set(addresses.slice(0, this.#limits.watchedMax));
@@ -76,7 +75,7 @@ export class MastersWatch {
     const { open, onList, onLost, clock, random } = this.#options;
     const { reopenMinMs, reopenMaxMs } = this.#limits;
     let failures = 0;
-    // Not within the call that asked for it: that one is still looking at what is watched.
+    // Yield first: the caller is still updating `#watched`.
     await Promise.resolve();
     while (!signal.aborted) {
       try {
@@ -86,7 +85,7 @@ export class MastersWatch {
           onList(address, list);
         }
       } catch (error) {
-        // A master of another kind tells nothing, now or later.
+        // This master lacks the method, so retrying is pointless.
         if (toHeadpondError(error).code === "unsupported") return;
       }
       if (signal.aborted) return;

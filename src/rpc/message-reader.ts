@@ -1,6 +1,6 @@
 /**
- * MessagePack out of bytes that the reader does not own: text and binary values are copied out. Nothing is used beyond
- * the end that it was given, and bad bytes throw `invalid`.
+ * MessagePack decoder over borrowed bytes; strings and binary values are copied out. It uses nothing beyond the given
+ * end, and throws `invalid` for malformed input.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -12,8 +12,8 @@ const shortTextLength = 9;
 const nothing = Buffer.alloc(0);
 
 /**
- * Reads whatever value comes, not what was expected: a field of a wrong type is for the schema's check to name. Single
- * bytes are read without a check of the end, which is safe because `finish` makes sure that none was passed.
+ * Reads whatever type comes; the schema check reports a wrong one by field name. Single bytes are read without a bounds
+ * check, which is safe because `finish` detects an overrun.
  */
 export class Reader {
   buffer: Buffer = nothing;
@@ -27,14 +27,14 @@ export class Reader {
     return this;
   }
 
-  /** Forgets the bytes and throws unless exactly all of them were read. */
+  /** Releases the buffer, and throws unless it was consumed exactly. */
   finish(): void {
     const { position, end } = this;
     this.buffer = nothing;
     if (position !== end) throw malformed(position > end ? "it ends within a value" : "bytes follow its end");
   }
 
-  /** Text, or whatever stands in its place. */
+  /** A string, or any other value in its place. */
   string(): unknown {
     const tag = this.buffer[this.position] ?? 0xc1;
     if ((tag & 0xe0) === 0xa0) {
@@ -49,7 +49,7 @@ export class Reader {
     return this.value();
   }
 
-  /** A number, or whatever stands in its place. */
+  /** A number, or any other value in its place. */
   number(): unknown {
     const { buffer, position } = this;
     const tag = buffer[position] ?? 0xc1;
@@ -93,7 +93,7 @@ export class Reader {
     return -1;
   }
 
-  /** Passes over `count` values: the fields that a newer peer appended. */
+  /** Skips `count` values: the fields that a newer peer appended. */
   skip(count: number): void {
     for (let i = 0; i < count; i++) this.value();
   }
@@ -173,7 +173,7 @@ export class Reader {
     return result;
   }
 
-  /** A count of values takes at least as many bytes, so that a lie cannot make us allocate. */
+  /** Each value takes at least one byte, so a forged count cannot cause a large allocation. */
   #count(count: number): number {
     this.#need(count);
     return count;
@@ -217,8 +217,8 @@ export class Reader {
       const key = this.value(depth + 1);
       if (typeof key !== "string") throw malformed("a key of a map is not a field's name");
       const value = this.value(depth + 1);
-      // A plain assignment would set the prototype. Attributes may have this name: without it, a file that has one could
-      // not be read by anybody.
+      // A plain assignment would set the prototype. The key cannot be refused, because a file attribute may have this
+      // name.
       if (key === "__proto__") Object.defineProperty(result, key, { value, ...plainProperty });
       else result[key] = value;
     }

@@ -1,6 +1,6 @@
 /**
- * MessagePack into a growing buffer, which frames are gathered in (outbox.ts). It writes nil, booleans, numbers, text,
- * binary, arrays and maps with text keys: what a message may consist of. There are no extensions.
+ * MessagePack encoder into a growing buffer, in which outbox.ts batches frames. It supports nil, booleans, numbers,
+ * strings, binary, arrays and maps with string keys, and no extensions.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -18,7 +18,7 @@ export class Writer {
     this.buffer = Buffer.allocUnsafeSlow(capacityBytes);
   }
 
-  /** Makes room for `bytes` more. An owner that keeps earlier bytes elsewhere overrides it. */
+  /** Ensures space for `bytes` more. A subclass that stores earlier bytes elsewhere overrides it. */
   ensure(bytes: number): void {
     if (this.position + bytes <= this.buffer.length) return;
     const larger = Buffer.allocUnsafeSlow(Math.max(this.buffer.length * 2, this.position + bytes));
@@ -104,7 +104,7 @@ export class Writer {
     this.position = p;
   }
 
-  /** Most text is ASCII, so its size in bytes is guessed to be its length, and put right when that was wrong. */
+  /** Most text is ASCII, so the byte size is assumed to equal the length, and corrected if it does not. */
   #longString(value: string): void {
     this.ensure(value.length * 3 + 5);
     const start = this.position;
@@ -146,12 +146,12 @@ export class Writer {
     this.position = p;
   }
 
-  /** The head of an array of `length` values, which follow. */
+  /** The header of an array of `length` values. */
   array(length: number): void {
     this.#collection(length, 0x90, 0xdc);
   }
 
-  /** The head of a map of `size` pairs, which follow. */
+  /** The header of a map of `size` pairs. */
   map(size: number): void {
     this.#collection(size, 0x80, 0xde);
   }
@@ -173,7 +173,7 @@ export class Writer {
     this.position = p;
   }
 
-  /** Any value of which no schema is known. Absent (`undefined`) fields of objects are left out. */
+  /** Writes a value without a schema. Undefined fields of objects are omitted. */
   value(value: unknown, depth = 0): void {
     switch (typeof value) {
       case "string":
@@ -223,7 +223,7 @@ function putUint32(buffer: Buffer, position: number, value: number): number {
   return position + 4;
 }
 
-/** Types should have kept it out: it must not turn into something else on the way. */
+/** A value that violates its static type must fail instead of being coerced. */
 function notA(type: string, value: unknown): HeadpondError {
   return new HeadpondError("internal", `a message has a ${typeof value} where a ${type} belongs`);
 }

@@ -1,9 +1,9 @@
 /**
- * What a remote call is: a name, the shape of its request and the shape of its answer. A service is a record of methods;
- * server and client are typed from it, so neither can drift from the other. The wire knows methods by small numbers that
- * the server's hello lists (hello.ts): names may be added to a service without breaking older callers.
+ * Definitions of RPC methods (name, request schema, reply schema) and services. Server and client are typed from the
+ * same service, so they cannot diverge. On the wire, methods are numbered by the server's hello (hello.ts), so adding
+ * one does not break older callers.
  *
- * Fields of a message may be appended as optional ones, never moved, retyped or removed (docs/formats/rpc.md).
+ * Optional fields may be appended to a message. Fields are never moved, retyped or removed (docs/formats/rpc.md).
  */
 
 import type { Static, TSchema, TUnsafe } from "typebox";
@@ -34,7 +34,7 @@ export type StreamMethod<Request, Item> = {
 export type AnyMethod = Method<unknown, unknown> | StreamMethod<unknown, unknown>;
 export type Methods = Readonly<Record<string, AnyMethod>>;
 
-/** `version` is raised when a change breaks older callers; hello refuses a caller of another version. */
+/** Raise `version` for a change that breaks older callers. The hello refuses callers of another version. */
 export type Service<M extends Methods = Methods> = {
   readonly name: string;
   readonly version: number;
@@ -68,7 +68,7 @@ export function service<const M extends Methods>(name: string, version: number, 
   return { name, version, methods };
 }
 
-/** The schema of a binary field: travels as it is, arrives as a `Uint8Array` that owns its memory. */
+/** The schema of a binary field. It is decoded to a `Uint8Array` that owns its memory. */
 export function bytes(maxBytes?: number): TUnsafe<Uint8Array> {
   return Type.Refine(
     Type.Unsafe<Uint8Array>({ binary: true }),

@@ -1,6 +1,7 @@
 /**
- * Which cluster a client talks to: that of the first master that introduces itself. Masters of another one are never asked anything. When the
- * user has named both, nobody knows which one was meant, so nothing is asked of either and the error names both.
+ * Binds a client to the cluster of the first master that answers; masters of other clusters get no requests. If the
+ * configured addresses lead to two clusters, the intent is ambiguous, so neither gets a request and the error names
+ * both.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -13,23 +14,23 @@ export class OneCluster {
   readonly #answered = new Set<string>();
   #isSettled: boolean;
 
-  /** `given`: the addresses that the user named. */
+  /** `given` are the configured addresses. */
   constructor(given: readonly string[]) {
     this.#given = given;
     this.#isSettled = given.length < 2;
   }
 
-  /** Calls may be sent: whoever was named and is there belongs to one cluster. */
+  /** Calls may be sent: all reachable configured masters belong to one cluster. */
   get isSettled(): boolean {
     return this.#isSettled;
   }
 
-  /** Masters of two clusters were named. */
+  /** The error, if the configured masters belong to two clusters. */
   get mixed(): HeadpondError | undefined {
     return this.#mixed;
   }
 
-  /** The master at `address` introduces itself. Why it must not be asked anything; undefined: it may. */
+  /** Records the hello of the master at `address`. Returns the reason, if any, not to use it. */
   refusal(address: string, { clusterId, name }: PeerInfo): string | undefined {
     this.#answered.add(address);
     if (clusterId === undefined) return undefined;
@@ -37,7 +38,7 @@ export class OneCluster {
     this.#first ??= { clusterId, who };
     if (this.#first.clusterId === clusterId) return undefined;
     const both = `${this.#first.who}, ${who}`;
-    // Once it is settled, an address has changed hands, and the others are still there.
+    // After settling, a mismatch means that an address was reassigned, and the other masters remain usable.
     if (!this.#isSettled && this.#given.includes(address)) {
       this.#mixed = new HeadpondError(
         "invalid",
@@ -47,12 +48,12 @@ export class OneCluster {
     return `it is a master of another cluster: ${both}`;
   }
 
-  /** It does not answer now. */
+  /** Records that a master is unreachable. */
   silent(address: string): void {
     this.#answered.add(address);
   }
 
-  /** Whether everybody who was named has been heard, does not answer, or is one of `members`: they have named each other. */
+  /** Whether every configured address has answered, is unreachable, or is among the reported `members`. */
   isKnown(members: readonly string[]): boolean {
     return (
       this.#mixed !== undefined ||

@@ -1,9 +1,8 @@
 /**
- * The outgoing half of a connection. Frames written in one turn are gathered in one buffer and handed to the connection
- * in one write per microtask: three times the throughput of a write per frame. While the
- * connection is full, frames are kept here; whoever produces them looks at `queuedBytes`.
+ * Write side of a connection. Frames are batched in one buffer and written once per microtask, which triples throughput
+ * over a write per frame. While the connection is full, frames stay here and producers check `queuedBytes`.
  *
- * It counts the bytes handed over, so that a caller can tell a request that was never sent from one that may have been.
+ * It counts the bytes handed over, so a caller can distinguish an unsent request from one that may have been sent.
  */
 
 import type { Connection } from "../io/network.ts";
@@ -13,30 +12,27 @@ import { Writer } from "./message-writer.ts";
 /** Buffers grow with the traffic of their connection: ten thousand idle ones must be cheap. */
 const smallestSlabBytes = 1024;
 const largestSlabBytes = 64 * 1024;
-/** Room added for what follows a message that outgrows its slab. */
+/** Extra space after a message that outgrows its slab. */
 const spareBytesMax = 1024 * 1024;
-/** Larger buffers are not kept. */
+/** Larger buffers are not reused. */
 const reusableBytesMax = 4 * 1024 * 1024;
-/** So much is handed over without waiting for the end of the turn: ... */
+/** A batch of this many bytes or frames is flushed at once, so that the peer can work on it while the next is built. */
 const flushAtBytes = 256 * 1024;
-/**
- * ... the other side begins with these frames while we make the next. Without it two ends with hundreds of requests
- * between them take turns: each waits until the other has dealt with all of them, and one of two cores is idle.
- */
+/** Without this limit, two peers with hundreds of requests in flight alternate, and one of two cores is idle. */
 const flushAtFrames = 64;
 
 export class Outbox extends Writer {
   readonly #connection: Connection;
-  /** Where the frames that were not handed over begin; before it the buffer belongs to the connection. */
+  /** Start of the unflushed frames. The buffer before it belongs to the connection. */
   #gatheredFrom = 0;
   #frameStart = 0;
-  /** Frames that were not handed over. */
+  /** Number of unflushed frames. */
   #gatheredFrames = 0;
   #flushScheduled = false;
   #full = false;
   #closed = false;
   #nextSlabBytes = smallestSlabBytes;
-  /** Bytes of whole frames written so far, and those of them handed to the connection. */
+  /** Bytes of complete frames written so far, and how many of them were handed to the connection. */
   #writtenBytes = 0;
   #handedOverBytes = 0;
 
@@ -46,15 +42,15 @@ export class Outbox extends Writer {
     connection.onDrain = () => this.#drained();
   }
 
-  /** Called when the connection takes bytes again after it was full. */
+  /** Called when a full connection accepts bytes again. */
   onDrain: () => void = () => {};
 
-  /** Whether the connection takes no more for now. */
+  /** Whether the connection is applying backpressure. */
   get full(): boolean {
     return this.#full;
   }
 
-  /** Bytes that wait here or in the connection. */
+  /** Bytes queued here or in the connection. */
   get queuedBytes(): number {
     return this.position - this.#gatheredFrom + this.#connection.pendingBytes;
   }
@@ -76,7 +72,7 @@ export class Outbox extends Writer {
     this.position = position + frameHeadBytes;
   }
 
-  /** Bytes of the frame begun, head included. */
+  /** Size of the current frame, including its header. */
   get frameBytes(): number {
     return this.position - this.#frameStart;
   }
@@ -95,7 +91,7 @@ export class Outbox extends Writer {
     }
   }
 
-  /** Takes back the frame begun: it could not be written. */
+  /** Discards the current frame after an encoding error. */
   abandonFrame(): void {
     this.position = this.#frameStart;
   }
@@ -110,7 +106,7 @@ export class Outbox extends Writer {
     this.flush();
   };
 
-  /** Hands over whole frames, unless the connection is full. Not to be called within a frame. */
+  /** Hands over complete frames, unless the connection is full. Must not be called within a frame. */
   flush(): void {
     const from = this.#gatheredFrom;
     const until = this.position;
@@ -121,7 +117,7 @@ export class Outbox extends Writer {
     this.#full = !this.#connection.write(this.buffer.subarray(from, until));
   }
 
-  /** Sends what is gathered, then ends the connection. */
+  /** Flushes, then ends the connection. */
   end(): void {
     if (this.#closed) return;
     this.#full = false;
@@ -130,13 +126,13 @@ export class Outbox extends Writer {
     this.#connection.end();
   }
 
-  /** The connection is gone: what was not handed over never will be. */
+  /** Discards unflushed frames after the connection is lost. */
   close(): void {
     this.#closed = true;
     this.position = this.#gatheredFrom;
   }
 
-  /** Gives back the memory of a connection that has become quiet. */
+  /** Frees the buffer of an idle connection. */
   trim(): void {
     if (this.position !== this.#gatheredFrom) return;
     this.buffer = emptyBuffer;
@@ -149,20 +145,20 @@ export class Outbox extends Writer {
   override ensure(bytes: number): void {
     if (this.position + bytes <= this.buffer.length) return;
     if (this.#reuse(bytes)) return;
-    const kept = this.position - this.#gatheredFrom;
-    const needed = kept + bytes;
+    const unflushed = this.position - this.#gatheredFrom;
+    const needed = unflushed + bytes;
     const slab = Buffer.allocUnsafeSlow(Math.max(this.#nextSlabBytes, needed + Math.min(needed, spareBytesMax)));
     this.#nextSlabBytes = Math.min(largestSlabBytes, 2 * this.#nextSlabBytes);
     this.buffer.copy(slab, 0, this.#gatheredFrom, this.position);
     this.#frameStart -= this.#gatheredFrom;
     this.buffer = slab;
-    this.position = kept;
+    this.position = unflushed;
     this.#gatheredFrom = 0;
   }
 
   /**
-   * Starts again at the front of the buffer when the connection uses none of it; what is gathered moves along. A new
-   * buffer per large answer would keep the garbage collector busier than the answers keep us.
+   * Moves unflushed bytes to the front of the buffer once the connection has released it. Allocating a buffer per large
+   * reply would cost more in garbage collection than the reply itself.
    */
   #reuse(bytes: number): boolean {
     const { buffer, position } = this;

@@ -1,6 +1,4 @@
-/**
- * Messages within messages: encoded once, and sent to many as bytes. They have the form and the rules of all messages (codec.ts).
- */
+/** Nested messages, encoded once and sent to many peers as bytes. They follow the rules of codec.ts. */
 
 import type { Static, TSchema } from "typebox";
 import { codecOf } from "./codec.ts";
@@ -15,7 +13,7 @@ export function pack<const Schema extends TSchema>(schema: Schema, message: Stat
   return writer.buffer.subarray(0, writer.position);
 }
 
-/** Throws `invalid`, naming `what`, when the bytes are no such message. */
+/** Throws `invalid`, naming `what`, if the bytes do not match the schema. */
 export function unpack<const Schema extends TSchema>(schema: Schema, bytes: Uint8Array, what: string): Static<Schema> {
   const codec = codecOf(schema);
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);

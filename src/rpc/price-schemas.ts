@@ -1,8 +1,8 @@
-/** Prices between places on the wire (base/egress/prices.ts). */
+/** Wire schemas of transfer prices between locations (base/egress/prices.ts). */
 
 import { Count, type Static, Type } from "../base/schema.ts";
 
-/** More links than this are no price list of one operator. */
+/** Far more links than an operator's price list needs. */
 export const priceLinksMax = 1000;
 
 const LocationPattern = Type.String({ minLength: 1, maxLength: 400 });
@@ -24,14 +24,14 @@ const Link = Type.Object({ from: LocationPattern, to: LocationPattern });
 export const PriceChange = Type.Object({
   set: Type.Optional(Type.Array(LinkPriceSchema, { maxItems: priceLinksMax })),
   remove: Type.Optional(Type.Array(Link, { maxItems: priceLinksMax })),
-  /** Back to the defaults alone, before anything else of this change. */
+  /** Removes all custom links before the rest of the change applies. */
   reset: Type.Optional(Type.Boolean()),
-  /** Fail with `version-mismatch` if somebody has changed the table since. */
+  /** Fail with `version-mismatch` unless the table has this version. */
   ifVersion: Type.Optional(Count),
 });
 export type PriceChange = Static<typeof PriceChange>;
 
-/** The operator's own table, and the places that this cluster has: of workers and of under stores. */
+/** The operator's price table, and the locations of the cluster's workers and under stores. */
 export const PriceState = Type.Object({
   ...PriceTableSchema.properties,
   places: Type.Array(Type.String()),

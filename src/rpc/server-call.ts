@@ -1,4 +1,4 @@
-/** What a handler knows about its request beside the message, and how it hears that nobody waits any more. */
+/** The context of a request on the server: its peer, deadline and cancellation signal. */
 
 import type { HeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
@@ -12,15 +12,15 @@ export interface RequestContext {
   readonly deadlineMs: number;
   /** Until the deadline, never negative; Infinity when there is none. */
   remainingMs(): number;
-  /** The address of the other end. */
+  /** The peer's address. */
   readonly remote: string;
-  /** What the other end said about itself. The same object for all requests of a connection. */
+  /** The peer's claimed identity. The same object for all requests of a connection. */
   readonly peer: PeerInfo;
-  /** What the other end has proved about itself; absent: nothing. */
+  /** The peer's verified certificate, if any. */
   readonly certificate?: PeerCertificate | undefined;
 }
 
-/** A request under way. Most never look at their signal, so it is made when asked for. */
+/** A pending request. Most handlers never use the signal, so it is created on demand. */
 export class ServerCall implements RequestContext {
   readonly id: number;
   readonly methodName: string;

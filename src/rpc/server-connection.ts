@@ -1,7 +1,7 @@
 /**
- * One client of a server: introduces itself, then has requests answered and streams served. Its memory is bounded: by
- * the requests and streams it may have under way, and by the bytes that wait for it. Beyond these bounds its requests
- * are no longer read. A peer that breaks the protocol loses its connection; the server lives on.
+ * Server side of one connection: the handshake, then requests and streams. Memory is bounded by limits on pending
+ * requests, streams and unsent bytes; beyond them the server stops reading. A peer that violates the protocol loses
+ * only its own connection.
  */
 
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
@@ -16,11 +16,11 @@ import { ServerCall } from "./server-call.ts";
 import type { ServerHost, ServerMethod } from "./server-host.ts";
 import { ServerStream } from "./server-stream.ts";
 
-/** Shared by all connections: a message is read in one go. */
+/** Shared by all connections, because messages are decoded synchronously. */
 const reader = new Reader();
 const requestHeadBytes = 6;
 const openHeadBytes = 14;
-/** How long a peer may take to read the last words. */
+/** Time for a peer to read the final frames before its connection is destroyed. */
 const lingerMs = 1_000;
 
 export class ServerConnection {
@@ -36,13 +36,13 @@ export class ServerConnection {
   #prefaceBytes = 0;
   #peer: PeerInfo | undefined;
   #clientFrameBytesMax = 0;
-  /** Requests whose handlers run, also those that were cancelled and have not noticed. */
+  /** Running handlers, including those of cancelled requests. */
   #requestsUnderWay = 0;
   #streamsUnderWay = 0;
   #stopped = false;
   #closed = false;
-  #heard = false;
-  #heardMs: number;
+  #received = false;
+  #receivedMs: number;
   #pendingBytes = 0;
   #movedMs: number;
 
@@ -57,7 +57,7 @@ export class ServerConnection {
     this.#outbox.onDrain = () => this.#drained();
     this.#deadlines = new Deadlines({ clock: host.clock, expire: (nowMs) => this.#expire(nowMs) });
     this.#openedMs = host.clock.monotonicMs();
-    this.#heardMs = this.#openedMs;
+    this.#receivedMs = this.#openedMs;
     this.#movedMs = this.#openedMs;
     connection.onClose = (error) => this.#onClose(error);
     connection.onData = (chunk) => this.#onData(chunk);
@@ -69,7 +69,7 @@ export class ServerConnection {
 
   #onData(chunk: Uint8Array): void {
     if (this.#closed) return;
-    this.#heard = true;
+    this.#received = true;
     try {
       let frames = chunk;
       while (this.#prefaceBytes < preface.length && frames.length > 0) {
@@ -84,7 +84,7 @@ export class ServerConnection {
     }
   }
 
-  /** The peer broke the protocol, or we did: it is told why, and cut. */
+  /** After a protocol error, sends the reason and closes the connection. */
   #fail(error: unknown): void {
     const failure = toHeadpondError(error);
     this.#host.logger.warn("rpc connection closed: bad input", {
@@ -188,7 +188,7 @@ export class ServerConnection {
     );
   }
 
-  /** A handler has settled. Whether somebody still waits for its answer; if not, the client learns that its slot is free. */
+  /** Called when a handler settles. Returns whether the client still waits; if not, tells it that the slot is free. */
   #forget(call: ServerCall): boolean {
     this.#requestsUnderWay--;
     this.#host.release("unary");
@@ -217,7 +217,7 @@ export class ServerConnection {
       this.#host.admit("stream");
       admitted = true;
       const call = this.#newCall(id, method, buffer.readUInt32BE(start + 2));
-      const sink = { send: (item: unknown) => this.#sendItem(id, method, item), hasRoom: () => !this.#outbox.full };
+      const sink = { send: (item: unknown) => this.#sendItem(id, method, item), hasCapacity: () => !this.#outbox.full };
       const stream = new ServerStream(call, sink, buffer.readUInt32BE(start + 6), buffer.readUInt32BE(start + 10));
       const items = method.handler(request, call) as AsyncIterable<unknown>;
       this.#streams.set(id, stream);
@@ -251,7 +251,7 @@ export class ServerConnection {
     this.#host.answered(method.name, "ok");
   }
 
-  /** The method a request names, or nothing when it was refused. Throws when the frame cannot be one of a request. */
+  /** The requested method, or undefined if it was refused. Throws for a malformed frame. */
   #methodOf(
     kind: ServerMethod["kind"],
     id: number,
@@ -364,7 +364,7 @@ export class ServerConnection {
     this.#outbox.endFrame();
   }
 
-  /** Whether the client has as much under way, or waiting to be read, as it may. It is then no longer read. */
+  /** Pauses reading while the client is over its limit of pending requests or unread bytes. */
   #mustStop(): boolean {
     const { limits } = this.#host;
     const stop =
@@ -393,12 +393,12 @@ export class ServerConnection {
     this.#goOn();
   }
 
-  /** Called every now and then: cuts a connection that is silent or does not read. */
+  /** Called periodically. Closes a connection that is silent or does not read. */
   sweep(nowMs: number): void {
     const { limits } = this.#host;
-    if (this.#heard || this.#stopped) {
-      this.#heard = false;
-      this.#heardMs = nowMs;
+    if (this.#received || this.#stopped) {
+      this.#received = false;
+      this.#receivedMs = nowMs;
     } else {
       this.#outbox.trim();
       this.#parser.trim();
@@ -408,7 +408,7 @@ export class ServerConnection {
     this.#pendingBytes = pendingBytes;
     if (this.#peer === undefined && nowMs - this.#openedMs >= limits.helloTimeoutMs) {
       this.#cut(`no hello came within ${limits.helloTimeoutMs} ms`);
-    } else if (nowMs - this.#heardMs >= limits.idleTimeoutMs) {
+    } else if (nowMs - this.#receivedMs >= limits.idleTimeoutMs) {
       this.#cut(`nothing came for ${limits.idleTimeoutMs} ms`);
     } else if (nowMs - this.#movedMs >= limits.slowClientTimeoutMs) {
       this.#cut(`it did not read for ${limits.slowClientTimeoutMs} ms while ${this.#outbox.queuedBytes} bytes waited`);
@@ -426,7 +426,7 @@ export class ServerConnection {
     if (this.#peer !== undefined) this.#outbox.emptyFrame(frameKinds.farewell, 0);
   }
 
-  /** Ends what is still under way with `unavailable`, and the connection when everything was sent. */
+  /** Fails pending calls with `unavailable`, and closes the connection after flushing. */
   end(): void {
     if (this.#closed) return;
     const reason = new HeadpondError("unavailable", "the server is closing", { outcome: "unknown" });
@@ -435,7 +435,7 @@ export class ServerConnection {
     this.#onClose(undefined);
   }
 
-  /** Sends what waits and ends; a peer that does not take it is cut. */
+  /** Flushes and closes. A peer that does not read is disconnected after `lingerMs`. */
   #endSoon(): void {
     this.#outbox.end();
     this.#host.clock.timer(lingerMs, () => this.#connection.destroy());

@@ -1,4 +1,4 @@
-/** What the connections of one server share, and what bounds each of them. */
+/** State shared by the connections of one server, and their limits. */
 
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
@@ -7,17 +7,17 @@ import type { ClientHello, ServerHello } from "./hello.ts";
 import type { RequestContext } from "./server-call.ts";
 
 export type ConnectionLimits = {
-  /** Unary requests of one connection under way; while there are more, it is not read. Clients are told, and keep to it. */
+  /** Maximum pending unary requests per connection, announced to clients. Beyond it the server stops reading. */
   readonly requestsPerConnectionMax: number;
-  /** Streams of one connection; beyond, they are refused as `overloaded`. */
+  /** Maximum streams per connection. More are refused as `overloaded`. */
   readonly streamsPerConnectionMax: number;
   readonly requestFrameBytesMax: number;
-  /** Bytes waiting for a client to read them; beyond, it is not read. */
+  /** Maximum bytes that a client has not read. Beyond it the server stops reading. */
   readonly queuedBytesMax: number;
   readonly helloTimeoutMs: number;
-  /** A connection on which nothing arrives for so long is cut; clients ping more often. */
+  /** A connection is closed after this much silence. Clients ping more often. */
   readonly idleTimeoutMs: number;
-  /** A client for which bytes wait and that takes none for so long is cut. */
+  /** A client that reads none of its pending bytes for this long is disconnected. */
   readonly slowClientTimeoutMs: number;
 };
 
@@ -30,18 +30,17 @@ export type ServerMethod = {
   readonly handler: (request: unknown, context: RequestContext) => unknown;
 };
 
-/** What the connections of one server share. */
 export interface ServerHost {
   readonly limits: ConnectionLimits;
   readonly clock: Clock;
   readonly logger: Logger;
   /** By number on the wire. */
   readonly methods: readonly ServerMethod[];
-  /** Checks a client's hello and answers it. Throws what the client is to be told. */
+  /** Validates a client's hello and returns the server's. Throws the error to send to the client. */
   welcome(hello: ClientHello): ServerHello;
-  /** Counts a request or stream in. Throws when the server takes no more of them (`overloaded`, `unavailable`). */
+  /** Takes a slot for a request or stream. Throws `overloaded` or `unavailable` if there is none. */
   admit(kind: ServerMethod["kind"]): void;
-  /** Counts one that was admitted out. */
+  /** Releases a slot. */
   release(kind: ServerMethod["kind"]): void;
   /** For the metrics. `code` is an error code or `ok`. */
   answered(methodName: string, code: string): void;

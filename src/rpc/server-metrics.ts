@@ -1,6 +1,6 @@
 /**
- * The metrics of all RPC servers of a process. A labelled counter costs a third of a microsecond, which is much for a
- * request that costs two: so requests are counted in plain numbers, and given to the registry when it is read.
+ * Metrics of all RPC servers in a process. A labelled counter costs 0.3 µs and a request only 2 µs, so requests are
+ * counted in plain numbers that are exported at scrape time.
  */
 
 import type { Metrics } from "../io/metrics.ts";
@@ -9,7 +9,7 @@ type Observed = { readonly connectionCount: number; readonly requestsUnderWay: n
 
 const registered = new WeakMap<Metrics, RpcServerMetrics>();
 
-/** The metrics in one registry: made once, however many servers use it. */
+/** One instance per registry, shared by all its servers. */
 export function rpcServerMetrics(metrics: Metrics): RpcServerMetrics {
   let result = registered.get(metrics);
   if (result === undefined) {
@@ -38,7 +38,7 @@ export class RpcServerMetrics {
     );
   }
 
-  /** Observes a server; returns what it calls per answer. */
+  /** Registers a server. Returns the function that it calls for each reply. */
   add(service: string, server: Observed): (method: string, result: string) => void {
     this.#servers.push({ service, server });
     const methods = this.#counts.get(service) ?? new Map<string, Map<string, number>>();

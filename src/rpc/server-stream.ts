@@ -1,6 +1,6 @@
 /**
- * The server's end of one stream: takes items from the handler only while the client has granted credit and the
- * connection takes bytes, so an unread stream costs one item, not memory.
+ * Server side of one stream. It pulls items from the handler only while the client has granted credit and the
+ * connection is writable, so an unread stream buffers at most one item.
  */
 
 import type { HeadpondError } from "../base/errors.ts";
@@ -9,8 +9,8 @@ import type { ServerCall } from "./server-call.ts";
 export type StreamSink = {
   /** Writes one item; returns its size in bytes. Throws when it cannot be written. */
   readonly send: (item: unknown) => number;
-  /** Whether the connection takes more. */
-  readonly hasRoom: () => boolean;
+  /** Whether the connection is writable. */
+  readonly hasCapacity: () => boolean;
 };
 
 export class ServerStream {
@@ -33,7 +33,7 @@ export class ServerStream {
     this.wake();
   }
 
-  /** Something that the stream may wait for has changed: credit, room, or that it is over. */
+  /** Called when credit arrives, the connection drains, or the call is aborted. */
   wake(): void {
     const wake = this.#wake;
     this.#wake = undefined;
@@ -45,7 +45,7 @@ export class ServerStream {
     this.wake();
   }
 
-  /** Resolves when the handler has ended well or the call was aborted; rejects with the handler's error. */
+  /** Resolves when the handler ends or the call is aborted. Rejects with the handler's error. */
   async run(items: AsyncIterable<unknown>): Promise<void> {
     const iterator = items[Symbol.asyncIterator]();
     let ended = false;
@@ -69,6 +69,6 @@ export class ServerStream {
 
   #mayGoOn(): boolean {
     if (this.call.abortedWith !== undefined) return true;
-    return this.#creditItems > 0 && this.#creditBytes > 0 && this.#sink.hasRoom();
+    return this.#creditItems > 0 && this.#creditBytes > 0 && this.#sink.hasCapacity();
   }
 }

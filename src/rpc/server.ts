@@ -1,9 +1,8 @@
 /**
- * The server of one service: connections of clients in, answers of handlers out. It bounds everything that a client can
- * make it hold, refuses work beyond its limits as `overloaded`, and closes gracefully: what is under way is finished, new
- * requests are refused as `unavailable`.
+ * RPC server of one service. It bounds all memory that a client can make it use, and refuses excess work as
+ * `overloaded`. Closing is graceful: pending requests finish, and new ones are refused as `unavailable`.
  *
- * Handlers of unary methods may answer at once, without a promise: that is a third of the cost of a request.
+ * Unary handlers may return synchronously, which saves a third of the cost of a request.
  */
 
 import type { Address } from "../base/address.ts";
@@ -31,15 +30,15 @@ export type Handlers<M extends Methods> = {
 
 export type ServerLimits = ConnectionLimits & {
   readonly connectionsMax: number;
-  /** Requests under way on all connections; beyond, they are refused as `overloaded`. */
+  /** Maximum pending requests on all connections. More are refused as `overloaded`. */
   readonly requestsMax: number;
-  /** Streams, likewise: most are open for as long as their clients live, and must not take the place of requests. */
+  /** A separate limit for streams, which are mostly long-lived and must not displace requests. */
   readonly streamsMax: number;
-  /** What a refused client is told to wait. */
+  /** Retry delay sent to refused clients. */
   readonly retryAfterMs: number;
-  /** How often silent and slow clients are looked for. */
+  /** Interval of the check for silent and slow clients. */
   readonly sweepIntervalMs: number;
-  /** How long `close` waits for what is under way. */
+  /** How long `close` waits for pending calls. */
   readonly closeGraceMs: number;
 };
 
@@ -115,19 +114,19 @@ export class RpcServer<M extends Methods = Methods> {
     return this.#connections.size;
   }
 
-  /** Requests and streams whose handlers run. */
+  /** Requests and streams with a running handler. */
   get requestsUnderWay(): number {
     return this.#underWay.unary + this.#underWay.stream;
   }
 
-  /** Listens until `close`; returns the address, which names the port when 0 was asked for. */
+  /** Listens until `close`. Returns the address, with the actual port if 0 was requested. */
   async listen(network: Network, address: Address): Promise<Address> {
     const listener = await network.listen(address, (connection) => this.accept(connection));
     this.#listeners.push(listener);
     return listener.address;
   }
 
-  /** Serves a connection, whose first bytes are still to come. */
+  /** Serves a connection from which nothing has been read yet. */
   accept(connection: Connection): void {
     if (this.#closing !== undefined || this.#connections.size >= this.#limits.connectionsMax) {
       const reason = this.#closing === undefined ? "too many connections" : "the server is closing";
@@ -139,7 +138,7 @@ export class RpcServer<M extends Methods = Methods> {
     this.#sweep ??= this.#clock.timer(this.#limits.sweepIntervalMs, () => this.#sweepConnections());
   }
 
-  /** Refuses new work, lets what is under way finish for `closeGraceMs`, then ends all connections. */
+  /** Refuses new work, waits up to `closeGraceMs` for pending calls, then ends all connections. */
   close(): Promise<void> {
     this.#closing ??= this.#close();
     return this.#closing;

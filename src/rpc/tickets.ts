@@ -1,9 +1,10 @@
 /**
- * What a master gives a caller who may have some bytes, and what every worker can check without asking: who may read or write which content, until when. It is a text
- * with an HMAC (SHA-256) over all of it and over the content, which the request names anyway. Each master signs by a key of its own that lives as long as its process;
- * workers hear it with their heartbeats, and keep it, so that readers go on when that master is gone.
+ * Tickets: signed capabilities that a master issues and any worker can verify offline. A ticket names a caller and an
+ * expiry, with an HMAC-SHA-256 over both and over the content to read or write, which the request itself names. Each
+ * master signs with its own key, which lasts as long as its process. Workers receive the keys with heartbeat replies
+ * and keep them, so reads continue when that master is gone.
  *
- * Whoever has a ticket can use it: without TLS whoever listens on the network, until it expires.
+ * Tickets are bearer tokens: without TLS, an eavesdropper can use one until it expires.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -11,10 +12,10 @@ import type { FileVersionId, MountId } from "../base/ids.ts";
 import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
 import type { TicketKey } from "./access-updates.ts";
 
-/** So long may a right to bytes last that was taken back. */
+/** Lifetime of a ticket, and so the longest that revoked access to data can persist. */
 export const ticketMs = 10 * 60_000;
 
-/** To read a content, or to write one to a place. */
+/** Permission to read a content, or to write one to a key of a mount. */
 export type TicketSubject =
   | { readonly read: FileVersionId }
   | { readonly write: FileVersionId; readonly mountId: MountId; readonly key: string };
@@ -25,13 +26,15 @@ export function newTicketKey(): TicketKey {
   return { id: random(9), secret: random(32) };
 }
 
-/** `caller`: his name, for logs. */
+/** `caller` is the caller's name, for logs. */
 export function signTicket(key: TicketKey, subject: TicketSubject, caller: string, expiresMs: number): string {
-  const said = `${key.id}.${Math.floor(expiresMs)}.${Buffer.from(caller).toString("base64url")}`;
-  return `${said}.${macOf(key, said, subject)}`;
+  const claims = `${key.id}.${Math.floor(expiresMs)}.${Buffer.from(caller).toString("base64url")}`;
+  return `${claims}.${macOf(key, claims, subject)}`;
 }
 
-/** Returns the name of the caller that it was given to. Throws `unauthenticated`, with `details.ticket`: a new one may help. */
+/**
+ * Returns the caller's name. Throws `unauthenticated` with `details.ticket`, which means that a new ticket may help.
+ */
 export function checkTicket(
   ticket: string,
   subject: TicketSubject,
@@ -53,6 +56,6 @@ export function refusal(what: string): HeadpondError {
   });
 }
 
-function macOf(key: TicketKey, said: string, subject: TicketSubject): string {
-  return Buffer.from(hmacSha256(key.secret, JSON.stringify([said, subject]))).toString("base64url");
+function macOf(key: TicketKey, claims: string, subject: TicketSubject): string {
+  return Buffer.from(hmacSha256(key.secret, JSON.stringify([claims, subject]))).toString("base64url");
 }

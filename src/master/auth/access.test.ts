@@ -65,7 +65,7 @@ async function as(token: string | undefined, use: (client: RpcClient) => Promise
   }
 }
 
-test("a master tells who somebody is, and only his own grants", async () => {
+test("a master identifies a caller and returns only that caller's grants", async () => {
   await as(tokenOf("ann"), async (client) => {
     const { isOn, caller, grants } = await client.call(methods.identify, {});
     assert.ok(isOn);
@@ -132,7 +132,7 @@ test("who has a token makes others for himself that are good for no more, and no
   });
 });
 
-test("a token of an issuer that is trusted says who somebody is, to his own connection and to a door that asks", async () => {
+test("a trusted issuer's token identifies a caller, on its own connection and through a gateway", async () => {
   await as(undefined, async (door) => {
     assert.equal((await door.call(methods.identify, { token: "eyJ.good" })).caller.name, "pod");
     await assert.rejects(door.call(methods.identify, { token: "eyJ.bad" }), {

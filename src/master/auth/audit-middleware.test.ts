@@ -63,7 +63,7 @@ test("changes, refusals and opened files are recorded with who asked, and secret
   }
 });
 
-test("who asks more often than he may is told when to come again, and others are served", async () => {
+test("a caller over its rate limit is told when to retry, and others are served", async () => {
   const master = await TestMaster.start({ requestsPerSecond: 1 });
   const [root, alice] = [master.connect("hp_root_secret"), master.connect("hp_alice_secret")];
   try {

@@ -179,7 +179,7 @@ test("listings, mounts, models and jobs name what a caller may see, and the way 
   assert.equal(await code(as("stranger"), methods.mounts, {}), "denied");
 });
 
-test("who watches hears of what he may see, and nothing after his right is taken", async () => {
+test("a watcher receives only visible changes, and none after its grant is revoked", async () => {
   const root = as("root");
   await root.call(methods.mkdir, { path: "/watched/in", recursive: true });
   await root.call(methods.mkdir, { path: "/watched/out" });
@@ -217,7 +217,7 @@ test("who watches and may see nothing of what happens hears all the same how far
   );
 });
 
-test("who watches hears nothing after his token has expired", async () => {
+test("a watcher receives nothing after its token has expired", async () => {
   const clock = new ManualClock();
   const hash = digestHex("sha256", "secret");
   const ann = {

@@ -185,7 +185,7 @@ describe("a master over HTTP while access is on", () => {
       redirect: "manual",
     });
 
-  it("answers each caller what he may have, and asks who shows nothing for a token", async () => {
+  it("serves each caller by its permissions, and asks anonymous callers for a token", async () => {
     assert.deepEqual(
       [(await make("/open", bearer(admin))).status, (await make("/closed", bearer(admin))).status],
       [200, 200],

@@ -30,7 +30,7 @@ test("two people who set different links at the same moment keep both, also over
     );
   }));
 
-test("whoever changes what he has looked at hears that it has changed; a repeated change is no second one", () =>
+test("a change to an outdated price table is refused, and a repeated change is idempotent", () =>
   withMaster(async ({ client }) => {
     const change = { set: [toGoogle], ifVersion: 0 };
     assert.equal((await client.call(methods.changePrices, change)).version, 1);
@@ -50,7 +50,7 @@ test("versions grow, also when the table goes back to the defaults", () =>
     assert.deepEqual([none.version, none.links], [3, []]);
   }));
 
-test("prices that make no sense are refused, whoever sends them", () =>
+test("invalid prices are refused by the master itself", () =>
   withMaster(async ({ client }) => {
     for (const dollarsPerGb of [-1, 90, 1e300]) {
       const change = { set: [{ ...toGoogle, dollarsPerGb }] };
