@@ -37,7 +37,7 @@ export function parseMasterAddress(text: string): Address {
   if (address !== undefined) return address;
   const inside = readAddress(typed.replace(/^[a-z]+:\/\//i, "").replace(/\/+$/, ""));
   const hint = inside === undefined ? "HOST:PORT" : `${formatAddress(inside)}, without http:// and path`;
-  throw new HeadpondError("invalid", `${JSON.stringify(typed.slice(0, 256))} is no master's address: write ${hint}`);
+  throw new HeadpondError("invalid", `${JSON.stringify(typed.slice(0, 256))} is not a master's address: write ${hint}`);
 }
 
 /** Parses a list separated by commas, semicolons or spaces. Throws `invalid`. */

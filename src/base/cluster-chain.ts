@@ -21,10 +21,7 @@ export function chainWith(passed: readonly ClusterLink[], next: ClusterLink): re
   const from = passed.findIndex(({ id }) => id === next.id);
   if (from >= 0) throw chainError(`these clusters show each other in a circle: ${text}: unmount one of them`, text);
   if (chain.length <= chainMax) return chain;
-  throw chainError(
-    `more than ${chainMax} clusters behind each other: ${text}: mount one that is nearer to the store`,
-    text,
-  );
+  throw chainError(`a chain of more than ${chainMax} clusters: ${text}: mount one that is nearer to the store`, text);
 }
 
 /** Whether an error came from `chainWith`, locally or over RPC. */

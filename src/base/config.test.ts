@@ -65,7 +65,7 @@ test("what people leave empty, quote or abbreviate means what it means when it i
 
 test("masters that nobody can reach are refused where they are read", () => {
   const masters = (value: unknown) => () => loadConfig({ file: { worker: { masters: value } } });
-  assert.throws(masters(["http://h1:7070"]), /no master's address: write h1:7070, without http/);
+  assert.throws(masters(["http://h1:7070"]), /not a master's address: write h1:7070, without http/);
   assert.throws(masters(["“h1:7070”"]), /typographic quotes: write "h1:7070"/);
   assert.throws(masters(["h1:70700"]), /write HOST:PORT/);
   assert.throws(masters([7070]), /7070 is not a master's address/);
@@ -137,11 +137,11 @@ test("the founders of a Raft cluster are a map in the file and a list in the env
 
 test("ids and addresses of masters that cannot be right are refused", () => {
   const load = (members: unknown) => (): unknown => loadConfig({ file: { journal: { raft: { members } } } });
-  assert.throws(load({ "m 1": "h1:7072" }), /"m 1" is no id of a master/);
+  assert.throws(load({ "m 1": "h1:7072" }), /"m 1" is not a valid master id/);
   assert.throws(load({ m1: "h1" }), /"h1" is not host:port/);
   assert.throws(load({ m1: "h1:1", m2: "h1:1" }), /two members have the address h1:1/);
   assert.throws(load(["h1:1"]), /is not \{ m1: h1:7072/);
-  assert.throws(() => loadConfig({ file: { master: { id: "../m1" } } }), /master\.id.*no id of a master/);
+  assert.throws(() => loadConfig({ file: { master: { id: "../m1" } } }), /master\.id.*not a valid master id/);
 });
 
 test("a heartbeat that does not fit the election timeout is refused", () => {
@@ -160,7 +160,7 @@ test("the ZooKeeper journal needs servers, a store, and a name where it has to p
   assert.doesNotThrow(load({ servers, store }));
   assert.throws(load({ store }), /zookeeper\.servers: name the servers/);
   assert.throws(load({ servers }), /zookeeper\.store: say where the log is/);
-  assert.throws(load({ servers, store, root: "headpond" }), /"headpond" is no node's path/);
+  assert.throws(load({ servers, store, root: "headpond" }), /"headpond" is not a ZooKeeper path/);
   assert.throws(load({ servers, store, sessionTimeout: "50ms" }), /50ms is less than 100ms/);
   assert.throws(load({ servers, store, auth: "sasl", user: "u" }), /sasl needs user and passwordFile/);
   assert.throws(load({ servers, store, auth: "digest", user: "a:b", passwordFile: "/p" }), /no colon/);

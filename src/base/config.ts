@@ -415,7 +415,7 @@ function zookeeperProblems(config: Config): string[] {
       config["journal.zookeeper.store"] === undefined,
       "say where the log is, e.g. file:///mnt/shared/journal",
     ),
-    ...problem("root", !/^(\/[^/\s]+)+$/.test(root), `"${root}" is no node's path, e.g. /headpond/prod-eu`),
+    ...problem("root", !/^(\/[^/\s]+)+$/.test(root), `"${root}" is not a ZooKeeper path, e.g. /headpond/prod-eu`),
     ...problem(
       "sessionTimeout",
       sessionTimeoutMs < sessionTimeoutMsMin,

@@ -27,6 +27,6 @@ function noMoment(text: string): HeadpondError {
   const shown = JSON.stringify(text.slice(0, 40));
   return new HeadpondError(
     "invalid",
-    `${shown} is no time: write e.g. 7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z (times are UTC)`,
+    `${shown} is not a time: write e.g. 7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z (times are UTC)`,
   );
 }

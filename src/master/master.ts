@@ -144,7 +144,7 @@ export class Master {
       const durationMs = Math.round(this.#clock.monotonicMs() - startMs);
       this.#logger.info("handed over before stopping", { durationMs });
     } catch (error) {
-      this.#logger.warn("stops without having handed over", { error: toHeadpondError(error).message });
+      this.#logger.warn("stopping without a leadership transfer", { error: toHeadpondError(error).message });
     } finally {
       timer.clear();
     }
@@ -226,7 +226,9 @@ export class Master {
     const { journal, namespace } = this.#options;
     state.leaderClock.begin(namespace.nowMs);
     // Housekeeping retries on failure.
-    await pauses.begin().catch((error: unknown) => this.#logger.warn("the time goes on without a step", { error }));
+    await pauses
+      .begin()
+      .catch((error: unknown) => this.#logger.warn("could not step cluster time forward yet", { error }));
     return journal.role === "leader";
   }
 

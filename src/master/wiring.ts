@@ -1,4 +1,4 @@
-/** Joins the folders of the master: each `make-*.ts` builds one folder's components. master.ts starts and stops them. */
+/** Joins the folders of the master: each `make-*.ts` builds one folder's components. master.ts runs them. */
 
 import { noAudit } from "../base/auth/audit.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";

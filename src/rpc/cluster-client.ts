@@ -384,8 +384,11 @@ export class ClusterClient {
     const ids = [...known.members.keys()].join(", ");
     // Not `not-found`, which the caller would take to mean that its path does not exist.
     throw known.isComplete
-      ? new HeadpondError("unavailable", `${from.master} is no master of this cluster: there are ${ids}`)
-      : new HeadpondError("unavailable", `no master told where ${from.master} is: check the addresses of the masters`);
+      ? new HeadpondError("unavailable", `${from.master} is not a master of this cluster: the masters are ${ids}`)
+      : new HeadpondError(
+          "unavailable",
+          `no master reported the address of ${from.master}: check the addresses of the masters`,
+        );
   }
 
   /** Whether enough time remains for an attempt after the wait. */

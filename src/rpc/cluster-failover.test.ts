@@ -309,7 +309,7 @@ test("a master that joined is known, and followed when it leads; one that was re
   assert.deepEqual(client.target, { host: "m4", port: 7070 });
   await assert.rejects(settled(ledger, client.call(who, {}, { from: { master: "m1" } })), {
     code: "unavailable",
-    message: /m1 is no master of this cluster: there are m2, m3, m4$/,
+    message: /m1 is not a master of this cluster: the masters are m2, m3, m4$/,
   });
 });
 

@@ -85,7 +85,7 @@ test("frames arrive whole and in order however their bytes are cut", async () =>
 
 test("a frame above the limit or too short for its head is refused by its length alone", () => {
   assert.throws(() => collect([]).push(Buffer.from([0x7f, 0, 0, 0])), /larger than the limit of 100000 bytes/);
-  assert.throws(() => collect([]).push(Buffer.from([0, 0, 0, 4, 1, 0, 0, 0])), /no room for its head/);
+  assert.throws(() => collect([]).push(Buffer.from([0, 0, 0, 4, 1, 0, 0, 0])), /too short for its header/);
   const parser = collect([]);
   parser.push(Buffer.from([0x7f]));
   assert.throws(() => parser.push(Buffer.from([0, 0, 0])), { code: "invalid" });

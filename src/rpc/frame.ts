@@ -131,7 +131,7 @@ export class FrameParser {
   #frameLength(bytes: Buffer, position: number): number {
     const length = bytes.readUInt32BE(position);
     if (length < headAfterLengthBytes)
-      throw new HeadpondError("invalid", `a frame of ${length} bytes has no room for its head`);
+      throw new HeadpondError("invalid", `a frame of ${length} bytes is too short for its header`);
     if (length > this.maxFrameBytes) {
       throw new HeadpondError(
         "invalid",

@@ -239,7 +239,7 @@ export class MasterClients {
     this.#target = leader;
     if (old !== leader) {
       this.#options.logger.debug("another master leads", { leader, before: old, term });
-      this.#clients.get(old)?.retreat(`${old} leads no more: ${leader} does, in term ${term}`);
+      this.#clients.get(old)?.retreat(`${old} is no longer the leader: ${leader} leads in term ${term}`);
     }
     this.#wake();
   }

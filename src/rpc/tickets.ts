@@ -43,7 +43,7 @@ export function checkTicket(
 ): string {
   const [id = "", expires = "", caller = "", mac = ""] = ticket.split(".");
   const key = keys.get(id);
-  if (key === undefined) throw refusal("was given by a master that this worker has not heard of yet");
+  if (key === undefined) throw refusal("was issued by a master that this worker does not know yet");
   if (!equalSecrets(mac, macOf(key, `${id}.${expires}.${caller}`, subject)))
     throw refusal("is for something else, or was altered");
   if (Number(expires) <= nowMs) throw refusal("has expired");

@@ -63,9 +63,12 @@ const anyone: Check<unknown> = { allows: () => true, names: () => "" };
 /** Any caller with at least one grant. All get the same reply. */
 const member: Check<unknown> = {
   allows: ({ caller, grants }) => caller.isPart || grants.length > 0,
-  names: () => "ask anything of this cluster",
+  names: () => "use this cluster",
 };
-const part: Check<unknown> = { allows: ({ caller }) => caller.isPart, names: () => "do what masters and workers do" };
+const part: Check<unknown> = {
+  allows: ({ caller }) => caller.isPart,
+  names: () => "call methods reserved for masters and workers",
+};
 const administrator: Check<unknown> = {
   allows: (requester) => requester.may("admin", rootPath),
   names: () => "admin /",
@@ -297,7 +300,7 @@ export const rules: Rules = {
     names: (request) =>
       enforcesAccess(request)
         ? attachingWorker.names(request)
-        : `attach worker ${request.address.id}: its release would give files to everybody, update it`,
+        : `attach worker ${request.address.id}: its release does not enforce access control, update it`,
   },
   reportHoldings: speaksFor(({ workerId }) => workerId),
   heartbeat: speaksFor(({ workerId }) => workerId),

@@ -108,13 +108,13 @@ export class AccessService {
     if (older.length > 0) {
       throw new HeadpondError(
         "unsupported",
-        `${older.length} workers are of an older release, which gives files to everybody (${named(older)}): update them first`,
+        `${older.length} workers are of an older release, which does not enforce access control (${named(older)}): update them first`,
       );
     }
     if (strangers.length === 0) return;
     throw new HeadpondError(
       "invalid",
-      `${strangers.length} workers could not show that they are parts of this cluster (${named(strangers)}): give them certificates, or the same access.tokenFile as the masters`,
+      `${strangers.length} workers have not authenticated as nodes of this cluster (${named(strangers)}): give them certificates, or the same access.tokenFile as the masters`,
     );
   }
 
@@ -124,18 +124,18 @@ export class AccessService {
     const refuse = (what: string): never => {
       throw new HeadpondError("denied", `${name} may not ${what}`);
     };
-    if (request.isOn !== undefined) refuse("turn access control on or off: that takes `admin` on /");
+    if (request.isOn !== undefined) refuse("turn access control on or off: that needs `admin` on /");
     for (const { to, path } of [...(request.grant ?? []), ...(request.revoke ?? [])]) {
-      if (!requester.may("admin", path)) refuse(`change what ${to} may on ${path}: that takes \`admin\` there`);
+      if (!requester.may("admin", path))
+        refuse(`change the permissions of ${to} on ${path}: that needs \`admin\` there`);
     }
     for (const made of request.addCredentials ?? []) {
-      if (!isOwn(made, requester))
-        refuse(`make token ${made.id}: it would be good for more than the one that is shown`);
+      if (!isOwn(made, requester)) refuse(`make token ${made.id}: it would allow more than the presented token`);
     }
     const { credentials } = this.#deps.access.policy;
     for (const id of request.removeCredentials ?? []) {
       const credential = credentials.get(id);
-      if (credential === undefined || !mayManage(requester, credential)) refuse(`take back token ${id}`);
+      if (credential === undefined || !mayManage(requester, credential)) refuse(`revoke token ${id}`);
     }
   }
 }

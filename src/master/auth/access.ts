@@ -156,7 +156,7 @@ export class Access {
     const self = this.requesterOf(context);
     if (accessKeyId === undefined) return this.#identification(self);
     if (!self.caller.isPart) {
-      throw new HeadpondError("denied", "only masters and workers may ask whose an access key is");
+      throw new HeadpondError("denied", "only masters and workers may look up access keys");
     }
     return this.#byAccessKey(accessKeyId);
   }
@@ -212,8 +212,11 @@ export class Access {
     const credential = this.policy.credentials.get(id);
     // The secret is long and random, so one round of hashing protects it.
     if (credential?.hash === undefined || !equalSecrets(digestHex("sha256", secret), credential.hash)) {
-      const which = id === "" ? "this is no token of a Headpond cluster" : `token ${id} is not known`;
-      throw new HeadpondError("unauthenticated", `${which}: it is another cluster's, mistyped, or was taken back`);
+      const which = id === "" ? "this is not a Headpond token" : `token ${id} is not known`;
+      throw new HeadpondError(
+        "unauthenticated",
+        `${which}: it belongs to another cluster, is mistyped, or was revoked`,
+      );
     }
     return this.#used(credential);
   }

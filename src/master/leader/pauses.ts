@@ -73,7 +73,7 @@ export class Pauses {
       const timeMs = beforeMs + pauseMs;
       leaderClock.step(timeMs);
       await this.#renewSessions(propose, timeMs);
-      logger.warn("the cluster's time steps over a pause: TTLs and sessions go on from here", {
+      logger.warn("cluster time stepped over a downtime: TTLs and sessions were extended", {
         pause: formatDuration(pauseMs),
         ttls: extended,
       });

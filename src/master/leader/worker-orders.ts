@@ -137,7 +137,7 @@ export class WorkerOrders {
   }
 
   #nameMissing(missing: readonly WorkerId[]): void {
-    this.#deps.logger.warn("workers have not come back yet: they are not waited for", {
+    this.#deps.logger.warn("continuing without workers that have not come back yet", {
       count: missing.length,
       missing: missing.slice(0, missingNamedMax),
     });

@@ -43,7 +43,7 @@ export class EgressService {
     const { sinceMs = periodStartMs("month", periodAt("month", Math.max(0, untilMs - 1))) } = request;
     if (sinceMs >= untilMs) {
       const [since, until] = [sinceMs, untilMs].map((ms) => new Date(ms).toISOString());
-      throw new HeadpondError("invalid", `the time asked for ends before it begins: from ${since} to ${until}`);
+      throw new HeadpondError("invalid", `the requested period ends before it begins: from ${since} to ${until}`);
     }
     const key = JSON.stringify(request);
     const { clock } = leadership;
@@ -71,7 +71,7 @@ export class EgressService {
     await this.#store(request, budget.name, JSON.stringify(budget));
     onBudgets();
     const status = budgets.statuses().find(({ name }) => name === budget.name);
-    if (status === undefined) throw new HeadpondError("not-found", `budget ${budget.name} was taken away meanwhile`);
+    if (status === undefined) throw new HeadpondError("not-found", `budget ${budget.name} was removed concurrently`);
     await leadership.barrier({});
     return status;
   }
@@ -107,7 +107,7 @@ export class EgressService {
     if (budget.limit <= 0) {
       throw new HeadpondError(
         "invalid",
-        `budget ${budget.name}: a limit is more than 0; \`egress budget rm\` takes it away`,
+        `budget ${budget.name}: a limit is more than 0; \`egress budget rm\` removes a budget`,
       );
     }
     const isKnown =

@@ -39,7 +39,7 @@ function parse<T extends object>(text: string): T {
   } catch {
     // Reported below.
   }
-  throw new HeadpondError("invalid", `${text.slice(0, 80)} is no JSON object`);
+  throw new HeadpondError("invalid", `${text.slice(0, 80)} is not a JSON object`);
 }
 
 function replyOf(report: MoveReport): ReplyOf<MasterMethods["journalMove"]> {

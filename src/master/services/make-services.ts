@@ -1,4 +1,4 @@
-/** Builds the RPC services and wraps them in middleware. A request passes audit, aliases and authorization, in order. */
+/** Builds the RPC services and their middleware. A request passes audit, aliases and authorization, in that order. */
 
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";

@@ -138,7 +138,7 @@ test("an id that another disk has, a wrong address and an unknown member are ref
     await assert.rejects(members.addMember({ id: "m3", address }, signal), /by which other masters reach it/);
   }
   await assert.rejects(members.addMember({ id: "m3", address: "m2:7072" }, signal), /m2:7072 is the address of m2/);
-  await assert.rejects(members.promoteMember({ id: "m9" }, signal), /there are m1, m2/);
+  await assert.rejects(members.promoteMember({ id: "m9" }, signal), /the members are m1, m2/);
   assert.deepEqual(changes, []);
 });
 
@@ -148,7 +148,7 @@ test("a member that was mistyped and has never come is to be removed first, whic
   await assert.rejects(members.addMember({ id: "m7", address: "h7:7072" }, signal), cure);
   await assert.rejects(members.addMember({ id: "m4", address: "m7:7072" }, signal), cure);
   const row = members.members().members.find(({ id }) => id === "m7");
-  assert.match(row?.problems?.join() ?? "", /never come: .*`headpond cluster remove m7`/);
+  assert.match(row?.problems?.join() ?? "", /never joined: .*`headpond cluster remove m7`/);
 });
 
 test("a master that is refused is told with the reason, until it can be reached", async () => {
@@ -167,8 +167,11 @@ test("the id of a master that was removed is refused, and told to who asks for t
 
 test("a removal that leaves no living majority is refused, that of the dead one is not", async () => {
   const { members, changes } = service([member("m1"), member("m2"), member("m3", { reachable: false })]);
-  await assert.rejects(members.removeMember({ id: "m2" }, signal), /no majority would live: m3 cannot be reached/);
-  await assert.rejects(members.removeMember({ id: "m1" }, signal), /no majority would live/);
+  await assert.rejects(
+    members.removeMember({ id: "m2" }, signal),
+    /no majority would be reachable: m3 cannot be reached/,
+  );
+  await assert.rejects(members.removeMember({ id: "m1" }, signal), /no majority would be reachable/);
   await members.removeMember({ id: "m3" }, signal);
   assert.deepEqual(changes, [{ kind: "remove", id: "m3" }]);
   await assert.rejects(service([member("m1")]).members.removeMember({ id: "m1" }, signal), /the only voter/);

@@ -81,9 +81,9 @@ export class MemberService {
       throw new HeadpondError(
         "already-exists",
         present.awaited === true
-          ? `${id} was added at ${present.address} and has never come: if that address is wrong, \`headpond cluster remove ${id}\`, then add it at ${address}`
-          : `${id} is a member at ${present.address}, and ids are not used again: another master needs another master.id. If it is that one that ` +
-              `has moved, start it at ${address}, and it is found`,
+          ? `${id} was added at ${present.address} but has never joined: if that address is wrong, \`headpond cluster remove ${id}\`, then add it at ${address}`
+          : `${id} is a member at ${present.address}, and ids are not used again: a new master needs a new master.id. If that member ` +
+              `has moved, start it at ${address} and the others will find it`,
       );
     }
     if (cluster.removed?.().includes(id) === true) {
@@ -98,8 +98,8 @@ export class MemberService {
       throw new HeadpondError(
         "invalid",
         taken.awaited === true
-          ? `${address} was added as that of ${taken.id}, which has never come: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then add ${id}`
-          : `${address} is the address of ${taken.id}: give the one of the journal of ${id}`,
+          ? `${address} was added as the address of ${taken.id}, which has never joined: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then add ${id}`
+          : `${address} is the address of ${taken.id}: give the journal address of ${id}`,
       );
     }
     await cluster.changeMembers({ kind: "add", id, address }, signal);
@@ -173,7 +173,7 @@ function refuseWithoutMajority(members: readonly JournalMember[], removed: Journ
   if (left.length - dead.length > left.length / 2) return;
   throw new HeadpondError(
     "invalid",
-    `without ${removed.id} no majority would live: ${dead.map(({ id }) => id).join(", ")} cannot be reached. ` +
+    `without ${removed.id} no majority would be reachable: ${dead.map(({ id }) => id).join(", ")} cannot be reached. ` +
       "Bring it back, or remove it first",
   );
 }
@@ -192,11 +192,11 @@ function memberOf(cluster: JournalCluster, id: string): JournalMember {
   const member = members.find((candidate) => candidate.id === id);
   if (member !== undefined) return member;
   const known = members.map((candidate) => candidate.id).join(", ");
-  throw new HeadpondError("not-found", `${id} is no member of the cluster: there are ${known}`);
+  throw new HeadpondError("not-found", `${id} is not a member of the cluster: the members are ${known}`);
 }
 
 function neverJoined({ id, address }: JournalMember): string {
-  return `it was added and has never come: start it, or \`headpond cluster remove ${id}\` if ${address} is not the address of its journal`;
+  return `it was added but has never joined: start it, or \`headpond cluster remove ${id}\` if ${address} is not the address of its journal`;
 }
 
 function troubleOf(

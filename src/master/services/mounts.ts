@@ -189,5 +189,8 @@ export class MountService {
 function refuseStoreOptions(options: Options): void {
   const [name] = Object.keys(options).filter((option) => !Object.hasOwn(storeOptions(options), option));
   if (name === undefined) return;
-  throw new HeadpondError("invalid", `${workersUri} has no option ${name}: no store is behind it. It has copies`);
+  throw new HeadpondError(
+    "invalid",
+    `${workersUri} has no option ${name}, because it has no under store. Its only option is copies`,
+  );
 }

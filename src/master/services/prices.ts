@@ -83,7 +83,10 @@ function checked({
   return {
     set: set.map(({ from, to, dollarsPerGb, bytesPerSecond }) => {
       if (bytesPerSecond !== undefined && !(Number.isFinite(bytesPerSecond) && bytesPerSecond > 0)) {
-        throw new HeadpondError("invalid", `${from} > ${to}: ${bytesPerSecond} bytes per second carry nothing`);
+        throw new HeadpondError(
+          "invalid",
+          `${from} > ${to}: the bandwidth must be greater than 0 bytes per second, not ${bytesPerSecond}`,
+        );
       }
       return {
         from: parseLocationPattern(from),

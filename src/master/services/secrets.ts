@@ -119,7 +119,7 @@ export class SecretService {
     if (sealedByOthers + accessKeysByOthers + hooksByOthers === 0) return;
     throw new HeadpondError(
       "not-empty",
-      `secrets of ${sealedByOthers} mounts, ${accessKeysByOthers} access keys and ${hooksByOthers} webhooks are sealed by an older key: \`headpond secrets seal\` seals them by the present one`,
+      `secrets of ${sealedByOthers} mounts, ${accessKeysByOthers} access keys and ${hooksByOthers} webhooks are sealed by an older key: run \`headpond secrets seal\` to encrypt them with the active one`,
     );
   }
 

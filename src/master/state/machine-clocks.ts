@@ -105,7 +105,7 @@ export class MachineClocks {
     const off = `${formatDuration(Math.abs(offMs))} ${offMs > 0 ? "ahead of" : "behind"}`;
     return this.#verdict.kind === "unclear"
       ? `its clock is ${off} the cluster's time: one of the two is wrong, run a time service on all machines`
-      : `its clock is ${off} those of most machines: set it right, and run a time service`;
+      : `its clock is ${off} those of most machines: correct it, and run a time service`;
   }
 
   workerProblem(id: WorkerId): string | undefined {

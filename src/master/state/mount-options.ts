@@ -64,10 +64,7 @@ function rateOf(text: string): number {
     });
   }
   if (bytes >= originRateMin) return bytes;
-  throw new HeadpondError(
-    "invalid",
-    `option originRate is ${bytes} bytes per second: give it ${originRateMin} at least`,
-  );
+  throw new HeadpondError("invalid", `option originRate is ${bytes} bytes per second: the minimum is ${originRateMin}`);
 }
 
 function countOf(name: string, text: string): number {

@@ -109,7 +109,7 @@ export class KnownWorkers {
       this.#writtenAtMs = nowMs;
     } catch (error) {
       if (!isHeadpondError(error)) throw error;
-      this.#logger.debug("the list of workers was not written down", { error: error.message });
+      this.#logger.debug("failed to journal the known workers", { error: error.message });
     } finally {
       this.#isWriting = false;
     }

@@ -258,7 +258,7 @@ export class WorkerRegistry {
       return known;
     }
     if (this.#workers.size >= this.#limits.workersMax) {
-      throw new HeadpondError("overloaded", `there are ${this.#workers.size} workers already, no more are taken`);
+      throw new HeadpondError("overloaded", `there are ${this.#workers.size} workers already, which is the maximum`);
     }
     const worker: RegisteredWorker = {
       id,
@@ -343,7 +343,10 @@ export class WorkerRegistry {
   #seen(id: WorkerId, incarnation: string): RegisteredWorker {
     const worker = this.#workers.get(id);
     if (worker === undefined || worker.state === "lost" || worker.incarnation !== incarnation) {
-      throw new HeadpondError("not-found", `worker ${id} is not attached in this life (${incarnation}): attach first`);
+      throw new HeadpondError(
+        "not-found",
+        `worker ${id} is not attached with incarnation ${incarnation}: attach first`,
+      );
     }
     this.#see(worker);
     return worker;
