@@ -1,4 +1,4 @@
-/** The examples of docs/semantics.md: each command runs, in order, and ends as the page says. */
+/** The examples of docs/reference/semantics.md: each command runs, in order, and ends as the page says. */
 
 import assert from "node:assert/strict";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { withCluster } from "./processes/cluster.ts";
 
-const page = fileURLToPath(new URL("../../docs/semantics.md", import.meta.url));
+const page = fileURLToPath(new URL("../../docs/reference/semantics.md", import.meta.url));
 
 type Example = {
   readonly command: string;
