@@ -86,7 +86,8 @@ test("a packed tarball holds the program and its manual, and installs for the wh
   }
   const allowed =
     /^package\/((package\.json|README\.md|LICENSE)$|bin\/|dist\/.*(\.js|\.js\.map|\.d\.ts|\/LICENSES\.txt)$|docs\/.*\.md$)|^$/;
-  const unwanted = files.filter((file) => !allowed.test(file) || /test|scripts/.test(file));
+  const isDevelopmentFile = (file: string): boolean => /test|scripts/.test(file) && !file.startsWith("package/docs/");
+  const unwanted = files.filter((file) => !allowed.test(file) || isDevelopmentFile(file));
   assert.deepEqual(unwanted, []);
 
   const prefix = join(directory, "machine");

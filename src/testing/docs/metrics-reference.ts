@@ -1,0 +1,90 @@
+/**
+ * Generates the metrics reference by running each component's own registration code against a recording registry.
+ * No metric is ever read, so the components get inert dependencies.
+ */
+
+import { makeMetrics } from "../../cli/roles/serve.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
+import { SharedJournal } from "../../journal/shared/shared-journal.ts";
+import { journalMetrics } from "../../journal/state/metrics.ts";
+import { IncomingHooks } from "../../master/hooks/incoming.ts";
+import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
+import { addMasterMetrics } from "../../master/metrics.ts";
+import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
+import { underStoreMetrics } from "../../under-store/metrics.ts";
+import { addWorkerGauges, WorkerMetrics } from "../../worker/metrics.ts";
+import { code, table } from "./markdown.ts";
+
+/** Components by section title. A metric appears in the first section that registers it. */
+const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
+  Worker: (metrics) => [new WorkerMetrics(metrics, inert()), addWorkerGauges(metrics, inert())],
+  Master: (metrics) => [addMasterMetrics(metrics, inert())],
+  Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
+  Journal: (metrics) => [journalMetrics(metrics, inert())],
+  "Shared journal and ZooKeeper": (metrics) => [
+    new SharedJournal(inert({ metrics })),
+    new ZooKeeperElection(inert({ metrics })),
+  ],
+  "Under stores": (metrics) => [underStoreMetrics(metrics)],
+  RPC: (metrics) => [rpcServerMetrics(metrics)],
+};
+
+export async function metricsReference(): Promise<string> {
+  const recorder = new RecordingMetrics();
+  const parts = Object.entries(sections).flatMap(([title, register]) => {
+    const known = recorder.rows.size;
+    register(recorder);
+    const rows = [...recorder.rows.values()].slice(known).toSorted(byName);
+    return [`## ${title}`, table(["Metric", "Type", "Labels", "Description"], rows)];
+  });
+  const exposition = await makeMetrics(inert()).text();
+  const processRows = [...exposition.matchAll(/^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)$/gm)].map(
+    ([, name = "", help = "", type = ""]) => [code(name), type, help],
+  );
+  return [
+    ...parts,
+    "## Process",
+    "Masters and workers both report these. The `process` and `nodejs` metrics are the defaults of prom-client on Linux, with its labels.",
+    table(["Metric", "Type", "Description"], processRows.toSorted(byName)),
+  ].join("\n\n");
+}
+
+function byName([a = ""]: readonly string[], [b = ""]: readonly string[]): number {
+  return a < b ? -1 : 1;
+}
+
+class RecordingMetrics extends Metrics {
+  readonly rows = new Map<string, string[]>();
+
+  override counter(name: string, help: string, labels: readonly string[] = []): () => void {
+    return this.#record(name, "counter", labels, help);
+  }
+
+  override totalVector(name: string, help: string, labels: readonly string[]): void {
+    this.#record(name, "counter", labels, help);
+  }
+
+  override gauge(name: string, help: string): void {
+    this.#record(name, "gauge", [], help);
+  }
+
+  override gaugeVector(name: string, help: string, labels: readonly string[]): void {
+    this.#record(name, "gauge", labels, help);
+  }
+
+  override histogram(name: string, help: string, _: readonly number[], labels: readonly string[] = []): () => void {
+    return this.#record(name, "histogram", labels, help);
+  }
+
+  #record(name: string, type: string, labels: readonly string[], help: string): () => void {
+    this.rows.set(name, [code(name), type, labels.map(code).join(", "), help]);
+    return () => {};
+  }
+}
+
+/** A placeholder for any dependency. Apart from `fields`, its properties and results are placeholders, and its value is 0. */
+function inert(fields: object = {}): never {
+  const placeholder = Object.assign(() => inert(), { [Symbol.toPrimitive]: () => 0 }, fields);
+  return new Proxy(placeholder, { get: (target, key): unknown => Reflect.get(target, key) ?? inert() }) as never;
+}
