@@ -19,7 +19,7 @@ import { code, table } from "./markdown.ts";
 /** Components by section title. A metric appears in the first section that registers it. */
 const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   Worker: (metrics) => [new WorkerMetrics(metrics, inert()), addWorkerGauges(metrics, inert())],
-  Master: (metrics) => [addMasterMetrics(metrics, inert())],
+  Master: (metrics) => [addMasterMetrics(inert({ metrics }), inert())],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
   Journal: (metrics) => [journalMetrics(metrics, inert())],
   "Shared journal and ZooKeeper": (metrics) => [
