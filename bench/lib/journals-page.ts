@@ -1,4 +1,4 @@
-/** The page that compares the journals (docs/journals.md): figures of one run in tables and pictures, around text that does not depend on them. */
+/** Writes the Markdown report of `npm run bench journals -- --report FILE`: the tables and charts of one run. */
 
 import { mkdir, writeFile } from "node:fs/promises";
 import { cpus, loadavg, totalmem } from "node:os";
@@ -6,7 +6,6 @@ import { basename, dirname, join } from "node:path";
 import { type BarChart, barChart } from "../../src/testing/bar-chart.ts";
 import { median, round } from "./benchmark.ts";
 import { type CatchUp, type Load, type LossResult, medianOf, outstandings } from "./journal-measures.ts";
-import { closing, measuring, opening, tolerating } from "./journals-text.ts";
 import type { LostWrites } from "./lost-writes.ts";
 import type { FailoverResult, LoadResult } from "./peer.ts";
 import type { StaleReads } from "./stale-reads.ts";
@@ -43,7 +42,10 @@ const busyLoadPerCore = 3;
 const busyWarning =
   "**The machine was busy with other work during this run**: rates are several times too low, waits too long, and differences between the journals may be chance; bytes and CPU of an operation depend on how many a batch gathered. The counts of lost writes and stale reads hold.";
 
-/** The files that it wrote: the page at `path`, its pictures in `images/` beside it. */
+const alluxioNote =
+  "Alluxio's embedded journal (Apache Ratis) flushes each batch. Its directory journal never calls `fsync`, so those rates are the page cache's.";
+
+/** Writes the page at `path` and its charts to `images/` beside it. Returns the paths. */
 export async function writeJournalsPage(
   path: string,
   ours: readonly JournalFigures[],
@@ -60,24 +62,23 @@ export async function writeJournalsPage(
     return `![${chart.title}](images/${basename(file)})`;
   };
   const parts = [
-    opening,
-    tolerating,
-    measuring,
+    "# Journals compared",
+    "All figures come from one run on one machine. NFS and Google Cloud Storage are not measured.",
     conditionsOf(ours, peers),
-    "### Durable creates",
+    "## Durable creates",
     await picture("throughput", throughputChart(ours, peers)),
     workTable(ours, peers),
-    "### Cost of an operation",
+    "## Cost of an operation",
     costTable(ours),
-    "### Time without a leader",
+    "## Time without a leader",
     await picture("failover", failoverChart(ours, peers)),
     failoverTable(ours, peers),
     faultLine(ours),
-    "### A dependency goes away",
+    "## A dependency goes away",
     lossTable(ours),
-    "### Recovery",
+    "## Recovery",
     catchUpTable(ours),
-    closing,
+    peers.length > 0 ? alluxioNote : "",
   ];
   await writeFile(path, `${parts.filter((part) => part !== "").join("\n\n")}\n`);
   return [path, ...written];

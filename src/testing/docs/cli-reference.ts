@@ -1,13 +1,18 @@
 /** Generates the command reference from the command tree, with the same texts as `--help`. */
 
 import type { Command, Option } from "commander";
-import { commonOptions } from "../../cli/core/help.ts";
+import { commandGroups, commonOptions } from "../../cli/core/help.ts";
 import { buildProgram } from "../../cli/program.ts";
 import { code, prose, table } from "./markdown.ts";
 
 export async function cliReference(): Promise<string> {
   const program = await buildProgram(new AbortController().signal);
-  const groups = Map.groupBy(subcommands(program), (command) => command.helpGroup().replace(/:$/, ""));
+  const groups = new Map(
+    Object.keys(commandGroups).map((heading) => [
+      heading.replace(/:$/, ""),
+      subcommands(program).filter((command) => command.helpGroup() === heading),
+    ]),
+  );
   const index = [...groups].map(([group, commands]) => [
     group,
     commands.map((command) => `[${code(command.name())}](#headpond-${command.name()})`).join(", "),

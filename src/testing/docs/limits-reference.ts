@@ -1,7 +1,6 @@
 /**
  * Generates the limits reference from the source text, because most limits are not exported and their descriptions are
- * comments. It lists the numeric fields of top-level `…Limits` objects, and top-level constants named `…Max` that are
- * exported or documented.
+ * comments. It lists the numeric fields of top-level `…Limits` objects, and top-level constants named `…Max`.
  */
 
 import type { SourceFile } from "../tidy.ts";
@@ -49,11 +48,12 @@ export function findLimits(text: string, imported: ReadonlyMap<string, string>):
   const limits: Limit[] = [];
   const add = (name: string, expression: string, comment = ""): void => {
     const value = evaluate(expression, lookUp);
-    if (Number.isFinite(value)) limits.push({ name, value, description: comment.replaceAll(/\s*\n\s*\*?/g, "").trim() });
+    if (Number.isFinite(value))
+      limits.push({ name, value, description: comment.replaceAll(/\s*\n\s*\*?/g, "").trim() });
   };
-  const constants = new RegExp(String.raw`${docComment}^(export )?const (\w+Max(?:Ms|Bytes)?) = (.+);$`, "gm");
-  for (const [, comment, isExported, name = "", expression = ""] of text.matchAll(constants)) {
-    if (comment !== undefined || isExported !== undefined) add(name, expression, comment);
+  const constants = new RegExp(String.raw`${docComment}^(?:export )?const (\w+Max(?:Ms|Bytes|Default)?) = (.+);$`, "gm");
+  for (const [, comment, name = "", expression = ""] of text.matchAll(constants)) {
+    add(name, expression, comment);
   }
   const objects = /^(?:export )?const \w*[lL]imits\w*(?:: [^=]+)? = \{((?:.*(?=\}))|[^]*?\n)\}/gm;
   for (const [, body = ""] of text.matchAll(objects)) {
