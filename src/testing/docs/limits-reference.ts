@@ -51,7 +51,10 @@ export function findLimits(text: string, imported: ReadonlyMap<string, string>):
     if (Number.isFinite(value))
       limits.push({ name, value, description: comment.replaceAll(/\s*\n\s*\*?/g, "").trim() });
   };
-  const constants = new RegExp(String.raw`${docComment}^(?:export )?const (\w+Max(?:Ms|Bytes|Default)?) = (.+);$`, "gm");
+  const constants = new RegExp(
+    String.raw`${docComment}^(?:export )?const (\w+Max(?:Ms|Bytes|Default)?) = (.+);$`,
+    "gm",
+  );
   for (const [, comment, name = "", expression = ""] of text.matchAll(constants)) {
     add(name, expression, comment);
   }
