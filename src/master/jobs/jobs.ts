@@ -69,7 +69,6 @@ export const jobLimits: JobLimits = {
 };
 
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
-export type Wished = { readonly wish?: string | undefined };
 
 type Planning = {
   readonly wish: string | undefined;
@@ -225,10 +224,10 @@ export class Jobs {
 
   /**
    * Resolves when the job is durable and its first orders are sent. A retried request gets the original job. If the
-   * load is impossible, stores it as a failed job and throws the reason.
+   * load is impossible, stores it as a failed job and throws the reason. `wish` names a policy's demand.
    */
   async load(
-    request: LoadRequest & Mutation & Wished,
+    request: LoadRequest & Mutation & { readonly wish?: string | undefined },
     signal?: AbortSignal,
   ): Promise<{ readonly job: JobStatus; readonly plan: LoadPlan }> {
     const path = parsePath(request.path);

@@ -15,7 +15,7 @@ import { egressDomain, type Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
-import type { Lacking, Wish, Wished, Wishes } from "../replication/demand.ts";
+import type { CopyTask, PolicyDemand, PolicyDemands, PolicyPass } from "../replication/demand.ts";
 import type { EventLog } from "../state/events.ts";
 import type { Notices } from "../state/notices.ts";
 import type { Proposer } from "../state/proposer.ts";
@@ -54,17 +54,17 @@ export type AutomationDependencies = RetentionDependencies & {
 type Idle = {
   readonly tag: string;
   readonly changes: number;
-  readonly wished: Wished;
+  readonly pass: PolicyPass;
   /** Index of the last command applied before the models were scanned. */
   index: number;
 };
 
-export class Automation implements Wishes {
+export class Automation implements PolicyDemands {
   readonly #deps: AutomationDependencies;
   readonly #retention: Retention;
   /** Aborted when leadership ends or a new term begins. */
   #term = new AbortController();
-  #looking: Promise<Wished> | undefined;
+  #evaluating: Promise<PolicyPass> | undefined;
   #roots: readonly Path[] = [];
   #isWaiting = false;
   /** Monotonic time when the next version is due to be freed. */
@@ -155,27 +155,31 @@ export class Automation implements Wishes {
   }
 
   /** Concurrent calls share one pass. */
-  look(signal: AbortSignal): Promise<Wished> {
-    this.#looking ??= this.#look(signal).finally(() => {
-      this.#looking = undefined;
+  evaluate(signal: AbortSignal): Promise<PolicyPass> {
+    this.#evaluating ??= this.#evaluate(signal).finally(() => {
+      this.#evaluating = undefined;
     });
-    return this.#looking;
+    return this.#evaluating;
   }
 
-  lacking(tasks: readonly Lacking[]): void {
-    this.#lacking = new Set(tasks.flatMap(({ wish }) => wish ?? []));
-    for (const { wish, path, bytes, lacking } of tasks) {
-      if (wish === undefined) continue;
+  onShortage(tasks: readonly CopyTask[]): void {
+    this.#lacking = new Set(tasks.flatMap(({ demand }) => demand.name ?? []));
+    for (const { demand, path, bytes, lacking } of tasks) {
+      if (demand.name === undefined) continue;
       const copies = lacking === 1 ? "a copy" : `${lacking} copies`;
-      this.#fail(wish, "room", `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each`);
+      this.#fail(
+        demand.name,
+        "room",
+        `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each`,
+      );
     }
   }
 
-  ended(wish: string, { state, reason, failed }: JobStatus): void {
+  onLoadEnded(name: string, { state, reason, failed }: JobStatus): void {
     if (state === "succeeded" || state === "cancelled") return;
     const [first] = failed;
     const why = first === undefined ? (reason ?? state) : `${first.path} on ${first.worker}: ${first.message}`;
-    this.#fail(wish, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
+    this.#fail(name, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
   }
 
   /** Evaluates rules against the current state, without side effects. */
@@ -193,9 +197,9 @@ export class Automation implements Wishes {
   }
 
   /** The copies that the decisions require, new versions first. */
-  wishesOf(decisions: readonly Decision[]): Wish[] {
+  demandsOf(decisions: readonly Decision[]): PolicyDemand[] {
     const workers = this.#workers();
-    const wishes: Wish[] = [];
+    const demands: PolicyDemand[] = [];
     for (const { governing, wanted, newest } of decisions) {
       if (governing === undefined) continue;
       const { spread, policy } = governing.rule;
@@ -211,10 +215,10 @@ export class Automation implements Wishes {
           priority,
           isNew: version === newest && readyMs === undefined,
         };
-        wishes.push(...areas.map(({ workers: within, copies }): Wish => ({ ...shared, within, copies })));
+        demands.push(...areas.map(({ workers: within, copies }): PolicyDemand => ({ ...shared, within, copies })));
       }
     }
-    return [...wishes.filter(({ isNew }) => isNew), ...wishes.filter(({ isNew }) => !isNew)];
+    return [...demands.filter(({ isNew }) => isNew), ...demands.filter(({ isNew }) => !isNew)];
   }
 
   /** Live workers with a complete copy of a version. */
@@ -227,7 +231,7 @@ export class Automation implements Wishes {
     return some.filter((id) => live.has(id) && files.every((file) => this.#isComplete(id, file))).sort();
   }
 
-  async #look(signal: AbortSignal): Promise<Wished> {
+  async #evaluate(signal: AbortSignal): Promise<PolicyPass> {
     const { policies, aliases, lines, held, namespace, clock } = this.#deps;
     const rules = policies.rules();
     this.#roots = lines.basesOf(rules);
@@ -257,35 +261,35 @@ export class Automation implements Wishes {
     this.#againMs = clock.monotonicMs() + nextMs - this.#deps.proposer.nowMs();
     this.#retention.hold(decisions);
     const isGoing = this.#retention.free(decisions);
-    const wishes = [...this.wishesOf(decisions), ...this.#wishesOfAliases(decisions)];
-    const open: Wish[] = [];
+    const demands = [...this.demandsOf(decisions), ...this.#aliasDemands(decisions)];
+    const open: PolicyDemand[] = [];
     // The loss of a copy goes unnoticed while it is not in demand.
-    const keys = new Set(wishes.map(keyOf));
+    const keys = new Set(demands.map(keyOf));
     for (const key of [...this.#fulfilled]) if (!keys.has(key)) this.#fulfilled.delete(key);
     await this.#deps.slices.forEach(
-      wishes,
-      (wish) => {
-        if (!this.#isFulfilled(wish)) open.push(wish);
+      demands,
+      (demand) => {
+        if (!this.#isFulfilled(demand)) open.push(demand);
       },
       signal,
     );
     costMs += clock.monotonicMs() - beganMs;
-    const names = new Set(wishes.map(({ name }) => name));
+    const names = new Set(demands.map(({ name }) => name));
     // A version that has just reached its targets must still be marked READY.
-    const isDone = open.length === 0 && !wishes.some(({ isNew }) => isNew) && !isGoing && !this.#isWaiting;
-    this.#idle = isDone ? { tag, changes, index, wished: { names, open, costMs: 0 } } : undefined;
+    const isDone = open.length === 0 && !demands.some(({ isNew }) => isNew) && !isGoing && !this.#isWaiting;
+    this.#idle = isDone ? { tag, changes, index, pass: { names, open, costMs: 0 } } : undefined;
     return { names, open, costMs };
   }
 
   /** The result of the last pass, if it left nothing to do and nothing has changed since. */
-  #unchanged(bases: readonly Path[]): Wished | undefined {
+  #unchanged(bases: readonly Path[]): PolicyPass | undefined {
     const { events, namespace } = this.#deps;
     const idle = this.#idle;
     if (idle?.tag !== this.#tag() || idle.changes !== this.#changes || this.isWaiting) return undefined;
     const { index } = namespace.applied;
     if (!bases.every((base) => events.isUnchanged(base, idle.index))) return undefined;
     idle.index = index;
-    return idle.wished;
+    return idle.pass;
   }
 
   /** Changes whenever policies, aliases or the worker list change. */
@@ -305,9 +309,9 @@ export class Automation implements Wishes {
   }
 
   /** A positive result is cached until policies, aliases or workers change, or a worker loses retained content. */
-  #isFulfilled(wish: Wish): boolean {
-    const { files, within, copies } = wish;
-    const key = keyOf(wish);
+  #isFulfilled(demand: PolicyDemand): boolean {
+    const { files, within, copies } = demand;
+    const key = keyOf(demand);
     if (this.#fulfilled.has(key)) return true;
     const whole = [...within].filter((id) => files.every((file) => this.#isComplete(id, file)));
     if (whole.length < copies) return false;
@@ -415,7 +419,7 @@ export class Automation implements Wishes {
     return isSwitched;
   }
 
-  #wishesOfAliases(decisions: readonly Decision[]): Wish[] {
+  #aliasDemands(decisions: readonly Decision[]): PolicyDemand[] {
     return this.#deps.aliases.all().flatMap(({ path, next }) => {
       const version = next === undefined ? undefined : versionAt(decisions, next, splitAlias(path).series);
       if (version?.isCurrent !== true) return [];
@@ -466,16 +470,16 @@ export class Automation implements Wishes {
   }
 
   /** Notifies once per cause. */
-  #fail(wish: string, cause: "room" | "load", reason: string): void {
-    const isKnown = this.#problems.get(wish)?.cause === cause;
+  #fail(name: string, cause: "room" | "load", reason: string): void {
+    const isKnown = this.#problems.get(name)?.cause === cause;
     if (this.#problems.size >= remembersMax) this.#problems.clear();
-    this.#problems.set(wish, { cause, reason });
+    this.#problems.set(name, { cause, reason });
     // The load is retried every minute, with a slightly different error each time.
     if (isKnown) return;
     this.#counts.failed++;
-    const space = wish.indexOf(" ");
-    const path = wish.slice(space + 1) as Path;
-    this.#deps.notices.tell({ kind: "failed", path, commit: wish.slice(0, space), reason });
+    const space = name.indexOf(" ");
+    const path = name.slice(space + 1) as Path;
+    this.#deps.notices.tell({ kind: "failed", path, commit: name.slice(0, space), reason });
   }
 }
 
@@ -496,7 +500,7 @@ function versionAt(decisions: readonly Decision[], target: ModelVersion, series:
 }
 
 /** One version may have a demand in each of several regions. */
-function keyOf({ name, within, copies }: Wish): string {
+function keyOf({ name, within, copies }: PolicyDemand): string {
   const [first = ""] = within;
   return `${copies} ${first} ${name}`;
 }

@@ -13,7 +13,7 @@ import type { Access } from "../auth/access.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
-import type { CopyTask } from "../replication/copies.ts";
+import type { CopyTask } from "../replication/demand.ts";
 import type { ReplicationManager } from "../replication/replication-manager.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Automation, nameOf } from "./automation.ts";
@@ -30,7 +30,7 @@ const stepsMax = 5000;
 export type PolicyServiceDependencies = {
   readonly aliases: AliasStore;
   readonly automation: Automation;
-  readonly upkeep: Pick<ReplicationManager, "planWishes">;
+  readonly upkeep: Pick<ReplicationManager, "plan">;
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
   readonly leadership: Leadership;
@@ -99,8 +99,8 @@ export class PolicyService {
         });
     }
     const decisions = await automation.decide(rules, signal);
-    const tasks = upkeep.planWishes(automation.wishesOf(decisions));
-    const tasksOf = Map.groupBy(tasks, ({ wish = "" }) => wish);
+    const tasks = upkeep.plan(automation.demandsOf(decisions));
+    const tasksOf = Map.groupBy(tasks, ({ demand }) => demand.name ?? "");
     const steps: PlannedStep[] = [];
     let priced = 0;
     for (const decision of decisions) {

@@ -4,23 +4,25 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import { type CopyInput, planCopies, surplusCopies } from "./copies.ts";
+import { type CopyCluster, mergeByModel, planCopies, surplusCopies } from "./copies.ts";
+import { fileDemand } from "./demand.ts";
 
 const file = (path: string, sizeBytes = 100, pinned = false): FileDescriptor =>
   ({ id: `id:${path}` as FileVersionId, path: path as Path, sizeBytes, pinned }) as FileDescriptor;
-const worker = (id: string, roomBytes = 1000, place = "c/r/z/h"): CopyInput["workers"][number] => ({
+const worker = (id: string, roomBytes = 1000, place = "c/r/z/h"): CopyCluster["workers"][number] => ({
   id: id as WorkerId,
   place: place as Place,
   roomBytes,
 });
 
 function plan(
-  input: Pick<CopyInput, "wanted" | "workers">,
+  input: Pick<CopyCluster, "workers"> & { wanted: readonly { file: FileDescriptor; copies: number; near?: Place }[] },
   whole: Readonly<Record<string, readonly string[]>> = {},
   coming: Readonly<Record<string, readonly string[]>> = {},
 ): string[] {
-  const tasks = planCopies({
-    ...input,
+  const demands = input.wanted.map((each) => fileDemand(each.file, each.copies, 5, each.near));
+  const tasks = planCopies(mergeByModel(demands), {
+    workers: input.workers,
     isWhole: (id, { path }) => whole[path]?.includes(id) === true,
     isComing: (id, { path }) => coming[path]?.includes(id) === true,
   });

@@ -1,91 +1,42 @@
-/**
- * What has too few whole copies on workers that stay, and where more of them shall go: for workers that are drained and for replica
- * targets. The files of a model are copied together, because a model is of use only as a whole; others one by one. Pure.
- */
+/** The copy planner: chooses workers for missing copies, and the surplus copies to free. Pure. */
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { nearness, type Place } from "../../base/place.ts";
-import type { Wish } from "./demand.ts";
+import type { CopyTask, Demand } from "./demand.ts";
 
-export type Wanted = {
-  readonly file: FileDescriptor;
-  /** Whole copies that there shall be. */
-  readonly copies: number;
-  /** Copies go near to it, if that is possible. */
-  readonly near?: Place;
-};
-
-export type CopyWorker = {
-  readonly id: WorkerId;
-  readonly place: Place;
-  /** Of its cache, what could be given to something new. */
-  readonly roomBytes: number;
-};
-
-/** One load: a model or a file onto these workers. */
-export type CopyTask = {
-  readonly path: Path;
-  /** Another one whenever other contents are missing, though the path is the same. */
-  readonly name: string;
-  readonly bytes: number;
-  readonly workers: readonly WorkerId[];
-  /** Copies for which no worker was found. */
-  readonly lacking: number;
-  /** Whose it is (demand.ts). */
-  readonly wish?: string;
-  readonly priority?: number;
-};
-
-export type CopyInput = {
-  readonly wanted: readonly Wanted[];
-  /** Workers that may be chosen; copies elsewhere do not count. */
-  readonly workers: readonly CopyWorker[];
+export type CopyCluster = {
+  /** The candidates, with the cache space available for new data. Copies on other workers do not count. */
+  readonly workers: readonly { readonly id: WorkerId; readonly place: Place; readonly roomBytes: number }[];
   readonly isWhole: (worker: WorkerId, file: FileDescriptor) => boolean;
-  /** A running job brings it there. */
+  /** Whether a running job or write is sending the file to the worker. */
   readonly isComing: (worker: WorkerId, file: FileDescriptor) => boolean;
-  readonly hubRoot?: Path | undefined;
 };
 
-type Group = { readonly path: Path; readonly files: FileDescriptor[]; copies: number; near: Place | undefined };
-
-export function planCopies({ wanted, hubRoot, ...cluster }: CopyInput): CopyTask[] {
-  return planGroups(groupsOf(wanted, hubRoot), cluster);
-}
-
-/** Each by itself: a version of a model on some of its workers. What comes first takes the room. */
-export function planWishes(wishes: readonly Wish[], cluster: Omit<CopyInput, "wanted" | "hubRoot">): CopyTask[] {
-  return planGroups(wishes, cluster);
-}
-
-type Wanting = Pick<Group, "path" | "copies"> & { readonly files: readonly FileDescriptor[] } & Partial<
-    Pick<Group, "near"> & Pick<Wish, "within" | "name" | "priority">
-  >;
-
-function planGroups(
-  groups: Iterable<Wanting>,
-  { workers: all, isWhole, isComing }: Omit<CopyInput, "wanted" | "hubRoot">,
-): CopyTask[] {
+/** One task per unmet demand. Earlier demands get the available space first. */
+export function planCopies(demands: readonly Demand[], { workers: all, isWhole, isComing }: CopyCluster): CopyTask[] {
   const tasks: CopyTask[] = [];
   const roomBytes = new Map(all.map((worker) => [worker.id, worker.roomBytes]));
-  for (const { path: root, files, copies, near, within, name: wish, priority } of groups) {
+  for (const demand of demands) {
+    const { files, copies, near, within } = demand;
     const workers = within === undefined ? all : all.filter(({ id }) => within.has(id));
     const heldBytes = new Map(
       workers.map(({ id }) => [id, files.reduce((sum, file) => sum + (isWhole(id, file) ? file.sizeBytes : 0), 0)]),
     );
     const bytes = files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     const held = (id: WorkerId): number => heldBytes.get(id) ?? 0;
-    const counts = ({ id }: CopyWorker): boolean => files.every((file) => isWhole(id, file) || isComing(id, file));
+    const counts = ({ id }: { readonly id: WorkerId }): boolean =>
+      files.every((file) => isWhole(id, file) || isComing(id, file));
     const missing = copies - workers.filter(counts).length;
     if (missing <= 0) continue;
-    const nearTo = (worker: CopyWorker): number => (near === undefined ? 0 : Math.min(2, nearness(worker.place, near)));
+    const nearTo = (place: Place): number => (near === undefined ? 0 : Math.min(2, nearness(place, near)));
     const fit = workers
       .filter((worker) => !counts(worker) && bytes - held(worker.id) <= (roomBytes.get(worker.id) ?? 0))
       .sort(
         (a, b) =>
-          nearTo(b) - nearTo(a) ||
+          nearTo(b.place) - nearTo(a.place) ||
           held(b.id) - held(a.id) ||
           (roomBytes.get(b.id) ?? 0) - (roomBytes.get(a.id) ?? 0) ||
           (a.id < b.id ? -1 : 1),
@@ -94,45 +45,31 @@ function planGroups(
     for (const { id } of fit) roomBytes.set(id, (roomBytes.get(id) ?? 0) - (bytes - held(id)));
     const absent = files.filter((file) => fit.some(({ id }) => !isWhole(id, file) && !isComing(id, file)));
     const [first] = absent.length > 0 ? absent : files;
-    // What is published one by one goes at once, and all else below the root may be more than anybody has room for.
-    const path = (absent.length === 1 || files.length === 1) && first !== undefined ? first.path : root;
-    const name = `${path} ${absent.length} ${first?.id}`;
-    tasks.push({
-      path,
-      name,
-      bytes,
-      workers: fit.map(({ id }) => id),
-      lacking: missing - fit.length,
-      ...(wish === undefined ? {} : { wish }),
-      ...(priority === undefined ? {} : { priority }),
-    });
+    // Load a single missing file by its own path: the whole directory might not fit.
+    const path = (absent.length === 1 || files.length === 1) && first !== undefined ? first.path : demand.path;
+    const key = `${path} ${absent.length} ${first?.id}`;
+    tasks.push({ demand, path, key, bytes, workers: fit.map(({ id }) => id), lacking: missing - fit.length });
   }
   return tasks;
 }
 
-function groupsOf(wanted: readonly Wanted[], hubRoot: Path | undefined): Iterable<Group> {
-  const roots = modelRoots(
-    wanted.map(({ file }) => file.path),
-    hubRoot,
-  );
-  const groups = new Map<Path, Group>();
-  for (const { file, copies, near } of wanted) {
-    const path = modelOf(file.path, roots) ?? file.path;
-    const group = groups.get(path);
-    if (group === undefined) {
-      groups.set(path, { path, files: [file], copies, near });
-      continue;
-    }
-    group.files.push(file);
-    group.copies = Math.max(group.copies, copies);
-    group.near ??= near;
-  }
-  return groups.values();
+/** Merges single-file demands of equal priority into one per model, because a model is useful only as a whole. */
+export function mergeByModel(demands: readonly Demand[], hubRoot?: Path): Demand[] {
+  const paths = demands.map(({ path }) => path);
+  const roots = modelRoots(paths, hubRoot);
+  const groups = Map.groupBy(demands, ({ path }) => modelOf(path, roots) ?? path);
+  return Array.from(groups, ([path, group]) => ({
+    ...(group[0] as Demand),
+    path,
+    files: group.flatMap(({ files }) => files),
+    copies: group.reduce((most, { copies }) => Math.max(most, copies), 0),
+    near: group.find(({ near }) => near !== undefined)?.near,
+  }));
 }
 
 /**
- * Copies beyond `max`, one list a worker; what is pinned is kept. Single files of a model go from where the model is not whole, before
- * those of the fullest workers: else no worker might have it whole in the end.
+ * The unpinned copies beyond `max`, by worker. Workers with only part of a model lose their copies first, so that
+ * complete models survive; then the fullest workers.
  */
 export function surplusCopies(
   files: readonly { readonly file: FileDescriptor; readonly max: number; readonly holders: readonly WorkerId[] }[],
@@ -144,7 +81,7 @@ export function surplusCopies(
     hubRoot,
   );
   const groupOf = ({ path }: FileDescriptor): Path => modelOf(path, roots) ?? path;
-  /** By model: workers that hold all of it. */
+  /** Per model: the workers with a complete copy. */
   const whole = new Map<Path, ReadonlySet<WorkerId>>();
   for (const { file, holders } of files) {
     const before = whole.get(groupOf(file));

@@ -1,54 +1,66 @@
-/** What upkeep is asked to bring onto workers and keep there, beside replica targets: by policies and aliases. */
+/** The input of the copy planner (copies.ts). Drains, replica targets, `workers://` files and policies produce it. */
 
 import type { JobStatus } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import type { Place } from "../../base/place.ts";
 
-/** Whole copies of one version of a model. */
-export type Wish = {
-  /** The same for as long as the same is wished. */
-  readonly name: string;
+export const drainPriority = 7;
+export const healPriority = 3;
+
+/** A request that `copies` workers each have all of `files`, which are at or below `path`. */
+export type Demand = {
   readonly path: Path;
   readonly files: readonly FileDescriptor[];
-  /** They go to some of these. */
-  readonly within: ReadonlySet<WorkerId>;
   readonly copies: number;
   readonly priority: number;
-  /** It has not been there yet. What was there and is gone may come back with its worker, and is waited for. */
-  readonly isNew: boolean;
+  /** The eligible workers. Default: all live workers. */
+  readonly within?: ReadonlySet<WorkerId>;
+  /** Prefer workers near this location. */
+  readonly near?: Place | undefined;
+  /** Identifies a policy's demand across passes and leaders. Job documents store it as `wish`. */
+  readonly name?: string;
 };
 
-export type Wished = {
-  /** All that is wished now: loads for anything else are cancelled. */
+export function fileDemand(file: FileDescriptor, copies: number, priority: number, near?: Place): Demand {
+  return { path: file.path, files: [file], copies, priority, near };
+}
+
+/** `isNew`: not READY yet, so it is loaded at once. Lost copies wait for their worker to return first. */
+export type PolicyDemand = Demand & Required<Pick<Demand, "name" | "within">> & { readonly isNew: boolean };
+
+export type PolicyPass = {
+  /** The names of all current demands. Loads for other names are cancelled. */
   readonly names: ReadonlySet<string>;
-  /** What is not all there, the most important first. */
-  readonly open: readonly Wish[];
-  /** How long it took to find out, save what was waited for. */
+  /** The unmet demands, most important first. */
+  readonly open: readonly PolicyDemand[];
+  /** Duration of the pass, excluding waits. */
   readonly costMs: number;
 };
 
-/** What is missing of a wish for want of room. */
-export type Lacking = {
-  readonly wish?: string;
+/** Policies and aliases, as the replication manager drives them between `begin` and `end` of a leader term. */
+export interface PolicyDemands {
+  begin(): void;
+  end(): void;
+  evaluate(signal: AbortSignal): Promise<PolicyPass>;
+  /** Another pass is due even if nothing changes. */
+  readonly isWaiting: boolean;
+  /** Directories to poll for new versions. */
+  readonly roots: readonly Path[];
+  /** Receives the tasks that currently have too few workers with space. */
+  onShortage(tasks: readonly CopyTask[]): void;
+  onLoadEnded(name: string, job: JobStatus): void;
+}
+
+/** The planner's output: one load of a model or a file onto `workers`. */
+export type CopyTask = {
+  readonly demand: Demand;
   readonly path: Path;
+  /** Key for retry delays. It changes when other content is missing at the same path. */
+  readonly key: string;
   readonly bytes: number;
+  readonly workers: readonly WorkerId[];
   /** Copies for which no worker was found. */
   readonly lacking: number;
 };
-
-export interface Wishes {
-  /** This master leads from now on. */
-  begin(): void;
-  /** It leads no more. */
-  end(): void;
-  look(signal: AbortSignal): Promise<Wished>;
-  /** It has to look again soon, though nothing has changed. */
-  readonly isWaiting: boolean;
-  /** Directories whose stores are to be looked at, also when nobody reads there. */
-  readonly roots: readonly Path[];
-  /** Wishes for which there is not enough room, as of now. */
-  lacking(tasks: readonly Lacking[]): void;
-  /** A load for a wish has ended. */
-  ended(wish: string, job: JobStatus): void;
-}

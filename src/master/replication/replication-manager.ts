@@ -23,14 +23,15 @@ import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { CachedContents } from "../models/cached-contents.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Copiers } from "./copiers.ts";
-import { type CopyInput, type CopyTask, planCopies, planWishes, surplusCopies, type Wanted } from "./copies.ts";
-import type { Wish, Wishes } from "./demand.ts";
+import { mergeByModel, planCopies, surplusCopies } from "./copies.ts";
+import { type CopyTask, type Demand, drainPriority, fileDemand, healPriority, type PolicyDemands } from "./demand.ts";
 import type { Drains } from "./drain.ts";
 import { PinSync } from "./pin-sync.ts";
-import type { Lacking, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
+import type { UnderReplicated, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 
 export type ReplicationLimits = {
   /** Minimum interval between passes. */
@@ -55,15 +56,9 @@ export const replicationLimits: ReplicationLimits = {
 
 /** After a pass, the loop sleeps this many times as long as the pass took. */
 const restPerCost = 20;
-/** A store that took a millisecond to look at is not looked at again for so many: most of it was waiting. */
-const followRestPerCost = 4;
-/** Directories whose stores are looked at at the same time. */
-const followedAtOnce = 8;
 const sliceVersions = 2000;
 /** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
-const drainPriority = 7;
-const healPriority = 3;
 const retriesRememberedMax = 10_000;
 
 export type ReplicationManagerDependencies = {
@@ -76,9 +71,9 @@ export type ReplicationManagerDependencies = {
   readonly slices: TimeSlices;
   readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin">;
   readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
-  readonly wishes: Wishes;
+  readonly wishes: PolicyDemands;
   /** Files under `workers://` mounts. */
-  readonly kept: Pick<WorkerStorageReplicas, "look" | "forget" | "isWaiting">;
+  readonly kept: Pick<WorkerStorageReplicas, "scan" | "forget" | "isWaiting">;
   readonly held: Pick<CachedContents, "has" | "isKnown">;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -102,7 +97,7 @@ export class ReplicationManager {
   #stopping: AbortController | undefined;
   /** Recreated for each leader term. */
   #pins: PinSync;
-  #loop: Promise<void> = Promise.resolve();
+  #loops: Promise<unknown> = Promise.resolve();
   /** Per draining worker: the files that still need a copy elsewhere, as of the last pass. */
   #drainProgress = new Map<WorkerId, DrainProgress>();
   #lacking: readonly CopyTask[] = [];
@@ -110,16 +105,15 @@ export class ReplicationManager {
   #targetsVersion = -1;
   /** Paths with their own replica target. */
   #targetRoots: readonly Path[] = [];
-  #following: Promise<void> = Promise.resolve();
   #changes = 0;
   /** Time that this pass spent waiting for under stores and the journal. It does not count as cost. */
   #waitedMs = 0;
   #lostMs = 0;
-  /** Running loads, with the names of their tasks. */
-  readonly #jobs = new Map<JobId, Pick<CopyTask, "name" | "wish">>();
+  /** Running loads, with the retry key of the task and the name of the demand. */
+  readonly #jobs = new Map<JobId, { readonly key: string; readonly name: string | undefined }>();
   /** Paths whose lack of space is already logged. */
   readonly #loggedShortages = new Set<Path>();
-  /** Monotonic time of the earliest retry, by task name. */
+  /** Monotonic time of the earliest retry, by task key. */
   readonly #retryMs = new Map<string, number>();
 
   constructor(dependencies: ReplicationManagerDependencies) {
@@ -145,15 +139,16 @@ export class ReplicationManager {
     this.#deps.wishes.begin();
     // The previous leader's last pin orders may not have arrived.
     this.tellPins();
-    this.#loop = this.#run(this.#stopping.signal);
-    this.#following = this.#follow(this.#stopping.signal);
+    const { signal } = this.#stopping;
+    const roots = (): Path[] => [...this.#targetRoots, ...this.#deps.wishes.roots];
+    this.#loops = Promise.all([this.#run(signal), pollStores(this.#deps, roots, this.#limits.intervalMs, signal)]);
   }
 
   async stop(): Promise<void> {
     this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
     this.#deps.wishes.end();
-    await Promise.all([this.#loop, this.#following]);
+    await this.#loops;
   }
 
   /** Called when a pin has changed and the file's holders are about to be notified. */
@@ -267,69 +262,31 @@ export class ReplicationManager {
     }
   }
 
-  /** Their stores are asked no more often than their mounts say, and never for most of the time. One that is slow holds up no other. */
-  async #follow(signal: AbortSignal): Promise<void> {
-    const { files, clock } = this.#deps;
-    /** When each was looked at last, until when its store is left alone for that, and which mounts it had. */
-    let looked = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly mounts: string }>();
-    const busy = new Set<Path>();
-    while (!signal.aborted) {
-      const roots = new Set([...this.#targetRoots, ...this.#deps.wishes.roots]);
-      looked = new Map([...looked].filter(([root]) => roots.has(root)));
-      for (const root of roots) {
-        if (busy.size >= followedAtOnce) break;
-        const beganMs = clock.monotonicMs();
-        const maxAgeMs = files.maxAgeMs(root);
-        if (maxAgeMs === Number.POSITIVE_INFINITY || busy.has(root)) continue;
-        const mounts = files.mountsOf(root);
-        const last = looked.get(root);
-        if (last?.mounts === mounts && Math.max(last.atMs + maxAgeMs, last.restMs) > beganMs) continue;
-        busy.add(root);
-        void this.#followOne(root, maxAgeMs, signal).then(() => {
-          const nowMs = clock.monotonicMs();
-          looked.set(root, { atMs: beganMs, restMs: nowMs + (nowMs - beganMs) * followRestPerCost, mounts });
-          busy.delete(root);
-        });
-      }
-      await clock.sleep(this.#limits.intervalMs, signal).catch(() => {});
-    }
-  }
-
-  /** Never rejects. */
-  async #followOne(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void> {
-    try {
-      // Others may have looked a moment ago.
-      await this.#deps.files.follow(root, signal, { maxAgeMs: maxAgeMs / 2 });
-    } catch (thrown) {
-      const error = toHeadpondError(thrown);
-      if (signal.aborted || error.code === "not-found") return;
-      this.#deps.logger.warn("upkeep: a directory cannot be looked at now", { root, error });
-    }
-  }
-
   async #reconcile(signal: AbortSignal): Promise<void> {
-    const { clock, copiers, drains } = this.#deps;
+    const { clock, copiers, drains, hubRoot } = this.#deps;
     copiers.forgetLate();
     await this.#reapLoads();
     const isHealTime = clock.monotonicMs() - this.#lostMs >= this.#limits.healAfterMs;
-    const kept = await this.#deps.kept.look(isHealTime, drains.workers.size > 0, signal);
-    const lastCopies = await this.#lastCopies(kept, signal);
+    const kept = await this.#deps.kept.scan(isHealTime, drains.workers.size > 0, signal);
+    const draining = await this.#drainDemands(kept, signal);
     await this.#refreshTargets(signal);
-    const tooFew: Wanted[] = isHealTime ? this.#targets.map(({ file, min }) => ({ file, copies: min })) : [];
-    if (isHealTime) tooFew.push(...kept);
-    const drainTasks = this.#plan(lastCopies);
+    // Each group is planned after the previous one's loads have started, so that it counts their copies and space.
+    const drainTasks = this.plan(mergeByModel(draining, hubRoot));
     this.#lacking = drainTasks.filter(({ lacking }) => lacking > 0);
-    await this.#startLoads(drainTasks, drainPriority);
-    await this.#startLoads(this.#plan(tooFew), healPriority);
-    await this.#grant(isHealTime, signal);
+    await this.#startLoads(drainTasks);
+    if (isHealTime) {
+      const targets = this.#targets.map(({ file, min }) => fileDemand(file, min, healPriority));
+      await this.#startLoads(this.plan(mergeByModel([...targets, ...kept.map(({ demand }) => demand)], hubRoot)));
+    }
+    await this.#applyPolicies(isHealTime, signal);
     if (isHealTime) this.#trim();
   }
 
-  async #grant(isHealTime: boolean, signal: AbortSignal): Promise<void> {
-    const { wishes, held, jobs, clock, logger } = this.#deps;
+  async #applyPolicies(isHealTime: boolean, signal: AbortSignal): Promise<void> {
+    const { wishes: policies, held, jobs, clock, logger } = this.#deps;
     const beganMs = clock.monotonicMs();
     const wasKnown = held.isKnown;
-    const { names, open, costMs } = await wishes.look(signal);
+    const { names, open, costMs } = await policies.evaluate(signal);
     // Workers that registered earlier have not received any unpin orders yet.
     if (!wasKnown && held.isKnown) this.tellPins();
     this.#waitedMs += clock.monotonicMs() - beganMs - costMs;
@@ -338,18 +295,13 @@ export class ReplicationManager {
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
       await jobs.cancel(id);
     }
-    const tasks = this.planWishes(open.filter(({ isNew }) => isNew || isHealTime));
-    wishes.lacking(tasks.filter(({ lacking }) => lacking > 0));
-    await this.#startLoads(tasks, healPriority);
-  }
-
-  /** What would have to be loaded now for these. */
-  planWishes(wishes: readonly Wish[]): CopyTask[] {
-    return wishes.length === 0 ? [] : planWishes(wishes, this.#cluster());
+    const tasks = this.plan(open.filter(({ isNew }) => isNew || isHealTime));
+    policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
+    await this.#startLoads(tasks);
   }
 
   /** Files that are complete only on draining workers, and `workers://` files with too few replicas elsewhere. */
-  async #lastCopies(kept: readonly Lacking[], signal: AbortSignal): Promise<Wanted[]> {
+  async #drainDemands(kept: readonly UnderReplicated[], signal: AbortSignal): Promise<Demand[]> {
     const { drains, registry, blockMap, files, slices, jobs } = this.#deps;
     // Skip workers that have not reported their caches or are offline.
     const seen = new Map<WorkerId, DrainProgress>();
@@ -360,16 +312,17 @@ export class ReplicationManager {
       seen.set(id, { incarnation: worker?.incarnation ?? "", files: 0, bytes: 0, isFilled });
     }
     const draining = new Set(seen.keys());
-    const wanted: Wanted[] = [];
+    const demands: Demand[] = [];
     const isLacking = new Set<FileVersionId>();
-    for (const lacking of kept) {
-      const counts = lacking.leaving.flatMap((id) => seen.get(id) ?? []);
+    for (const { file, demand, leaving } of kept) {
+      const counts = leaving.flatMap((id) => seen.get(id) ?? []);
+      if (counts.length === 0) continue;
       for (const count of counts) {
         count.files++;
-        count.bytes += lacking.file.sizeBytes;
+        count.bytes += file.sizeBytes;
       }
-      if (counts.length > 0) wanted.push(lacking);
-      if (counts.length > 0) isLacking.add(lacking.file.id);
+      demands.push({ ...demand, priority: drainPriority });
+      isLacking.add(file.id);
     }
     for (let cursor = 0, isFirst = true; draining.size > 0 && (isFirst || cursor > 0); isFirst = false) {
       const { versions, next } = blockMap.slice(cursor, sliceVersions);
@@ -392,15 +345,13 @@ export class ReplicationManager {
           count.bytes += file.sizeBytes;
           place ??= registry.get(id)?.address.place;
         }
-        if (wanted.length < this.#limits.filesMax) {
-          wanted.push({ file, copies: 1, ...(place === undefined ? {} : { near: place }) });
-        }
+        if (demands.length < this.#limits.filesMax) demands.push(fileDemand(file, 1, drainPriority, place));
       }
       cursor = next;
       await slices.pause(signal);
     }
     this.#drainProgress = seen;
-    return wanted;
+    return demands;
   }
 
   /** Collects the files with a replica target, their own or inherited. */
@@ -434,23 +385,21 @@ export class ReplicationManager {
     this.#targetsVersion = version;
   }
 
-  #plan(wanted: readonly Wanted[]): CopyTask[] {
-    return wanted.length === 0 ? [] : planCopies({ wanted, hubRoot: this.#deps.hubRoot, ...this.#cluster() });
-  }
-
-  #cluster(): Omit<CopyInput, "wanted" | "hubRoot"> {
+  /** The loads that these demands need now. Starts nothing. */
+  plan(demands: readonly Demand[]): CopyTask[] {
+    if (demands.length === 0) return [];
     const { registry, blockMap, jobs, copiers } = this.#deps;
     const workers = registry.live().map(({ id, address, capacityBytes, keptBytes }) => {
       return { id, place: address.place, roomBytes: capacityBytes - keptBytes - jobs.promisedBytes(id) };
     });
-    return {
+    return planCopies(demands, {
       workers,
       isWhole: (id, { inodeId, contentVersion }) => blockMap.isComplete(id, inodeId, contentVersion),
       isComing: (id, file) => jobs.brings(id, file.id) || copiers.brings(id, file.id),
-    };
+    });
   }
 
-  async #startLoads(tasks: readonly CopyTask[], priority: number): Promise<void> {
+  async #startLoads(tasks: readonly CopyTask[]): Promise<void> {
     const { clock, jobs, logger } = this.#deps;
     for (const { path, bytes, lacking } of tasks) {
       if (lacking === 0) this.#loggedShortages.delete(path);
@@ -459,17 +408,18 @@ export class ReplicationManager {
         logger.warn("no worker has space for more copies", { path, bytes, lacking });
       }
     }
-    for (const { path, name, workers, bytes, wish, priority: own = priority } of tasks) {
+    for (const { path, key, workers, bytes, demand } of tasks) {
+      const { priority, name } = demand;
       if (this.#jobs.size >= this.#limits.loadsMax) return;
-      if (workers.length === 0 || (this.#retryMs.get(name) ?? 0) > clock.monotonicMs()) continue;
+      if (workers.length === 0 || (this.#retryMs.get(key) ?? 0) > clock.monotonicMs()) continue;
       // Cleared when the load succeeds.
       if (this.#retryMs.size < retriesRememberedMax) {
-        this.#retryMs.set(name, clock.monotonicMs() + this.#limits.retryAfterMs);
+        this.#retryMs.set(key, clock.monotonicMs() + this.#limits.retryAfterMs);
       }
       const beganMs = clock.monotonicMs();
       try {
-        const { job } = await jobs.load({ path, to: `worker=${workers.join("|")}`, priority: own, wish });
-        this.#jobs.set(job.id, { name, ...(wish === undefined ? {} : { wish }) });
+        const { job } = await jobs.load({ path, to: `worker=${workers.join("|")}`, priority, wish: name });
+        this.#jobs.set(job.id, { key, name });
         logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
       } catch (error) {
         if (isHeadpondError(error, "not-leader")) throw error;
@@ -481,8 +431,8 @@ export class ReplicationManager {
   }
 
   async #reapLoads(): Promise<void> {
-    const { clock, jobs, logger, wishes } = this.#deps;
-    for (const [id, { name, wish }] of this.#jobs) {
+    const { clock, jobs, logger, wishes: policies } = this.#deps;
+    for (const [id, { key, name }] of this.#jobs) {
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);
@@ -492,11 +442,11 @@ export class ReplicationManager {
       const state = job?.state;
       if (state === "running" || state === "planning") continue;
       this.#jobs.delete(id);
-      if (wish !== undefined && job !== undefined) wishes.ended(wish, job);
-      if (state === "succeeded") this.#retryMs.delete(name);
+      if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
+      if (state === "succeeded") this.#retryMs.delete(key);
     }
     const nowMs = clock.monotonicMs();
-    for (const [name, untilMs] of this.#retryMs) if (untilMs <= nowMs) this.#retryMs.delete(name);
+    for (const [key, untilMs] of this.#retryMs) if (untilMs <= nowMs) this.#retryMs.delete(key);
   }
 
   #trim(): void {

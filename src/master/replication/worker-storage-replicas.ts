@@ -4,7 +4,7 @@
  * surplus replicas become evictable. Files without a complete copy are only reported, because their workers may return.
  */
 
-import type { FileStatus } from "../../base/file.ts";
+import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
@@ -17,7 +17,7 @@ import type { TreeFiles } from "../models/tree-files.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
-import type { Wanted } from "./copies.ts";
+import { type Demand, fileDemand, healPriority } from "./demand.ts";
 
 export type WorkerStorageReplicasDependencies = {
   readonly leadership: Pick<Leadership, "mounts">;
@@ -29,7 +29,9 @@ export type WorkerStorageReplicasDependencies = {
   readonly clock: Pick<Clock, "monotonicMs">;
 };
 
-export type Lacking = Wanted & {
+export type UnderReplicated = {
+  readonly file: FileDescriptor;
+  readonly demand: Demand;
   /** Draining workers that must stay, because the others have fewer replicas than the mount requires. */
   readonly leaving: readonly WorkerId[];
 };
@@ -43,7 +45,7 @@ const restPerCost = 20;
 const lackingMax = 200_000;
 
 type Scan = {
-  readonly lacking: Lacking[];
+  readonly lacking: UnderReplicated[];
   readonly lost: LostFiles;
   readonly kept: Map<WorkerId, FileVersionId[]>;
   readonly letGo: Map<WorkerId, FileVersionId[]>;
@@ -52,7 +54,7 @@ type Scan = {
 export class WorkerStorageReplicas {
   readonly #deps: WorkerStorageReplicasDependencies;
   #lost: LostFiles = nothingLost();
-  #lacking: readonly Lacking[] = [];
+  #lacking: readonly UnderReplicated[] = [];
   #restUntilMs = 0;
   #isWaiting = false;
 
@@ -97,24 +99,24 @@ export class WorkerStorageReplicas {
    * Sends pin orders and returns the under-replicated files. `isSteady`: no worker was lost recently, so surplus
    * replicas can be released. `isUrgent`: scan even during the pause.
    */
-  async look(isSteady: boolean, isUrgent: boolean, signal: AbortSignal): Promise<readonly Lacking[]> {
+  async scan(isSteady: boolean, isUrgent: boolean, signal: AbortSignal): Promise<readonly UnderReplicated[]> {
     const { leadership, files, orders, clock } = this.#deps;
     const beganMs = clock.monotonicMs();
     this.#isWaiting = !isUrgent && beganMs < this.#restUntilMs;
     if (this.#isWaiting) return this.#lacking;
-    const look: Scan = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
+    const scan: Scan = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
     for (const mount of leadership.mounts()) {
       if (!isWorkerStorage(mount)) continue;
       const copies = copiesOf(mount);
-      await files.forEach(mount.path, (status) => this.#checkFile(status, copies, isSteady, look), signal);
+      await files.forEach(mount.path, (status) => this.#checkFile(status, copies, isSteady, scan), signal);
     }
-    orders.pin(look.kept, true);
-    orders.letGo(look.letGo);
-    this.#lost = look.lost;
-    this.#lacking = look.lacking;
+    orders.pin(scan.kept, true);
+    orders.letGo(scan.letGo);
+    this.#lost = scan.lost;
+    this.#lacking = scan.lacking;
     const endedMs = clock.monotonicMs();
     this.#restUntilMs = endedMs + (endedMs - beganMs) * restPerCost;
-    return look.lacking;
+    return scan.lacking;
   }
 
   #checkFile(status: FileStatus, copies: number, isSteady: boolean, { lacking, lost, kept, letGo }: Scan): void {
@@ -145,7 +147,8 @@ export class WorkerStorageReplicas {
     if (missing > having.length && lacking.length < lackingMax) {
       // Extra copies for a replica target do not block a drain.
       const isSafe = keeping.length + having.length >= copies;
-      lacking.push({ file, copies: isSafe ? wanted : copies, near, leaving: isSafe ? [] : leaving });
+      const demand = fileDemand(file, isSafe ? wanted : copies, healPriority, near);
+      lacking.push({ file, demand, leaving: isSafe ? [] : leaving });
     }
     if (missing >= 0 || !isSteady || file.pinned || files.isHeld(id)) return;
     // Rendezvous order makes every leader release the same replicas.

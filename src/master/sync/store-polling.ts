@@ -1,0 +1,59 @@
+/**
+ * Polls directories in their under stores, so that new files are found even if no client reads there. Each is polled
+ * at most as often as its mount's sync interval, and a slow store does not delay the others.
+ */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import type { Path } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+
+/** A poll is followed by a pause this many times as long. The factor is small because polls mostly wait for I/O. */
+const restPerCost = 4;
+const pollsAtOnce = 8;
+
+type PolledFiles = {
+  maxAgeMs(root: Path): number;
+  mountsOf(root: Path): string;
+  follow(root: Path, signal: AbortSignal, age: { readonly maxAgeMs: number }): Promise<unknown>;
+};
+
+/** Checks every `intervalMs` which of the current roots are due, until `signal` aborts. */
+export async function pollStores(
+  { files, clock, logger }: { readonly files: PolledFiles; readonly clock: Clock; readonly logger: Logger },
+  currentRoots: () => readonly Path[],
+  intervalMs: number,
+  signal: AbortSignal,
+): Promise<void> {
+  /** Per root: the start of its last poll, the end of the pause after it, and its mounts at that time. */
+  let polled = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly mounts: string }>();
+  const busy = new Set<Path>();
+  const poll = async (root: Path, maxAgeMs: number, mounts: string): Promise<void> => {
+    const atMs = clock.monotonicMs();
+    busy.add(root);
+    try {
+      // Reuse a listing that another caller has just made.
+      await files.follow(root, signal, { maxAgeMs: maxAgeMs / 2 });
+    } catch (thrown) {
+      const error = toHeadpondError(thrown);
+      if (!signal.aborted && error.code !== "not-found") logger.warn("could not poll a directory", { root, error });
+    }
+    const nowMs = clock.monotonicMs();
+    polled.set(root, { atMs, restMs: nowMs + (nowMs - atMs) * restPerCost, mounts });
+    busy.delete(root);
+  };
+  while (!signal.aborted) {
+    const roots = new Set(currentRoots());
+    polled = new Map([...polled].filter(([root]) => roots.has(root)));
+    for (const root of roots) {
+      if (busy.size >= pollsAtOnce) break;
+      const maxAgeMs = files.maxAgeMs(root);
+      if (maxAgeMs === Number.POSITIVE_INFINITY || busy.has(root)) continue;
+      const mounts = files.mountsOf(root);
+      const last = polled.get(root);
+      if (last?.mounts === mounts && Math.max(last.atMs + maxAgeMs, last.restMs) > clock.monotonicMs()) continue;
+      void poll(root, maxAgeMs, mounts);
+    }
+    await clock.sleep(intervalMs, signal).catch(() => {});
+  }
+}
