@@ -60,7 +60,7 @@ test("a model has the name that the Hub's clients know, and the Hub's commit", (
   assert.deepEqual(name("/models/gpt2"), { name: "gpt2" });
   assert.deepEqual(name(`/hub/models--org--name/snapshots/${commit}`), { name: "org/name", commit });
   assert.deepEqual(name(`/hub/models--gpt2/snapshots/${commit}`), { name: "gpt2", commit });
-  // A repository of the Hub that somebody has mounted under its name.
+  // A repository of the Hub that is mounted under its name.
   assert.deepEqual(name(`/models/org/name/snapshots/${commit}`), { name: "org/name", commit });
   for (const path of ["/models", "/models/a/b/c", "/other/a/b", `/hub/models--a--b--c/snapshots/${commit}`]) {
     assert.equal(name(path), undefined);

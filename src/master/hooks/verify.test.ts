@@ -1,4 +1,4 @@
-/** Who publishes and signs what he says, as Standard Webhooks or GitHub do; replays, and clocks that are apart. */
+/** Signed webhooks in the Standard Webhooks and GitHub formats, including replays and clock skew. */
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";

@@ -7,7 +7,7 @@ import type { Governing } from "./policy-store.ts";
 
 const series = "/m/chat" as Path;
 
-/** Names of what a policy with `freeAfterMs` 0 lets go of these versions. `*`: it was seen to become READY. */
+/** The versions that a policy with `freeAfterMs` 0 frees. `*`: it was seen to become READY. */
 function leaving(versions: readonly string[], policy: Partial<Policy>): string {
   const all = versions.map((name, i): Version => {
     const path = `${series}/${name.replace("*", "")}` as Path;

@@ -1,4 +1,4 @@
-/** What policies must not take away: bytes, and the last word of people. */
+/** Policies must not free data that is still needed, or override manual alias switches. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** Who may switch aliases and set policies, where access is on. */
+/** Permissions for switching aliases and setting policies. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -97,7 +97,7 @@ describe("files that are nowhere but on workers", () => {
     await first.detach();
     await isKeptBy(file, "w1", "w2", "w3");
     await first.restart();
-    await eventually("one lets go of it", () =>
+    await eventually("one worker releases it", () =>
       workers.filter(({ pinned }) => pinned.has(file.id)).length === 2 ? true : undefined,
     );
     assert.equal(workers.filter(({ held }) => held.has(file.id)).length, 3, "its bytes stay as long as there is room");
@@ -127,7 +127,7 @@ describe("files that are nowhere but on workers", () => {
     const isLetGo = workers.some(({ orders }) =>
       orders.some((order) => order.kind === "pin" && !order.pinned && order.versions.includes(file.id)),
     );
-    assert.ok(!isLetGo, "nobody is told to let go of it, not even for a moment");
+    assert.ok(!isLetGo, "no worker is ever ordered to release it");
     await isKeptBy(file, "w1", "w2");
     await test.client.call(methods.remove, { path: "/runs/a" });
     await eventually("nobody has it any more", () => (first.held.size + second.held.size === 0 ? true : undefined));
