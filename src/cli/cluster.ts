@@ -1,4 +1,4 @@
-/** `status`, `cluster status|members|add|promote|remove|transfer|drain`: masters and workers, and who the masters are. */
+/** `status` and `cluster status|members|add|promote|remove|transfer|drain`. */
 
 import type { Command } from "commander";
 import { formatAddress, parseAddressSetting } from "../base/address.ts";
@@ -13,14 +13,18 @@ import { answerOfClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
 
-/** How often a drain is looked at. */
 const drainPollMs = 300;
 
 export function addCluster({ program, signal }: Commands): void {
-  const cluster = program.command("cluster").description("masters and workers: status, members, drain");
+  const cluster = program.command("cluster").description("Inspect and manage masters and workers");
   addStatus(cluster, signal);
-  // What people look at most, and type first.
-  showsStatus(leaf(program, "status", "the same as cluster status", "headpond status"), signal);
+  // Also at the top level, because it is the most used command.
+  showsStatus(
+    leaf(program, "status", "Show the masters, workers and journal", "headpond status", {
+      details: "Short for `headpond cluster status`.",
+    }),
+    signal,
+  );
   addJoin(cluster, signal);
   addRemove(cluster, signal);
   addTransfer(cluster, signal);
@@ -29,8 +33,8 @@ export function addCluster({ program, signal }: Commands): void {
 
 function addStatus(cluster: Command, signal: AbortSignal): void {
   const example = "headpond cluster status --json";
-  showsStatus(leaf(cluster, "status", "masters, workers, journal", example, { isDefault: true }), signal);
-  leaf(cluster, "members", "the masters: who votes, who leads, how far each is", "headpond cluster members").action(
+  showsStatus(leaf(cluster, "status", "Show the masters, workers and journal", example, { isDefault: true }), signal);
+  leaf(cluster, "members", "List the masters with their roles and replication lag", "headpond cluster members").action(
     action(signal, async (context) => {
       const { clusterId, leader = null, masters } = await askMasters(context);
       context.output.result({ clusterId, leader, members: masters }, () =>
@@ -55,13 +59,13 @@ function showsStatus(command: Command, signal: AbortSignal): void {
 }
 
 function addJoin(cluster: Command, signal: AbortSignal): void {
-  leaf(
-    cluster,
-    "add <id> <address>",
-    "let a master join that was formatted for it: it learns the log, then votes",
-    "headpond cluster add m4 h4:7072",
-  )
-    .option("--learner", "leave it a learner, which does not vote")
+  leaf(cluster, "add", "Add a master to a Raft cluster", "headpond cluster add m4 h4:7072", {
+    details:
+      "Prepare the master with `headpond format --join` and start it first. It joins as a learner and becomes a voter when it has caught up. `headpond master --join` does all of this in one step.",
+  })
+    .argument("<id>", "master.id of the new master")
+    .argument("<address>", "host:port of its journal")
+    .option("--learner", "Keep it as a non-voting learner")
     .action(
       action<[string, string]>(signal, async (context, flags, idText, addressText) => {
         const id = parseMasterId(idText);
@@ -80,73 +84,74 @@ function addJoin(cluster: Command, signal: AbortSignal): void {
         return 0;
       }),
     );
-  leaf(cluster, "promote <id>", "let a learner vote, once it has caught up", "headpond cluster promote m4").action(
-    action<[string]>(signal, async (context, _flags, idText) => {
-      const id = parseMasterId(idText);
-      const changed = await promoteWhenLevel(joinParts(context), id);
-      context.output.result({ id, changed }, () =>
-        context.output.line(changed ? `${id} votes now` : `${id} votes already: nothing to do`),
-      );
-      return 0;
-    }),
-  );
+  leaf(cluster, "promote", "Make a learner a voter once it has caught up", "headpond cluster promote m4")
+    .argument("<id>", "master.id of the learner")
+    .action(
+      action<[string]>(signal, async (context, _flags, idText) => {
+        const id = parseMasterId(idText);
+        const changed = await promoteWhenLevel(joinParts(context), id);
+        context.output.result({ id, changed }, () =>
+          context.output.line(changed ? `${id} votes now` : `${id} votes already: nothing to do`),
+        );
+        return 0;
+      }),
+    );
 }
 
 function addRemove(cluster: Command, signal: AbortSignal): void {
-  leaf(
-    cluster,
-    "remove <id>",
-    "take a master out, for good: its id is not used again",
-    "headpond cluster remove m2",
-  ).action(
-    action<[string]>(signal, async (context, _flags, idText) => {
-      const id = parseMasterId(idText);
-      const { membership } = context.client();
-      const { members } = await membership.members({ signal });
-      const member = members.find((candidate) => candidate.id === id);
-      if (member === undefined) {
-        const known = members.map((candidate) => candidate.id).join(", ");
-        throw new HeadpondError("not-found", `${id} is no member of the cluster: there are ${known}`);
-      }
-      await membership.remove(id, { signal });
-      context.output.result({ id, changed: true }, () =>
-        context.output.line(
-          member.awaited === true
-            ? `${id} is no member any more; it has never come, so its id is free`
-            : `${id} is no member any more: stop it if it still runs, and erase its directory`,
-        ),
-      );
-      return 0;
-    }),
-  );
+  leaf(cluster, "remove", "Remove a master permanently", "headpond cluster remove m2", {
+    details:
+      "The id of a master that has joined cannot be used again. Afterwards, stop the master and erase its directory.",
+  })
+    .argument("<id>", "master.id of the master")
+    .action(
+      action<[string]>(signal, async (context, _flags, idText) => {
+        const id = parseMasterId(idText);
+        const { membership } = context.client();
+        const { members } = await membership.members({ signal });
+        const member = members.find((candidate) => candidate.id === id);
+        if (member === undefined) {
+          const known = members.map((candidate) => candidate.id).join(", ");
+          throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
+        }
+        await membership.remove(id, { signal });
+        context.output.result({ id, changed: true }, () =>
+          context.output.line(
+            member.awaited === true
+              ? `${id} was removed; it never joined, so its id can be reused`
+              : `${id} was removed: stop it if it still runs, and erase its directory`,
+          ),
+        );
+        return 0;
+      }),
+    );
 }
 
 function addTransfer(cluster: Command, signal: AbortSignal): void {
-  leaf(
-    cluster,
-    "transfer [id]",
-    "hand leadership to another master, e.g. before the leader is restarted",
-    "headpond cluster transfer m2",
-  ).action(
-    action<[string | undefined]>(signal, async (context, _flags, idText) => {
-      const id = idText === undefined ? undefined : parseMasterId(idText);
-      const startMs = context.clock.monotonicMs();
-      const leader = await context.client().membership.transfer(id, { signal });
-      const durationMs = Math.round(context.clock.monotonicMs() - startMs);
-      context.output.result({ leader: leader ?? null, durationMs }, () =>
-        context.output.line(`${leader ?? "another master"} leads now`),
-      );
-      return 0;
-    }),
-  );
+  leaf(cluster, "transfer", "Transfer leadership to another master", "headpond cluster transfer m2", {
+    details: "Use it before you restart the leader.",
+  })
+    .argument("[id]", "master.id of the new leader (default: the most up-to-date voter)")
+    .action(
+      action<[string | undefined]>(signal, async (context, _flags, idText) => {
+        const id = idText === undefined ? undefined : parseMasterId(idText);
+        const startMs = context.clock.monotonicMs();
+        const leader = await context.client().membership.transfer(id, { signal });
+        const durationMs = Math.round(context.clock.monotonicMs() - startMs);
+        context.output.result({ leader: leader ?? null, durationMs }, () =>
+          context.output.line(`${leader ?? "another master"} leads now`),
+        );
+        return 0;
+      }),
+    );
 }
 
-/** As long as a learner needs, unless the operator says how long. */
+/** Waits for a learner indefinitely unless `--timeout` is given. */
 function joinParts(context: Context): JoinParts {
   const { clock, signal, output, flags, timeoutMs } = context;
   const { membership } = context.client();
-  const patience = flags.timeout === undefined ? {} : { patienceMs: timeoutMs };
-  return { membership, clock, signal, note: (text) => output.note(text), ...patience };
+  const timeout = flags.timeout === undefined ? {} : { timeoutMs: timeoutMs };
+  return { membership, clock, signal, note: (text) => output.note(text), ...timeout };
 }
 
 function showStatus(status: ClusterStatus, output: Output): void {
@@ -170,7 +175,7 @@ function showStatus(status: ClusterStatus, output: Output): void {
     { title: "USED", value: (row) => formatBytes(row.usedBytes), align: "right" },
     { title: "CAPACITY", value: (row) => formatBytes(row.capacityBytes), align: "right" },
     { title: "FILES", value: (row) => String(row.files), align: "right" },
-    // While it moves bytes.
+    // Shown only while a worker is transferring data.
     ...(status.workers.some(({ limit }) => limit !== undefined)
       ? [{ title: "LIMIT", value: (row: WorkerStatus) => row.limit ?? "" }]
       : []),
@@ -178,12 +183,12 @@ function showStatus(status: ClusterStatus, output: Output): void {
   ]);
 }
 
-/** One cluster of several in a line. */
+/** One row per cluster, for `--clusters`. */
 const overviewColumns: readonly Column<ClusterStatus>[] = [
   { title: "LEADER", value: ({ leader }) => leader ?? "none" },
   {
     title: "MASTERS",
-    value: ({ masters }) => `${masters.filter(isThere).length} of ${masters.length}`,
+    value: ({ masters }) => `${masters.filter(isReady).length} of ${masters.length}`,
     align: "right",
   },
   {
@@ -209,7 +214,7 @@ const overviewColumns: readonly Column<ClusterStatus>[] = [
   },
 ];
 
-function isThere({ reachable, notReady }: MasterStatus): boolean {
+function isReady({ reachable, notReady }: MasterStatus): boolean {
   return reachable !== false && notReady === undefined;
 }
 
@@ -229,7 +234,7 @@ export function memberColumns(output: Output): readonly Column<MasterStatus>[] {
   ];
 }
 
-/** Each master takes it now and then: while much is written, of another entry than its neighbour. */
+/** Masters compute digests periodically, so under write load each may be at a different entry. */
 function digestOf({ digest, digestIndex, appliedIndex }: MasterStatus): string {
   if (digest === "") return "-";
   const isOfLast = digestIndex === undefined || digestIndex === appliedIndex;
@@ -243,14 +248,13 @@ function roleOf({ reachable, notReady, role, voter }: MasterStatus): string {
 }
 
 function addDrain(cluster: Command, signal: AbortSignal): void {
-  leaf(
-    cluster,
-    "drain <worker>",
-    "copy what is whole on a worker only to others, and bring nothing new to it",
-    "headpond cluster drain gpu-17",
-  )
-    .option("--cancel", "let it be filled again")
-    .option("--detach", "do not wait until it is drained")
+  leaf(cluster, "drain", "Drain a worker before you remove it", "headpond cluster drain gpu-17", {
+    details:
+      "Copies files that are cached only on this worker to other workers, and stops assigning it new data. The worker continues to serve reads.",
+  })
+    .argument("<worker>", "Worker id, as shown by `headpond status`")
+    .option("--cancel", "Return the worker to service")
+    .option("--detach", "Start the drain and exit without waiting")
     .action(
       action<[string]>(signal, async (context, flags, worker) => {
         const begun = await context.client().drain(worker, { cancel: flags["cancel"] === true, signal });
@@ -262,17 +266,17 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
     );
 }
 
-/** Says now and then how far it is. Throws `unavailable` when the worker goes before it is drained. */
+/** Waits and reports progress. Throws `unavailable` if the worker becomes unreachable first. */
 async function untilDrained(context: Context, begun: DrainStatus): Promise<DrainStatus> {
   let status = begun;
-  let told = "";
+  let lastNote = "";
   while (status.state === "draining") {
     const problems = status.problems.join("; ");
     const text =
-      `${status.worker}: ${status.files} files (${formatBytes(status.bytes)}) are whole on it only` +
+      `${status.worker}: ${status.files} files (${formatBytes(status.bytes)}) are cached only on this worker` +
       `${problems === "" ? "" : `; ${problems}`}`;
-    if (text !== told) context.output.note(text);
-    told = text;
+    if (text !== lastNote) context.output.note(text);
+    lastNote = text;
     await context.clock.sleep(drainPollMs, context.signal);
     const drains = await context.client().drains({ signal: context.signal });
     status = drains.find(({ worker }) => worker === status.worker) ?? { ...status, state: "live" };
@@ -280,7 +284,7 @@ async function untilDrained(context: Context, begun: DrainStatus): Promise<Drain
   if (status.state === "away") {
     throw new HeadpondError(
       "unavailable",
-      `${status.worker} cannot be reached, and may hold what no other worker has: bring it back, or take the drain back by --cancel`,
+      `${status.worker} cannot be reached and may have files that no other worker has: restart it, or cancel the drain with --cancel`,
     );
   }
   return status;
@@ -289,6 +293,6 @@ async function untilDrained(context: Context, begun: DrainStatus): Promise<Drain
 function showDrain(context: Context, { worker, state, files, bytes }: DrainStatus): void {
   const { output } = context;
   if (state === "drained") output.line(`${worker} is drained: nothing is lost when it is stopped`);
-  else if (state === "live") output.line(`${worker} is not drained (any more): it is filled as all others`);
-  else output.line(`${worker} is ${state}: ${files} files (${formatBytes(bytes)}) are whole on it only`);
+  else if (state === "live") output.line(`${worker} is not drained: it is in service`);
+  else output.line(`${worker} is ${state}: ${files} files (${formatBytes(bytes)}) are cached only on this worker`);
 }

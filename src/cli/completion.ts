@@ -1,4 +1,4 @@
-/** `completion bash|zsh|fish`: scripts made from the command tree itself, so they cannot fall behind. */
+/** `completion bash|zsh|fish`: generates completion scripts from the command tree, so they are always current. */
 
 import type { Command } from "commander";
 import { HeadpondError } from "../base/errors.ts";
@@ -6,25 +6,25 @@ import { parsePath } from "../base/path.ts";
 import { action, type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 
-/** Names that one Tab is offered: nobody reads more. */
+/** Maximum number of paths offered for one completion. */
 const pathsMax = 500;
 
 export function addCompletion({ program, signal, wholeProgram }: Commands): void {
-  leaf(
-    program,
-    "completion <shell> [begin]",
-    "completion script for bash, zsh or fish; `paths BEGIN` prints how a path may go on",
-    "source <(headpond completion bash)",
-  ).action(
-    action(signal, async (context, _flags, shell: string, begin: string | undefined) => {
-      if (shell === "paths") await printPaths(context, begin ?? "/");
-      else context.output.raw(completionScript(await wholeProgram(), shell));
-      return 0;
-    }),
-  );
+  leaf(program, "completion", "Print a shell completion script", "source <(headpond completion bash)", {
+    details: "The scripts complete Headpond paths by calling `headpond completion paths PREFIX`.",
+  })
+    .argument("<shell>", "bash, zsh or fish; or paths")
+    .argument("[begin]", "With paths: the prefix to complete")
+    .action(
+      action(signal, async (context, _flags, shell: string, begin: string | undefined) => {
+        if (shell === "paths") await printPaths(context, begin ?? "/");
+        else context.output.raw(completionScript(await wholeProgram(), shell));
+        return 0;
+      }),
+    );
 }
 
-/** What the scripts ask for at Tab: names that begin so, directories with a slash. */
+/** Prints the paths that start with `begin`. Directories end with a slash. */
 async function printPaths(context: Context, begin: string): Promise<void> {
   const slash = begin.lastIndexOf("/");
   const parent = parsePath(begin.slice(0, slash) || "/");
@@ -48,7 +48,7 @@ export function completionScript(program: Command, shell: string): string {
     case "fish":
       return fishScript(nodes);
     default:
-      throw new HeadpondError("invalid", `no completion for ${shell}: there are bash, zsh and fish`);
+      throw new HeadpondError("invalid", `no completion for ${shell}: use bash, zsh or fish`);
   }
 }
 

@@ -4,8 +4,8 @@ import { configurationReference, environmentName, type SettingKey } from "../bas
 import { action, type Commands, leaf } from "./core/command.ts";
 
 export function addConfig({ program, signal }: Commands): void {
-  const config = program.command("config").description("settings and where they come from");
-  leaf(config, "show", "each value and its source", "headpond config show --json").action(
+  const config = program.command("config").description("Show and check the configuration");
+  leaf(config, "show", "Show every setting with its value and source", "headpond config show --json").action(
     action(signal, async (context) => {
       const { raw, sources } = context.loadConfig();
       const rows = (Object.keys(sources) as SettingKey[]).map((key) => ({
@@ -28,18 +28,13 @@ export function addConfig({ program, signal }: Commands): void {
       return 0;
     }),
   );
-  leaf(
-    config,
-    "check",
-    "read the configuration and say what is wrong with it",
-    "headpond config check --config headpond.yaml",
-  ).action(
+  leaf(config, "check", "Validate the configuration", "headpond config check --config headpond.yaml").action(
     action(signal, async (context) => {
       context.loadConfig();
       const file = context.configPath;
       const read = file === undefined ? "no file was found: defaults and the environment alone" : file;
       context.output.result({ ok: true, file: file ?? null }, () =>
-        context.output.line(`the configuration is right (${read})`),
+        context.output.line(`the configuration is valid (${read})`),
       );
       return 0;
     }),
@@ -47,7 +42,7 @@ export function addConfig({ program, signal }: Commands): void {
   leaf(
     config,
     "docs",
-    "the reference of all settings, in Markdown",
+    "Print the reference of all settings as Markdown",
     "headpond config docs > docs/configuration.md",
   ).action(
     action(signal, async (context) => {

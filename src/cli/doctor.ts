@@ -1,4 +1,4 @@
-/** `doctor`: looks for what commonly goes wrong, here and in the cluster, and says what to do about it. */
+/** `doctor`: checks this machine and the cluster for common problems, and suggests fixes. */
 
 import { parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
@@ -23,14 +23,17 @@ type Finding = {
 
 const nodeMajorMin = 24;
 const clockSkewMsMax = 500;
-/** Stamps that are off by less mislead nobody. */
+/** Smaller timestamp offsets are harmless. */
 const stampsOffMsMax = 60_000;
 const freeBytesMin = 2 * GiB;
-/** Beyond, a master would take seconds to be able to lead. */
+/** With more lag, a master would need seconds to take over as leader. */
 const lagEntriesMax = 100_000;
 
 export function addDoctor({ program, signal }: Commands): void {
-  leaf(program, "doctor", "look for common trouble and say what to do", "headpond doctor").action(
+  leaf(program, "doctor", "Check the cluster for common problems and suggest fixes", "headpond doctor", {
+    details:
+      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
+  }).action(
     action(signal, async (context) => {
       const findings = [checkNode(), checkConfig(context), ...(await checkCluster(context))];
       context.output.result(findings, () =>
@@ -71,9 +74,9 @@ async function checkCluster(context: Context): Promise<Finding[]> {
     const status = await askMasters(context);
     for (const master of status.masters) findings.push(...(await checkMaster(context, master, status.masters.length)));
     if (!status.masters.some(({ role, reachable }) => role === "leader" && reachable !== false)) {
-      findings.push({ check: "leader", state: "problem", message: "nobody leads now: nothing can be changed" });
+      findings.push({ check: "leader", state: "problem", message: "there is no leader: nothing can be changed" });
     }
-    // One master alone goes on where the log is in shared storage; elsewhere it takes a majority.
+    // A shared journal needs only one master; Raft needs a majority.
     if (status.masters.length > 1 && status.journal !== "zookeeper") findings.push(checkVoters(status));
     if (status.masters.length > 1) findings.push(checkStates(status));
     const lost = status.workers.filter((worker) => worker.state === "lost");
@@ -104,7 +107,7 @@ async function checkCluster(context: Context): Promise<Finding[]> {
   return findings;
 }
 
-/** What masters and workers show to whoever connects, as this machine sees it. */
+/** Checks the certificates that masters and workers present to this machine. */
 async function checkCertificates(context: Context, status: ClusterStatus): Promise<Finding[]> {
   const tls = context.tls();
   if (tls === undefined) return [];
@@ -122,7 +125,7 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
         const seen = await shownCertificate(parts, parseAddress(address), askTimeoutMs);
         const left = seen === undefined ? Number.POSITIVE_INFINITY : daysLeft(seen, nowMs);
         if (seen === undefined || !isOverdue(seen, nowMs)) return { daysLeft: left };
-        const message = `that of ${id} expires in ${left} days: renew it, the new one is taken without a restart`;
+        const message = `the certificate of ${id} expires in ${left} days: renew it, the new one is taken without a restart`;
         return { daysLeft: left, finding: { check, state: "warning", message } };
       } catch (error) {
         const message = `${id}: ${toHeadpondError(error).message}`;
@@ -133,11 +136,11 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
   const findings = shown.flatMap(({ finding }) => finding ?? []);
   if (findings.length > 0) return findings;
   const first = Math.min(...shown.map((one) => one.daysLeft));
-  const message = Number.isFinite(first) ? `the first expires in ${first} days` : "nobody shows one: TLS is off there";
+  const message = Number.isFinite(first) ? `the first expires in ${first} days` : "no node presents one: TLS is off";
   return [{ check, state: Number.isFinite(first) ? "ok" : "warning", message }];
 }
 
-/** Whether all masters can open the secrets of mounts, and whether those are sealed at all. */
+/** Checks that mount secrets are encrypted, and that all masters can decrypt them. */
 async function checkSecrets(context: Context, { masters }: ClusterStatus): Promise<Finding[]> {
   const check = "secrets";
   const reports = await Promise.all(
@@ -147,7 +150,7 @@ async function checkSecrets(context: Context, { masters }: ClusterStatus): Promi
         const client = context.connect({ masters: [address], follow: false, timeoutMs: askTimeoutMs });
         const report = await client.membership
           .secretKeys({ step: "report" }, { signal: context.signal })
-          // Of a release that knows nothing of them.
+          // The master predates secret encryption.
           .catch(() => undefined);
         await client.close();
         return { id, isLeader: role === "leader", report };
@@ -159,29 +162,35 @@ async function checkSecrets(context: Context, { masters }: ClusterStatus): Promi
   const without = reports.filter(({ report }) => key !== undefined && report !== undefined && report.ids[0] !== key);
   if (without.length > 0) {
     const names = without.map(({ id }) => id).join(", ");
-    const message = `${names} cannot open what the leader seals by the key ${key}: run \`headpond secrets share\``;
+    const message = `${names} cannot decrypt secrets encrypted with the leader's key ${key}: run \`headpond secrets share\``;
     return [{ check, state: "problem", message }];
   }
   if (leader.plain > 0) {
-    const cure = `run \`headpond secrets ${key === undefined ? "rotate" : "seal"}\``;
-    return [{ check, state: "warning", message: `those of ${leader.plain} mounts are plain in the journal: ${cure}` }];
+    const remedy = `run \`headpond secrets ${key === undefined ? "rotate" : "seal"}\``;
+    return [
+      {
+        check,
+        state: "warning",
+        message: `the secrets of ${leader.plain} mounts are unencrypted in the journal: ${remedy}`,
+      },
+    ];
   }
-  return key === undefined ? [] : [{ check, state: "ok", message: `sealed by the key ${key}` }];
+  return key === undefined ? [] : [{ check, state: "ok", message: `encrypted with key ${key}` }];
 }
 
-/** Policies that contradict each other, match nothing, or cannot be carried out. */
+/** Reports policies that conflict, match nothing or cannot be carried out. */
 async function checkPolicies(context: Context): Promise<Finding[]> {
   const policies = await context
     .client()
     .policies.list({ signal: context.signal })
-    // Of a release that has none, or for whom they are none of his business.
+    // The masters predate policies, or the caller may not list them.
     .catch(() => []);
   return policies.flatMap(({ name, problems }) =>
     problems.map((message): Finding => ({ check: `policy ${name}`, state: "warning", message })),
   );
 }
 
-/** Budgets of what moves between places that are spent, or nearly. Who may not see them is not told. */
+/** Reports egress budgets that are spent or nearly so, if the caller may see them. */
 async function checkBudgets(context: Context): Promise<Finding[]> {
   const { signal } = context;
   const budgets = await context
@@ -194,7 +203,7 @@ async function checkBudgets(context: Context): Promise<Finding[]> {
   });
 }
 
-/** Receivers of webhooks that take nothing. Who may not see them is not told. */
+/** Reports failing webhook receivers, if the caller may see them. */
 async function checkHooks(context: Context): Promise<Finding[]> {
   const check = "webhooks";
   const { signal } = context;
@@ -205,12 +214,12 @@ async function checkHooks(context: Context): Promise<Finding[]> {
   const bad = hooks.filter(({ state }) => state === "failing" || state === "gone");
   if (bad.length === 0) return hooks.length === 0 ? [] : [{ check, state: "ok", message: `${hooks.length}` }];
   return bad.map(({ name, state, url, last, waiting = 0 }) => {
-    const cure = state === "gone" ? "it wants no more messages: remove it" : `${waiting} messages wait`;
-    return { check, state: "warning", message: `${name}: ${url} answers ${last}: ${cure}` };
+    const remedy = state === "gone" ? "it wants no more messages: remove it" : `${waiting} messages wait`;
+    return { check, state: "warning", message: `${name}: ${url} answers ${last}: ${remedy}` };
   });
 }
 
-/** One master of `count`: by its own word. */
+/** Checks one of `count` masters by querying it directly. */
 async function checkMaster(context: Context, master: MasterStatus, count: number): Promise<Finding[]> {
   const { signal, clock } = context;
   const name = count === 1 ? "master" : `master ${master.id}`;
@@ -272,7 +281,7 @@ function checkClock(name: string, skewMs: number): Finding {
   return { check, state: "warning", message: `${off} of this machine's: run a time service on both machines` };
 }
 
-/** The cluster's time never runs backwards: a clock that was ahead once leaves it ahead, long after it was set right. */
+/** Cluster time never runs backwards, so a clock that was once ahead leaves it ahead long after being corrected. */
 export function checkStamps({ clusterMs, wallMs }: ServerInfo): Finding[] {
   if (clusterMs === undefined) return [];
   const check = "cluster time";
@@ -292,7 +301,7 @@ function dayOf(timeMs: number): string {
   return new Date(timeMs).toISOString().slice(0, 10);
 }
 
-/** Of a master whose journal has its primary elected by ZooKeeper. */
+/** Checks the ZooKeeper election, if the master uses one. */
 function checkElection(name: string, election: JournalStatus["election"]): Finding[] {
   if (election === undefined) return [];
   const check = `${name}: election`;
@@ -300,14 +309,14 @@ function checkElection(name: string, election: JournalStatus["election"]): Findi
   if (problem !== undefined) return [{ check, state: "problem", message: problem }];
   if (!connected) {
     const message =
-      "ZooKeeper does not answer: a leader goes on, nobody else can become one: look at journal.zookeeper.servers";
+      "ZooKeeper does not answer: the current leader continues, but no other master can take over: check journal.zookeeper.servers";
     return [{ check, state: "problem", message }];
   }
   if (candidates > 1) return [{ check, state: "ok", message: `${candidates} masters take part` }];
-  return [{ check, state: "warning", message: "nobody else takes part: start a second master" }];
+  return [{ check, state: "warning", message: "no other master takes part: start a second master" }];
 }
 
-/** Whether a majority lives, and whether it would without one more. */
+/** Checks that a majority of voters is alive, and would be after one more failure. */
 function checkVoters({ masters }: ClusterStatus): Finding {
   const voters = masters.filter(({ voter }) => voter);
   const live = voters.filter(({ reachable }) => reachable !== false).length;

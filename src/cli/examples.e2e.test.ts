@@ -61,7 +61,7 @@ test("masters over a shared directory lose their primary and all of ZooKeeper, a
   await assert.rejects(access(directory), "its directory is gone");
 });
 
-test("a secure cluster gives a reader his model at every door, and refuses him and strangers all else", {
+test("a secure cluster serves a reader its model on every gateway, and denies all other access", {
   timeout: 180_000,
 }, async () => {
   const { code, output } = await runExample("secure-cluster.ts");

@@ -1,4 +1,4 @@
-/** `hooks`: what stores call when something has changed there, and whom this cluster calls (docs/webhooks.md). */
+/** `hooks`: incoming webhooks, by which stores report changes, and outgoing ones (docs/webhooks.md). */
 
 import { randomBytes } from "node:crypto";
 import type { Command } from "commander";
@@ -11,13 +11,13 @@ import { type HookKind, hookFormats, noticeKinds } from "../rpc/hook-schemas.ts"
 import { action, type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 
-/** By the stores that they tell of. */
+/** The webhook kind for each URI scheme. */
 const kinds: Readonly<Record<string, HookKind>> = { s3: "s3", gs: "gcs", az: "azure", hf: "hub" };
 const allKinds: readonly HookKind[] = ["s3", "gcs", "azure", "hub", "generic"];
 
 export function addHooks({ program, signal }: Commands): void {
-  const hooks = program.command("hooks").description("webhooks: stores tell what changed, others hear what happened");
-  leaf(hooks, "ls", "all webhooks, and what came of them last", "headpond hooks ls", { isDefault: true }).action(
+  const hooks = program.command("hooks").description("Manage incoming and outgoing webhooks");
+  leaf(hooks, "ls", "List the webhooks and their last results", "headpond hooks ls", { isDefault: true }).action(
     action(signal, async (context) => {
       const list = await context.client().hooks.list({ signal });
       const nowMs = context.clock.wallMs();
@@ -38,40 +38,43 @@ export function addHooks({ program, signal }: Commands): void {
       return 0;
     }),
   );
-  const add = hooks.command("add").description("make a webhook");
+  const add = hooks.command("add").description("Create a webhook");
   addIncoming(add, signal);
   addOutgoing(add, signal);
-  leaf(
-    hooks,
-    "rm <names...>",
-    "remove webhooks; what waits for a receiver is dropped",
-    "headpond hooks rm bucket",
-  ).action(
-    action(signal, async (context, _flags, names: readonly string[]) => {
-      for (const name of names) await context.client().hooks.remove(name, { signal });
-      context.output.result({ removed: names }, () => context.output.line(`removed: ${names.join(", ")}`));
-      return 0;
-    }),
-  );
-  leaf(hooks, "test <name>", "send a test message, or look at the store", "headpond hooks test alerts").action(
-    action(signal, async (context, _flags, name: string) => {
-      const test = await context.client().hooks.test(name, { signal });
-      context.output.result(test, () => context.output.line(`${test.ok ? "ok" : "failed"}: ${test.message}`));
-      return test.ok ? 0 : 1;
-    }),
-  );
+  leaf(hooks, "rm", "Remove webhooks", "headpond hooks rm bucket", { details: "Undelivered messages are dropped." })
+    .argument("<names...>", "Names of the webhooks")
+    .action(
+      action(signal, async (context, _flags, names: readonly string[]) => {
+        for (const name of names) await context.client().hooks.remove(name, { signal });
+        context.output.result({ removed: names }, () => context.output.line(`removed: ${names.join(", ")}`));
+        return 0;
+      }),
+    );
+  leaf(hooks, "test", "Test a webhook", "headpond hooks test alerts", {
+    details: "Sends a test message (outgoing webhook) or checks the under store (incoming webhook).",
+  })
+    .argument("<name>", "Name of the webhook")
+    .action(
+      action(signal, async (context, _flags, name: string) => {
+        const test = await context.client().hooks.test(name, { signal });
+        context.output.result(test, () => context.output.line(`${test.ok ? "ok" : "failed"}: ${test.message}`));
+        return test.ok ? 0 : 1;
+      }),
+    );
 }
 
 function addIncoming(add: Command, signal: AbortSignal): void {
   leaf(
     add,
-    "in <name>",
-    "what a store calls when something has changed there; prints its URL and secret",
+    "in",
+    "Create a webhook that a store calls when files change",
     "headpond hooks add in bucket --for /models/acme",
+    { details: "Prints the URL and the secret to configure in the store. The secret is shown only once." },
   )
-    .requiredOption("--for <path>", "where to look when it calls: a path under a mount")
-    .option("--kind <kind>", `who calls: ${allKinds.join(", ")} (default: by the store of the mount)`)
-    .option("--account <address>", "with gcs: the service account that signs messages")
+    .argument("<name>", "Name of the webhook")
+    .requiredOption("--for <path>", "Path below a mount to sync when the webhook is called")
+    .option("--kind <kind>", `Type of sender: ${allKinds.join(", ")} (default: from the mount's store)`)
+    .option("--account <address>", "With --kind gcs: the service account that signs the messages")
     .action(
       action(signal, async (context, flags, name: string) => {
         const path = String(flags["for"]);
@@ -81,15 +84,15 @@ function addIncoming(add: Command, signal: AbortSignal): void {
         const { hooks } = context.client();
         const hook = { direction: "in", path, kind, ...account } as const;
         const add = (proof: object): Promise<void> => hooks.add(name, { ...hook, ...proof }, { signal });
-        let mayOnlyShow = kind !== "generic";
-        if (!mayOnlyShow) {
+        let isHashOnly = kind !== "generic";
+        if (!isHashOnly) {
           await add({ secret }).catch((error: unknown) => {
-            // Masters without a key keep no secrets, only their hashes.
+            // Masters without an encryption key store only the hashes of secrets.
             if (!isHeadpondError(error, "unsupported")) throw error;
-            mayOnlyShow = true;
+            isHashOnly = true;
           });
         }
-        if (mayOnlyShow) await add({ hash: digestHex("sha256", secret) });
+        if (isHashOnly) await add({ hash: digestHex("sha256", secret) });
         const { http } = await context.client().serverInfo({ signal });
         const scheme = context.tls() === undefined ? "http" : "https";
         const url = `${scheme}://${http}/hooks/${name}`;
@@ -100,7 +103,7 @@ function addIncoming(add: Command, signal: AbortSignal): void {
             ["secret", secret],
           ]);
           context.output.note("the secret is shown once; docs/webhooks.md says where each store wants it");
-          if (kind === "generic" && mayOnlyShow) {
+          if (kind === "generic" && isHashOnly) {
             context.output.note("messages cannot be signed with it before `headpond secrets rotate` has made a key");
           }
         });
@@ -112,14 +115,16 @@ function addIncoming(add: Command, signal: AbortSignal): void {
 function addOutgoing(add: Command, signal: AbortSignal): void {
   leaf(
     add,
-    "out <name>",
-    "whom this cluster calls when something has happened; prints the secret that it signs with",
+    "out",
+    "Create a webhook that notifies a URL of cluster events",
     "headpond hooks add out alerts --url https://example.org/headpond --on ready,failed",
+    { details: "Prints the secret that signs the messages. The secret is shown only once." },
   )
-    .requiredOption("--url <url>", "where messages go")
-    .requiredOption("--on <kinds>", `which events, with commas: ${noticeKinds.join(", ")}`)
-    .option("--match <pattern>", "only of models like this, e.g. acme/*")
-    .option("--format <format>", 'json, or text for chats: {"text": "..."}', "json")
+    .argument("<name>", "Name of the webhook")
+    .requiredOption("--url <url>", "URL that receives the messages")
+    .requiredOption("--on <kinds>", `Comma-separated events: ${noticeKinds.join(", ")}`)
+    .option("--match <pattern>", "Notify only for models that match, e.g. acme/*")
+    .option("--format <format>", 'Message format: json, or text for chat services ({"text": "..."})', "json")
     .action(
       action(signal, async (context, flags, name: string) => {
         const secret = newWebhookSecret();
@@ -147,7 +152,7 @@ async function kindOf(context: Context, path: string): Promise<HookKind> {
     .filter((mount) => path === mount.path || path.startsWith(`${mount.path}/`) || mount.path === "/")
     .toSorted((a, b) => b.path.length - a.path.length)[0];
   if (holding === undefined && !mounts.some((mount) => path === "/" || mount.path.startsWith(`${path}/`))) {
-    context.output.note(`no under store is mounted at or below ${path}: nothing is looked at until one is`);
+    context.output.note(`no under store is mounted at or below ${path}: nothing is synced until one is`);
   }
   return kinds[holding?.uri.split(":")[0] ?? ""] ?? "generic";
 }

@@ -39,9 +39,12 @@ test("a learner of a busy cluster is level when it keeps up, though what is hear
 test("an operator who gives a time is told when it is over how far the learner is", async () => {
   const clock = new RunningClock();
   const { signal } = new AbortController();
-  const parts = { membership: busyCluster(clock, 4000), clock, signal, note: () => {}, patienceMs: 5000 };
+  const parts = { membership: busyCluster(clock, 4000), clock, signal, note: () => {}, timeoutMs: 5000 };
   try {
-    await assert.rejects(waitUntilLevel(parts, "m4" as MasterId), /ask again to go on: m4 has \d+ of \d+ entries/);
+    await assert.rejects(
+      waitUntilLevel(parts, "m4" as MasterId),
+      /run the command again to continue: m4 has \d+ of \d+ entries/,
+    );
     assert.ok(clock.monotonicMs() < 10_000);
   } finally {
     clock.stop();

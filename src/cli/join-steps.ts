@@ -1,6 +1,6 @@
 /**
- * Joining, step by step, by whoever drives it: an operator's `cluster add` or the new master itself. Every step may be
- * repeated, so a join that broke off is ended by asking for it again.
+ * The steps of joining a master, shared by `cluster add` and `master --join`. Every step is idempotent, so an
+ * interrupted join is completed by running it again.
  */
 
 import type { MasterStatus } from "../base/cluster.ts";
@@ -13,38 +13,41 @@ export type JoinParts = {
   readonly membership: Membership;
   readonly clock: Clock;
   readonly signal: AbortSignal;
-  /** Is told how it goes, now and then. */
+  /** Receives periodic progress messages. */
   readonly note: (text: string) => void;
-  /** Waits no longer for a learner; absent: as long as it takes. */
-  readonly patienceMs?: number;
+  /** Maximum wait for a learner. Default: no limit. */
+  readonly timeoutMs?: number;
 };
 
 const pollMs = 100;
-/** How often it is said how far the learner is. */
+/** Interval between progress messages. */
 const noteMs = 2000;
-/** A learner that is so near is level in the time that the promotion takes. */
+/** A learner within this many entries catches up during the promotion. */
 const levelEntries = 1000;
-/** Or that has all that was committed so long ago: what is heard of it is up to a second old, in which more may be written than that. */
+/**
+ * A learner also counts as caught up if it has everything committed this long ago. Its report is up to a second old,
+ * and more than `levelEntries` may be written in that time.
+ */
 const levelMs = 2000;
 
-/** False: it is a member at this address already. */
+/** Returns false if it is already a member at this address. */
 export async function joinAsLearner(parts: JoinParts, id: MasterId, address: string): Promise<boolean> {
   const added = await parts.membership.add(id, address, { signal: parts.signal });
   if (added) parts.note(`${id} at ${address} joins as a learner`);
   return added;
 }
 
-/** Waits as long as it takes. False: it votes already. */
+/** Waits for the learner and promotes it. Returns false if it is already a voter. */
 export async function promoteWhenLevel(parts: JoinParts, id: MasterId): Promise<boolean> {
   const member = await waitUntilLevel(parts, id);
   if (member.voter) return false;
   return parts.membership.promote(id, { signal: parts.signal });
 }
 
-/** Until the learner has nearly all; it goes on by itself. Rejects with `not-found` when it is no member any more. */
+/** Waits until the learner has nearly caught up. Rejects with `not-found` if it is no longer a member. */
 export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<MasterStatus> {
-  const { membership, clock, signal, note, patienceMs = Number.POSITIVE_INFINITY } = parts;
-  const endMs = clock.monotonicMs() + patienceMs;
+  const { membership, clock, signal, note, timeoutMs = Number.POSITIVE_INFINITY } = parts;
+  const endMs = clock.monotonicMs() + timeoutMs;
   let notedMs = clock.monotonicMs();
   const commits: { readonly atMs: number; readonly index: number }[] = [];
   for (;;) {
@@ -57,7 +60,7 @@ export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<Ma
     const member = members.find((candidate) => candidate.id === id);
     if (member === undefined) {
       const known = members.map((candidate) => candidate.id).join(", ");
-      throw new HeadpondError("not-found", `${id} is no member of the cluster: there are ${known}`);
+      throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
     }
     const isLevel = member.lagEntries <= levelEntries || member.appliedIndex >= longCommitted;
     if (member.voter || (member.reachable === true && isLevel)) return member;
@@ -66,7 +69,7 @@ export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<Ma
         ? `${id} has ${member.appliedIndex} of ${commitIndex} entries`
         : `${id} cannot be reached at ${member.journalAddress}: ${adviceOf(member)}`;
     if (clock.monotonicMs() >= endMs) {
-      throw new HeadpondError("timeout", `${id} is no voter yet, ask again to go on: ${progress}`);
+      throw new HeadpondError("timeout", `${id} is not a voter yet, run the command again to continue: ${progress}`);
     }
     if (clock.monotonicMs() - notedMs >= noteMs) {
       notedMs = clock.monotonicMs();

@@ -90,7 +90,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       assert.equal((JSON.parse(jobs.stdout) as JobStatus[]).length, 1);
       const one = await ask("jobs", "cancel", "1");
       assert.equal(one.code, 2);
-      assert.match(one.stderr, /which of the file by --cluster NAME/);
+      assert.match(one.stderr, /select it with --cluster NAME/);
     });
 
     await t.test(
@@ -221,7 +221,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
         await once(load.stdout, "data");
         load.kill("SIGINT");
         const said = await text(load.stderr);
-        const [, id = ""] = /job (\d+) goes on: .*jobs watch \1.*jobs cancel \1/.exec(said) ?? [];
+        const [, id = ""] = /job (\d+) continues: .*jobs watch \1.*jobs cancel \1/.exec(said) ?? [];
         assert.equal((await cluster.json<JobStatus>("jobs", "show", id)).state, "running", said);
         assert.equal((await cluster.run("jobs", "cancel", id)).code, 0);
       } finally {

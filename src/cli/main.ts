@@ -1,4 +1,4 @@
-/** The command line: runs the command tree and turns whatever happens into an exit code (`errorTable` says which; 2: wrong usage). */
+/** CLI entry point: runs the command tree and maps the outcome to an exit code (`errorTable`; 2 for usage errors). */
 
 import { CommanderError } from "commander";
 import { HeadpondError } from "../base/errors.ts";
@@ -17,7 +17,7 @@ async function main(argv: readonly string[]): Promise<void> {
   };
   process.on("SIGINT", onSignal);
   process.on("SIGTERM", onSignal);
-  // A reader that has seen enough (`headpond fs ls | head`) is no error.
+  // A closed pipe (`headpond fs ls | head`) is not an error.
   process.stdout.on("error", (error: NodeJS.ErrnoException) => process.exit(error.code === "EPIPE" ? 0 : 1));
   try {
     const program = await buildProgram(abort.signal, argv[2]);
@@ -25,7 +25,7 @@ async function main(argv: readonly string[]): Promise<void> {
   } catch (error) {
     if (!(error instanceof CommanderError)) throw error;
     process.exitCode = error.exitCode === 0 ? 0 : usageExitCode;
-    // The usage itself went to stderr; who parses JSON gets the error as a document.
+    // The usage text went to stderr. With `--json`, also print the error as a document.
     if (error.exitCode !== 0 && argv.includes("--json")) {
       process.stdout.write(`${JSON.stringify(new HeadpondError("invalid", error.message))}\n`);
     }
@@ -34,7 +34,7 @@ async function main(argv: readonly string[]): Promise<void> {
   process.off("SIGTERM", onSignal);
 }
 
-/** `find` takes long options with one dash, and so do fingers: `fs find /models -name '*.json'`. */
+/** Accepts the single-dash options of Unix `find`: `fs find /models -name '*.json'`. */
 function likeFind(argv: readonly string[], word: string): string {
   return argv[2] === "fs" && argv[3] === "find" && /^-(name|type)$/.test(word) ? `-${word}` : word;
 }

@@ -56,7 +56,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
 
     await t.test("a master that lives is not replaced, an id is not used twice", async () => {
       const standby = (await masters.standbys())[0] as MasterNode;
-      await assert.rejects(masters.join({ replace: standby.id }), /it lives/);
+      await assert.rejects(masters.join({ replace: standby.id }), /it is still running/);
       const other = await runCli(
         ["cluster", "add", standby.id, "127.0.0.1:1", "--masters", masters.addresses.join(",")],
         cluster.directory,

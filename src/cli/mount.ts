@@ -10,19 +10,20 @@ import { action, type Commands, leaf } from "./core/command.ts";
 import { parsePairs } from "./fs/change.ts";
 
 const storesHelp = `Under stores:
-  file:///directory                    a directory that all masters and workers see
-  s3://bucket/prefix                   Amazon S3 and its like
+  file:///directory                    A directory that all masters and workers can access
+  s3://bucket/prefix                   Amazon S3 and S3-compatible stores
   gs://bucket/prefix                   Google Cloud Storage
   az://container/prefix                Azure Blob Storage; also abfss://container@account...
-  http://host/path/, https://...       a web server, read-only
-  headpond://host:port,host:port/path  another Headpond cluster, by its masters
-  workers://                           none: workers keep the files, --option copies=N of each (2)
+  http://host/path/, https://...       A web server (read-only)
+  hf://org/name[@revision]             A Hugging Face repository (read-only); hf:// alone mounts the whole Hub
+  headpond://host:port,host:port/path  Another Headpond cluster, by the addresses of its masters
+  workers://                           No under store: workers store the files, with --option copies=N (default: 2)
 
-What nobody needs in a store, such as checkpoints that are replaced every few minutes:
+Use workers:// for short-lived data, such as checkpoints that are replaced every few minutes:
   headpond mount /runs workers:// --option copies=2
 `;
 
-/** What is typed is not shown. */
+/** Reads one secret per line from standard input, without echo. */
 async function readSecrets(names: readonly string[]): Promise<Readonly<Record<string, string>>> {
   if (names.length === 0) return {};
   const silent = new Writable({ write: (_chunk, _encoding, done) => done() });
@@ -46,16 +47,16 @@ async function readSecrets(names: readonly string[]): Promise<Readonly<Record<st
 export function addMount({ program, signal }: Commands): void {
   leaf(
     program,
-    "mount <path> <uri>",
-    "show an under store at a path",
+    "mount",
+    "Mount an under store at a path",
     "headpond mount /models s3://bucket/models --option region=eu-west-1",
+    { details: "Its files appear below the path, and workers cache them when they are read or loaded." },
   )
-    .option("--option <key=value...>", "option of the under store")
-    .option(
-      "--secret <key...>",
-      "secret option of the under store, read from standard input: one a line, in this order",
-    )
-    .option("--read-only", "refuse every change below the path")
+    .argument("<path>", "Mount point; it is created if missing and must be empty")
+    .argument("<uri>", "URI of the under store (see below)")
+    .option("--option <key=value...>", "Option of the under store, e.g. region=eu-west-1")
+    .option("--secret <key...>", "Secret options, read from standard input, one value per line in this order")
+    .option("--read-only", "Reject all changes below the path")
     .addHelpText("after", storesHelp)
     .action(
       action(signal, async (context, flags, path: string, uri: string) => {
@@ -71,16 +72,17 @@ export function addMount({ program, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(program, "unmount <path>", "take a mount away; its under store keeps everything", "headpond unmount /models")
-    .option("--force", "also when files of workers:// are lost by it, or changes are under way")
+  leaf(program, "unmount", "Remove a mount", "headpond unmount /models", { details: "The under store is not changed." })
+    .argument("<path>", "Mount point")
+    .option("--force", "Unmount even if changes are in progress or workers:// files would be lost")
     .action(
       action(signal, async (context, flags, path: string) => {
         await context.client().unmount(parsePath(path), { force: flags["force"] === true, signal });
-        context.output.result({ unmounted: path }, () => context.output.line(`${path} is no mount any more`));
+        context.output.result({ unmounted: path }, () => context.output.line(`${path} is unmounted`));
         return 0;
       }),
     );
-  leaf(program, "mounts", "the mount table", "headpond mounts --json").action(
+  leaf(program, "mounts", "List the mounts", "headpond mounts --json").action(
     action(signal, async (context) => {
       const mounts = await context.client().mounts({ signal });
       context.output.result(mounts, () =>
@@ -91,7 +93,7 @@ export function addMount({ program, signal }: Commands): void {
           ...(mounts.some(({ root }) => root !== undefined)
             ? [{ title: "SHOWS", value: ({ root = "" }: MountInfo) => root }]
             : []),
-          // Where all are on networks of one's own there is nothing to tell.
+          // Omit the column if all stores are on private networks.
           ...(mounts.some(({ spot = ownNetwork }) => spot !== ownNetwork)
             ? [{ title: "PLACE", value: ({ spot = "" }: MountInfo) => spot }]
             : []),

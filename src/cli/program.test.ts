@@ -28,3 +28,15 @@ test("a word that is no command meets the whole tree, which knows what is like i
   const whole = helpOf(await buildProgram(signal));
   for (const word of ["laod", "help", "--help"]) assert.deepEqual(helpOf(await buildProgram(signal, word)), whole);
 });
+
+test("every command has a one-line summary, and explains its arguments and options", async () => {
+  const check = (command: Command): void => {
+    const summary = command.summary() || command.description();
+    assert.match(summary, /^[A-Z].{5,80}$/, command.name());
+    for (const item of [...command.registeredArguments, ...command.options.filter(({ hidden }) => !hidden)]) {
+      assert.notEqual(item.description, "", `${command.name()}: ${item.name()}`);
+    }
+    command.commands.forEach(check);
+  };
+  check(await buildProgram(signal));
+});

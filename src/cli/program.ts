@@ -1,6 +1,6 @@
 /**
- * The command tree: `headpond GROUP VERB [ARGS] [--flags]`. One file per command or group in this folder adds its commands to
- * the program. Only the files that a command line needs are loaded: a script may call a command thousands of times.
+ * The command tree: `headpond GROUP VERB [ARGS] [--flags]`. Each file in this folder registers one command or group.
+ * Only the files that a command line needs are loaded, because scripts may run a command thousands of times.
  */
 
 import { Command } from "commander";
@@ -10,7 +10,7 @@ import { explainWrongCommands } from "./core/unknown-command.ts";
 import { version } from "./version.ts";
 
 type CommandFile = {
-  /** The commands and groups at the top of the tree that it adds to. */
+  /** The top-level commands and groups that the file adds to. */
   readonly names: readonly string[];
   readonly load: () => Promise<(commands: Commands) => void>;
 };
@@ -47,11 +47,12 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["completion"], load: async () => (await import("./completion.ts")).addCompletion },
 ];
 
-/** The command tree, as far as a command line that begins with `word` needs it; the whole one for any other word, and for none. */
+/** Builds the part of the tree that the first argument `word` needs, or the whole tree if it is not a command. */
 export async function buildProgram(signal: AbortSignal, word?: string): Promise<Command> {
   const program = new Command("headpond")
     .description("A distributed cache and namespace for AI models.")
-    .version(version, "-V, --version")
+    .version(version, "-V, --version", "Print the version")
+    .helpOption("-h, --help", "Show help")
     .showHelpAfterError("(add --help for the flags and an example)")
     .configureHelp(helpLayout)
     .configureOutput({ outputError: (text, write) => write(text) })
@@ -59,7 +60,7 @@ export async function buildProgram(signal: AbortSignal, word?: string): Promise<
       "after",
       "\nExample:\n  headpond up --mount /models=file:///srv/models\n  headpond load /models/org/name --to all\n",
     );
-  const fs = program.command("fs").description("files and directories of the namespace");
+  const fs = program.command("fs").description("List, read and change files and directories");
   const named = commandFiles.filter(({ names }) => word !== undefined && names.includes(word));
   const adding = await Promise.all((named.length > 0 ? named : commandFiles).map(({ load }) => load()));
   for (const add of adding) add({ program, fs, signal, wholeProgram: () => buildProgram(signal) });

@@ -1,4 +1,4 @@
-/** `master` and `worker`: one role from a configuration file, until it is told to stop. */
+/** `master` and `worker`: run one role from a configuration file until it is signalled to stop. */
 
 import { masterPortDefault } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
@@ -11,18 +11,20 @@ import type { Served } from "./roles/serve.ts";
 import type { Joined } from "./security/join-by-token.ts";
 
 export function addRoles({ program, signal }: Commands): void {
-  leaf(program, "master", "run a master", "headpond master --config headpond.yaml")
+  leaf(program, "master", "Run a master", "headpond master --config headpond.yaml", {
+    details: "Masters store the namespace and coordinate the workers. Runs in the foreground until SIGINT or SIGTERM.",
+  })
     .option(
       "--join <addresses>",
-      "become a member of the cluster of these masters (host:port, comma separated), or of that of a token of `certs invite`",
+      "Join an existing cluster: comma-separated host:port of its masters, or a token from `certs invite`",
     )
-    .option("--replace <id>", "with --join: a dead master that goes out in the same breath")
-    .option("--learner", "with --join: receive the log, but do not vote")
+    .option("--replace <id>", "With --join: remove this dead master from the cluster")
+    .option("--learner", "With --join: replicate the log without voting")
     .action(
       action(signal, async (context, flags) =>
         serveRole(context, context.loadConfig().config, async (given) => {
           const { config, masters } = await withToken(context, "master", flags["join"]);
-          // A token without masters is for the first ones: it gives the certificate only.
+          // A token without masters is for the initial masters, and provides only the certificate.
           const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
           const { makeRuntime, serveMaster } = await loadMaster();
           const join = joinOptions({ ...flags, join: seeds }, context, signal);
@@ -30,8 +32,11 @@ export function addRoles({ program, signal }: Commands): void {
         }),
       ),
     );
-  leaf(program, "worker", "run a worker with its gateways", "headpond worker --config headpond.yaml")
-    .option("--join <token>", "get this machine its certificate by a token of `headpond certs invite`")
+  leaf(program, "worker", "Run a worker with its gateways", "headpond worker --config headpond.yaml", {
+    details:
+      "Workers cache file data and serve it to clients and to each other. Runs in the foreground until SIGINT or SIGTERM.",
+  })
+    .option("--join <token>", "Obtain this machine's certificate with a token from `certs invite`")
     .action(
       action(signal, async (context, flags) =>
         serveRole(context, context.loadConfig().config, async (given) => {
@@ -43,7 +48,7 @@ export function addRoles({ program, signal }: Commands): void {
     );
 }
 
-/** Empty when `join` is no token. Throws `invalid` for a worker, which joins by nothing else. */
+/** Returns an empty object if `join` is not a token. Throws `invalid` in that case for a worker. */
 async function withToken(context: Context, role: "master" | "worker", join: unknown): Promise<Partial<Joined>> {
   if (join === undefined) return {};
   const { isToken } = await import("../io/tls/invitation.ts");
@@ -54,7 +59,7 @@ async function withToken(context: Context, role: "master" | "worker", join: unkn
   if (role === "master") return {};
   throw new HeadpondError(
     "invalid",
-    "--join takes a token of `headpond certs invite`; masters stand in worker.masters",
+    "--join takes a token of `headpond certs invite`; set the masters in worker.masters",
   );
 }
 
@@ -75,12 +80,12 @@ function joinOptions(
       .map((seed) => seed.trim()),
     replace: replace === undefined ? undefined : parseMasterId(replace),
     learner: learner === true,
-    ...(context.flags.timeout === undefined ? {} : { patienceMs: context.timeoutMs }),
+    ...(context.flags.timeout === undefined ? {} : { timeoutMs: context.timeoutMs }),
     signal,
   };
 }
 
-/** The code of a role, with all its libraries, is loaded only by the commands that need it: `fs ls` starts sooner, and a worker has no code of masters. */
+/** Loads a role's code lazily, so that short commands start faster and a worker loads no master code. */
 export async function loadMaster(): Promise<
   typeof import("./roles/serve.ts") & typeof import("./roles/serve-master.ts")
 > {
@@ -93,7 +98,7 @@ export async function loadWorker(): Promise<
   return { ...(await import("./roles/serve.ts")), ...(await import("./roles/serve-worker.ts")) };
 }
 
-/** Starts, prints the ready line, waits for the signal, ends in order. */
+/** Starts a role, prints the ready line, waits for a signal and shuts down. */
 async function serveRole(
   context: Context,
   config: Config,
@@ -108,7 +113,7 @@ async function serveRole(
   return 0;
 }
 
-/** Why the system would not let a role start, in our words: such errors carry Node's codes, not ours. */
+/** Converts Node's system errors at startup to a `HeadpondError` with advice. */
 export function startError(error: unknown): unknown {
   if (!(error instanceof Error) || error instanceof HeadpondError) return error;
   const [code, advice] = systemErrors[String((error as NodeJS.ErrnoException).code)] ?? [];
@@ -120,18 +125,18 @@ export function startError(error: unknown): unknown {
 const systemErrors: Readonly<Record<string, readonly [ErrorCode, string]>> = {
   EADDRINUSE: ["unavailable", "another process listens there: stop it, or choose another address"],
   EADDRNOTAVAIL: ["invalid", "this machine does not have that address"],
-  EACCES: ["denied", "give this user the right to it, or choose another"],
-  EPERM: ["denied", "give this user the right to it, or choose another"],
+  EACCES: ["denied", "give this user permission, or choose another"],
+  EPERM: ["denied", "give this user permission, or choose another"],
   EROFS: ["read-only", "choose a directory that can be written"],
-  ENOSPC: ["no-space", "make room, then start again"],
+  ENOSPC: ["no-space", "free some disk space, then start again"],
   EDQUOT: ["no-space", "raise the quota, then start again"],
-  ENOENT: ["not-found", "choose a place where a directory can be made"],
+  ENOENT: ["not-found", "choose a path where a directory can be created"],
   ENOTDIR: ["not-a-directory", "choose a directory"],
   EEXIST: ["not-a-directory", "choose a directory"],
   EMFILE: ["overloaded", "raise the limit of open files (ulimit -n)"],
 };
 
-/** The ready line, the first one on stdout: where everything listens. With `--json` a document, as `ReadyLine`. */
+/** Prints the ready line, the first on stdout, with all listen addresses. With `--json` it is a `ReadyLine`. */
 export function announce(context: Context, served: Served): void {
   const { masters, endpoints, workers, directory, warnings = [] } = served;
   const document = { event: "ready", masters, endpoints, workers, dir: directory };
@@ -142,7 +147,7 @@ export function announce(context: Context, served: Served): void {
       ...workers.map((worker) => ["worker", `${worker.id} at ${worker.place}, ${worker.http}`] as const),
       ["files in", directory],
       ...warnings.map((warning) => ["WARNING", warning] as const),
-      // What other commands look for by themselves is a master on the default port of this machine.
+      // Other commands find only a local master on the default port without being told.
       ...(masters.length === 0 || masters.includes(`127.0.0.1:${masterPortDefault}`)
         ? []
         : [["commands", `export HEADPOND_MASTERS=${masters.join(",")}`] as const]),

@@ -1,7 +1,7 @@
 /**
- * `up`: all roles in one process, loopback only: the way to try Headpond, and to develop against it. One master with the local journal,
- * or with `--masters` several that replicate it by Raft: the first founds the cluster, the others join it. Later starts find
- * what is there.
+ * `up`: runs all roles in one process on loopback, for trials and development. It starts one master with a local
+ * journal or, with `--masters`, several with Raft: the first bootstraps the cluster and the others join. Later starts
+ * reuse the existing data.
  */
 
 import { randomBytes } from "node:crypto";
@@ -23,23 +23,23 @@ import type { Runtime, Served } from "./roles/serve.ts";
 import { announce, loadMaster, loadWorker, startError, whenStopped } from "./roles.ts";
 
 const portBaseDefault = 7070;
-/** The masters' ports begin at the base: RPC, HTTP and journal of the first, then of the next. */
+/** Each master takes three consecutive ports from the base: RPC, HTTP and journal. */
 const portsPerMaster = 3;
 const mastersMax = 3;
-/** Ports of worker i, counted from base + 10 + 10 i: as the defaults of the settings, from 7080 on. */
+/** Port offsets of worker i from base + 10 + 10 i, matching the default settings from 7080 on. */
 const workerPorts = { data: 0, http: 1, s3: 2, hf: 3, files: 4 };
 const workersMax = 16;
 
 type UpOptions = {
   readonly directory: string;
-  /** Undefined: as many as there are, else one. */
+  /** Default: the number in the directory, or one. */
   readonly masters: number | undefined;
   readonly workers: number;
   readonly portBase: number;
-  /** Undefined: as the environment says, else the public one. */
+  /** Default: from the environment, or the public Hub. */
   readonly hub: string | undefined;
   readonly mounts: Readonly<Record<string, string>>;
-  /** Others than those that it decides itself. */
+  /** Settings from `--set`. They may not include those that `up` sets itself. */
   readonly settings: Partial<Record<SettingKey, unknown>>;
 };
 
@@ -47,16 +47,20 @@ export function addUp({ program, signal }: Commands): void {
   leaf(
     program,
     "up",
-    "all roles in one process, on loopback",
+    "Run a local cluster in one process",
     "headpond up --mount /models=file:///srv/models --workers 2",
-    { isCluster: true },
+    {
+      isCluster: true,
+      details:
+        "Starts masters and workers on loopback, for trials and development. Later starts reuse the data in --dir.",
+    },
   )
-    .option("--dir <directory>", "where to keep everything (default: ~/.local/share/headpond)")
-    .option("--mount <path=uri...>", "mount this at the start")
-    .option("--masters <n>", "how many masters: more than one replicate the journal (default: as there are, else 1)")
-    .option("--workers <n>", "how many workers", "1")
-    .option("--port-base <port>", "first port", String(portBaseDefault))
-    .option("--hub <url>", "the Hub that models come from which are not mounted, or off (default: huggingface.co)")
+    .option("--dir <directory>", "Data directory (default: ~/.local/share/headpond)")
+    .option("--mount <path=uri...>", "Mount an under store at startup")
+    .option("--masters <n>", "Number of masters, up to 3; several use Raft (default: as in --dir, or 1)")
+    .option("--workers <n>", "Number of workers, up to 16", "1")
+    .option("--port-base <port>", "First port of the range to listen on", String(portBaseDefault))
+    .option("--hub <url>", "Hub to fetch unmounted models from, or off (default: huggingface.co)")
     .action(
       action(signal, async (context, flags) => {
         const options: UpOptions = {
@@ -74,7 +78,7 @@ export function addUp({ program, signal }: Commands): void {
         if (options.masters !== undefined && (options.masters < 1 || options.masters > mastersMax)) {
           throw new HeadpondError("invalid", `--masters ${options.masters}: from 1 to ${mastersMax} in one process`);
         }
-        // Its masters know by it what comes from this process.
+        // Authenticates this process's nodes to its masters.
         const partToken = randomBytes(32).toString("base64url");
         const served = await serveAll(options, partToken, signal).catch((error: unknown) => {
           throw startError(error);
@@ -99,7 +103,7 @@ async function serveAll(options: UpOptions, partToken: string, signal: AbortSign
   const workers: Served[] = [];
   const close = async (): Promise<void> => {
     for (const served of workers.toReversed()) await served.close();
-    // Together: the last one would look for a successor in vain.
+    // Close them together, or the last one would wait for a successor.
     await Promise.all(masters.map((served) => served.close()));
   };
   try {
@@ -140,7 +144,7 @@ async function serveAll(options: UpOptions, partToken: string, signal: AbortSign
 
 type MasterPlan = { readonly config: Config; readonly join: JoinOptions | undefined };
 
-/** The masters by what is in the directory and what is asked for. Throws `invalid` when the two do not go together. */
+/** Plans the masters from the directory and the options. Throws `invalid` if they conflict. */
 async function masterPlans(options: UpOptions, disk: Disk, signal: AbortSignal): Promise<readonly MasterPlan[]> {
   const { directory, portBase } = options;
   const at = (index: number): string => join(directory, index === 0 ? "master" : `master-${index + 1}`);
@@ -167,7 +171,7 @@ async function masterPlans(options: UpOptions, disk: Disk, signal: AbortSignal):
     const port = portOf(index);
     const id = `m${index + 1}`;
     const journal = journalOf(index);
-    // The first one founds the cluster alone. Later all may have moved, to another --port-base.
+    // The first master bootstraps alone. On later starts all addresses may have changed with --port-base.
     const members = present[index] === true ? journals : index === 0 ? { [id]: journal } : {};
     const config = configOf(options, {
       "master.dir": at(index),
@@ -177,7 +181,7 @@ async function masterPlans(options: UpOptions, disk: Disk, signal: AbortSignal):
       ...(isRaft ? { "journal.type": "raft", "journal.raft.listen": journal } : {}),
       ...(isRaft ? { "journal.raft.members": members } : {}),
     });
-    // Asked for at every start: one that broke off in the middle goes on.
+    // Join at every start, which resumes an interrupted join.
     const seeds = [`127.0.0.1:${portBase}`];
     return { config, join: index === 0 ? undefined : { seeds, replace: undefined, learner: false, signal } };
   });
@@ -193,7 +197,7 @@ async function isMasterThere(disk: Disk, directory: string): Promise<boolean> {
   }
 }
 
-/** Throws `invalid` for a setting that is given and decided here. */
+/** Throws `invalid` if `--set` names a setting that `up` controls. */
 function configOf({ settings }: UpOptions, own: Partial<Record<SettingKey, unknown>>): Config {
   const decided = Object.keys(settings).find((key) => Object.hasOwn(own, key));
   if (decided !== undefined) {
@@ -205,7 +209,7 @@ function configOf({ settings }: UpOptions, own: Partial<Record<SettingKey, unkno
   return loadConfig({ environment: pickEnvironment(), flags: { ...settings, ...own } }).config;
 }
 
-/** `up` fixes addresses and directories itself; of the environment the log level is heard, and what concerns the Hub. */
+/** `up` sets addresses and directories itself, and takes only the log level and Hub settings from the environment. */
 function pickEnvironment(): Record<string, string | undefined> {
   const ofHub = Object.entries(process.env).filter(([name]) => name.startsWith("HEADPOND_HUB_"));
   return { ...Object.fromEntries(ofHub), HEADPOND_LOG_LEVEL: process.env["HEADPOND_LOG_LEVEL"] ?? "warn" };

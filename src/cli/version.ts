@@ -1,4 +1,4 @@
-/** `headpond version`: of this program and of the Node that runs it. */
+/** `version`: prints the versions of Headpond and Node.js. */
 
 import { readFileSync } from "node:fs";
 import { action, type Commands, leaf } from "./core/command.ts";
@@ -9,7 +9,7 @@ export const version: string = (
 ).version;
 
 export function addVersion({ program, signal }: Commands): void {
-  leaf(program, "version", "version of this program and of its Node", "headpond version --json").action(
+  leaf(program, "version", "Print the Headpond and Node.js versions", "headpond version --json").action(
     action(signal, async (context) => {
       const document = { version, node: process.version, platform: `${process.platform}-${process.arch}` };
       context.output.result(document, () =>

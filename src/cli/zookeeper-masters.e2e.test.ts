@@ -56,7 +56,7 @@ test("masters over a shared directory are founded once, join by starting, and ar
         const ask = (command: string): Promise<Answer> => headpond(...command.split(" "), "--masters", seeds);
 
         // An empty store may be one that is not mounted.
-        await assert.rejects(start("m1"), /holds no journal, and a start founds none/);
+        await assert.rejects(start("m1"), /holds no journal, and a start does not create one/);
         const founded = await headpond("format", "--config", await fileOf("m1"));
         assert.equal(founded.code, 0, founded.text);
         await Promise.all(["m1", "m2"].map(start));
@@ -127,7 +127,7 @@ test("masters over a shared directory are founded once, join by starting, and ar
         await start("m1");
         const leaderless = await ask("doctor");
         assert.equal(leaderless.code, 1, leaderless.text);
-        for (const said of [/ZooKeeper does not answer/, /nobody leads/]) assert.match(leaderless.text, said);
+        for (const said of [/ZooKeeper does not answer/, /there is no leader/]) assert.match(leaderless.text, said);
         const only = await ask("cluster status");
         assert.deepEqual(
           (only.json["masters"] as { id: string }[]).map(({ id }) => id),

@@ -1,6 +1,6 @@
 /**
- * What a set of compiled files is good for: an engine, a GPU, a layout, and whatever else its owner says. Written in any of the ways that
- * people and drivers write them, the same machine gives the same key; the key is the name of the set's directory. Pure.
+ * The key of an artifact set: engine, GPU, parallel layout and optional labels. Common spellings are normalized, so the
+ * same machine always yields the same key. The key is the name of the set's directory.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -18,7 +18,7 @@ export type ArtifactKey = {
 const part = /^[a-z0-9][a-z0-9._+-]{0,62}$/;
 const labelsMax = 8;
 
-/** `labels`: as typed, `name=value`. Throws `invalid`. */
+/** `labels` are `name=value` strings as typed. Throws `invalid`. */
 export function artifactKey(given: {
   readonly engine: string;
   readonly gpu: string;
@@ -30,7 +30,7 @@ export function artifactKey(given: {
     return [checked("--label", text, slug(name)), checked("--label", text, slug(value.join("=")))];
   });
   if (labels.length > labelsMax)
-    throw new HeadpondError("invalid", `--label: ${labelsMax} are the most that a set has`);
+    throw new HeadpondError("invalid", `--label: a set can have at most ${labelsMax} labels`);
   const twice = labels.find(([name], i) => labels.findIndex((other) => other[0] === name) !== i);
   if (twice !== undefined) throw new HeadpondError("invalid", `--label ${twice[0]} is given twice`);
   return {
@@ -41,12 +41,12 @@ export function artifactKey(given: {
   };
 }
 
-/** `vllm-0.12,h100,tp4,quantization=fp8`: two keys never have one name. */
+/** Returns a name that is unique to the key: `vllm-0.12,h100,tp4,quantization=fp8`. */
 export function directoryName({ engine, gpu, layout, labels }: ArtifactKey): string {
   return [engine, gpu, layout, ...Object.entries(labels).map(([name, value]) => `${name}=${value}`)].join(",");
 }
 
-/** Undefined: no key has this name. */
+/** Parses a directory name. Returns undefined if it is not a key. */
 export function keyOfDirectory(name: string): ArtifactKey | undefined {
   const [engine = "", gpu = "", layout = "", ...rest] = name.split(",");
   const labels = rest.map((text) => text.split("="));
@@ -55,7 +55,7 @@ export function keyOfDirectory(name: string): ArtifactKey | undefined {
   return { engine, gpu, layout, labels: Object.fromEntries(labels as [string, string][]) };
 }
 
-/** For people: `vllm-0.12, h100, tp4`. */
+/** Formats a key for display: `vllm-0.12, h100, tp4`. */
 export function describeKey(key: ArtifactKey): string {
   return directoryName(key).replaceAll(",", ", ");
 }
@@ -71,8 +71,8 @@ function layoutName(text: string): string {
 }
 
 /**
- * A model as its maker calls it, without what every machine with it has: `NVIDIA H100 80GB HBM3` and `H100` are `h100`. What has another
- * number of processors stays apart: `NVIDIA H100 PCIe` is `h100-pcie`.
+ * Normalizes a GPU name by dropping vendor and memory: `NVIDIA H100 80GB HBM3` and `H100` are both `h100`. Variants
+ * with a different processor count stay distinct: `NVIDIA H100 PCIe` is `h100-pcie`.
  */
 export function gpuName(text: string): string {
   const words = slug(text).split("-");

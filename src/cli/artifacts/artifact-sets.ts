@@ -1,9 +1,9 @@
 /**
- * Sets of compiled files in the namespace: `ROOT/MODEL/COMMIT/KEY/manifest.json`, with the bytes beside it. They are ordinary files, so every
- * store, load, replica rule and permission works for them.
+ * Stores compile caches in the namespace as `ROOT/MODEL/COMMIT/KEY/manifest.json`, with the data beside it. They are
+ * ordinary files, so stores, loads, replica rules and permissions all apply.
  *
- * Promises: a set appears whole or not at all, and never changes. The manifest is written last, and only by one: of machines that save
- * the same at once one wins, and all are told which. What a crash leaves behind is seen by nobody, and goes by itself after a day.
+ * A set appears atomically and never changes. The manifest is written last and exclusively: of concurrent saves one
+ * wins, and all learn which. Data left by a crash is invisible, and expires after a day.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -14,7 +14,7 @@ import { type ArtifactKey, describeKey, directoryName, keyOfDirectory } from "./
 import { type ArtifactManifest, parseManifest } from "./manifest.ts";
 import { bytesOf, type FoundFile, type FoundTree, savedTree } from "./tree.ts";
 
-/** Of one content of a model. */
+/** The model version that a set belongs to. */
 export type ArtifactOwner = { readonly model: Path; readonly commit: string };
 
 export type ArtifactSet = ArtifactOwner & {
@@ -25,7 +25,7 @@ export type ArtifactSet = ArtifactOwner & {
 };
 
 export type Saved = {
-  /** `there`: it was saved already, or another machine was faster. */
+  /** `there`: the set already existed, or another machine saved it first. */
   readonly state: "saved" | "there";
   readonly manifest: ArtifactManifest;
 };
@@ -33,9 +33,9 @@ export type Saved = {
 const manifestName = "manifest.json";
 const contentName = "content";
 const manifestBytesMax = 512 * 1024 * 1024;
-/** What a save that crashed has written is deleted after so long. */
+/** TTL of the data of an unfinished save. */
 const abandonedMs = 24 * 3600_000;
-/** Somebody else writes the manifest at this moment, or died while he did. */
+/** How long to wait for another writer of the manifest, which may have crashed. */
 const otherWriterMsMax = 30_000;
 const otherWriterPollMs = 250;
 
@@ -57,7 +57,7 @@ export class ArtifactSets {
     this.#signal = parts.signal;
   }
 
-  /** Where the sets of a model are; without a commit those of all its versions. */
+  /** Returns the directory of a model's sets, for one commit or for all. */
   directoryOf({ model, commit }: { readonly model: Path; readonly commit?: string }): Path {
     const directory = parsePath(`${this.#root}${model === "/" ? "" : model}`);
     return commit === undefined ? directory : joinPath(directory, commit);
@@ -67,26 +67,26 @@ export class ArtifactSets {
     return joinPath(this.directoryOf(owner), directoryName(key));
   }
 
-  /** The sets below a path of the model's, in the order of their paths; none if nothing was ever saved. */
+  /** Lists the complete sets of the models at or below `below`, sorted by path. */
   async list(below: Path): Promise<readonly ArtifactSet[]> {
-    return (await this.#look(below)).flatMap(({ isWhole, ...set }) => (isWhole ? [set] : []));
+    return (await this.#scan(below)).flatMap(({ isWhole, ...set }) => (isWhole ? [set] : []));
   }
 
-  /** What saves have left that ended in their last step, where no TTL takes it away any more. */
+  /** Lists the data of saves that crashed in their last step, after its TTL was removed. */
   async leftovers(): Promise<readonly ArtifactSet[]> {
     const untilMs = this.#clock.wallMs() - abandonedMs;
-    const look = async (): Promise<readonly ArtifactSet[]> =>
-      (await this.#look(rootPath)).filter(({ isWhole, savedMs }) => !isWhole && savedMs < untilMs);
-    const found = await look();
+    const scan = async (): Promise<readonly ArtifactSet[]> =>
+      (await this.#scan(rootPath)).filter(({ isWhole, savedMs }) => !isWhole && savedMs < untilMs);
+    const found = await scan();
     if (found.length === 0) return [];
-    // Other clusters save to the same store, and the mount may look there seldom.
+    // Other clusters save to the same store, and the mount may not have synced recently.
     for (const { path } of found) {
       for await (const _ of this.#client.sync(path, { recursive: true, signal: this.#signal }));
     }
-    return look();
+    return scan();
   }
 
-  async #look(below: Path): Promise<readonly (ArtifactSet & { readonly isWhole: boolean })[]> {
+  async #scan(below: Path): Promise<readonly (ArtifactSet & { readonly isWhole: boolean })[]> {
     const rows = new Map<string, { sizeBytes: number; savedMs: number; isWhole: boolean }>();
     try {
       const listing = this.#client.list(this.directoryOf({ model: below }), { recursive: true, signal: this.#signal });
@@ -118,7 +118,7 @@ export class ArtifactSets {
     });
   }
 
-  /** Undefined: there is none. Throws as `parseManifest`. */
+  /** Returns undefined if the set does not exist. Throws the errors of `parseManifest`. */
   async find(owner: ArtifactOwner, key: ArtifactKey): Promise<ArtifactManifest | undefined> {
     const path = joinPath(this.pathOf(owner, key), manifestName);
     try {
@@ -135,7 +135,7 @@ export class ArtifactSets {
     }
   }
 
-  /** The bytes of all files of a set. */
+  /** Opens the concatenated files of a set. */
   open(owner: ArtifactOwner, key: ArtifactKey, { id }: ArtifactManifest): Promise<HeadpondFile> {
     const path = joinPath(joinPath(this.pathOf(owner, key), id), contentName);
     return this.#client.open(path, { signal: this.#signal });
@@ -153,7 +153,7 @@ export class ArtifactSets {
   ): Promise<Saved> {
     const there = await this.find(owner, key);
     if (there !== undefined) return { state: "there", manifest: there };
-    await this.#needMount();
+    await this.#requireMount();
     const id = crypto.randomUUID();
     const directory = joinPath(this.pathOf(owner, key), id);
     let isSaved = false;
@@ -175,25 +175,25 @@ export class ArtifactSets {
       isSaved = winner.id === id;
       return { state: isSaved ? "saved" : "there", manifest: winner };
     } catch (error) {
-      // It may be there: then its bytes must stay.
+      // The manifest may have been written, in which case its data must stay.
       isSaved = toHeadpondError(error).outcome === "unknown";
       throw error;
     } finally {
-      // Also after Ctrl-C. What stays after all goes by its TTL.
+      // Runs after Ctrl-C too. If it fails, the TTL removes the data.
       if (!isSaved) await this.#client.remove(directory, { recursive: true }).catch(() => {});
     }
   }
 
   async remove({ path }: ArtifactSet): Promise<void> {
-    // First what shows it: a set that is half there is none.
+    // Remove the manifest first, so that a partly removed set is never visible.
     await this.#client.remove(joinPath(path, manifestName), { signal: this.#signal }).catch((error: unknown) => {
       if (!isHeadpondError(error, "not-found")) throw error;
     });
     await this.#client.remove(path, { recursive: true, signal: this.#signal });
   }
 
-  /** Before anything is made there that would be in the way of the mount. */
-  async #needMount(): Promise<void> {
+  /** Checks for a mount before creating directories that would block a later mount. */
+  async #requireMount(): Promise<void> {
     const signal = this.#signal;
     for (let path: Path | undefined = this.#root; path !== undefined; path = parentPath(path)) {
       const status = await this.#client.stat(path, { signal }).catch((error: unknown) => {
@@ -203,7 +203,10 @@ export class ArtifactSets {
       if (status !== undefined) break;
     }
     const how = `headpond mount ${this.#root} s3://bucket/artifacts, or set artifacts.path`;
-    throw new HeadpondError("no-mount", `${this.#root} lies under no mount, so nothing can be kept there: ${how}`);
+    throw new HeadpondError(
+      "no-mount",
+      `${this.#root} is not under a mount, so artifacts cannot be stored there: ${how}`,
+    );
   }
 
   async #writeContent(
@@ -235,7 +238,7 @@ export class ArtifactSets {
     return { trees: found.map((tree) => savedTree(tree, digests)), sizeBytes };
   }
 
-  /** Returns the manifest that is there in the end: this one, or that of whoever was faster. */
+  /** Returns the manifest that won: this one, or that of a faster machine. */
   async #publish(owner: ArtifactOwner, key: ArtifactKey, manifest: ArtifactManifest): Promise<ArtifactManifest> {
     const path = joinPath(this.pathOf(owner, key), manifestName);
     const untilMs = this.#clock.monotonicMs() + otherWriterMsMax;
@@ -255,7 +258,7 @@ export class ArtifactSets {
   }
 }
 
-/** What to say when there is no set: what there is instead. */
+/** Builds the error for a missing set, listing the sets that do exist. */
 export function missingSet(owner: ArtifactOwner, key: ArtifactKey, others: readonly ArtifactSet[]): HeadpondError {
   const ofCommit = others.filter(({ commit }) => commit === owner.commit).map((other) => describeKey(other.key));
   const instead =

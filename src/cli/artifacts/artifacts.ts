@@ -1,6 +1,6 @@
 /**
- * `artifacts save|restore|ls|show|rm|prune|env|run`: what an engine has compiled for a model travels with it, so that the next machine is
- * ready for requests minutes earlier. A machine for which there is nothing hears so by exit code 3, and compiles.
+ * `artifacts save|restore|ls|show|rm|prune|env|run`: shares engines' compile caches between machines, which saves
+ * minutes at startup. Exit code 3 means that no set exists and the engine must compile.
  */
 
 import { hostname } from "node:os";
@@ -10,6 +10,7 @@ import { parsePath, rootPath } from "../../base/path.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
+import { modelHelp } from "../core/help.ts";
 import { modelPath } from "../core/hub-path.ts";
 import type { Column } from "../core/output.ts";
 import { formatTime } from "../fs/list.ts";
@@ -24,17 +25,19 @@ import { addRun } from "./run-command.ts";
 import { makePipesBlocking } from "./shared-pipes.ts";
 import { findTree } from "./tree.ts";
 
-/** An engine that still compiles changes files: then its caches are read again. */
+/** An engine that is still compiling changes its files, so a save is retried. */
 const attemptsMax = 5;
 const attemptPauseMs = 2000;
 const pruneOlderDefault = "30d";
 
 export function addArtifacts({ program, signal }: Commands): void {
-  const artifacts = program.command("artifacts").description("compile caches of engines, kept beside the model");
+  const artifacts = program
+    .command("artifacts")
+    .description("Save and restore the compile caches of inference engines");
   addSave(artifacts, signal);
   addRestore(artifacts, signal);
   addRun(artifacts, signal);
-  addLook(artifacts, signal);
+  addList(artifacts, signal);
   addRemove(artifacts, signal);
   addEnvironment(artifacts, signal);
 }
@@ -42,22 +45,28 @@ export function addArtifacts({ program, signal }: Commands): void {
 function addSave(artifacts: Command, signal: AbortSignal): void {
   const save = leaf(
     artifacts,
-    "save <model> <directory...>",
-    "keep the caches of an engine that has started",
+    "save",
+    "Save the compile caches of a running engine",
     "headpond artifacts save /models/org/name ~/.cache/vllm --engine vllm-0.12 --layout tp4",
-  );
+    {
+      details:
+        "A set of artifacts belongs to one model version, engine, GPU and layout. An existing set is never replaced.",
+    },
+  )
+    .argument("<model>", modelHelp)
+    .argument("<directory...>", "Cache directories to save");
   withKeyFlags(save)
-    .option("--commit <commit>", "of this version of the model; default: the present one")
-    .option("--ready <url>", "wait until this address answers 200, and the caches have come to rest")
-    .option("--while <pid>", "and give up when this process ends before")
+    .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
+    .option("--ready <url>", "First wait until this URL returns 200 and the caches stop changing")
+    .option("--while <pid>", "With --ready: fail if this process exits before the engine is ready")
     .action(
       action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
-        // An engine writes its log to the same pipes meanwhile.
+        // The engine is logging to the same pipes.
         if (flags["ready"] !== undefined) makePipesBlocking();
         const { key, facts } = await keyOfFlags(flags);
         const owner = await ownerOf(context, word, flags["commit"]);
         const there = await setsOf(context).find(owner, key);
-        // Nobody has to wait for what is there.
+        // No need to wait if the set already exists.
         if (there === undefined && flags["ready"] !== undefined) await waitForEngine(context, flags, directories);
         const { state, manifest } =
           there === undefined
@@ -84,13 +93,19 @@ function addSave(artifacts: Command, signal: AbortSignal): void {
 function addRestore(artifacts: Command, signal: AbortSignal): void {
   const restore = leaf(
     artifacts,
-    "restore <model> <directory...>",
-    "put them onto this machine, before the engine starts; exit code 3: there are none, it has to compile",
+    "restore",
+    "Restore compile caches before an engine starts",
     "headpond artifacts restore /models/org/name ~/.cache/vllm --engine vllm-0.12 --layout tp4 || true",
-  );
+    {
+      details:
+        "Exits with code 3 if there is no matching set, in which case the engine has to compile. --timeout defaults to 15s.",
+    },
+  )
+    .argument("<model>", modelHelp)
+    .argument("<directory...>", "Target directories, in the order in which they were saved");
   withKeyFlags(beforeEngine(restore))
-    .option("--commit <commit>", "of this version of the model; default: the present one")
-    .option("--replace", "also in the place of files that came from elsewhere")
+    .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
+    .option("--replace", "Overwrite directories that contain other files")
     .action(
       action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
         const { key } = await keyOfFlags(flags);
@@ -108,24 +123,26 @@ function addRestore(artifacts: Command, signal: AbortSignal): void {
     );
 }
 
-function addLook(artifacts: Command, signal: AbortSignal): void {
-  leaf(artifacts, "ls [model]", "what there is", "headpond artifacts ls /models/org/name", { isDefault: true }).action(
-    action(signal, async (context, _flags, word: string | undefined) => {
-      const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
-      context.output.result(sets, () =>
-        context.output.table(sets, setColumns, "nothing is saved: see headpond artifacts run --help"),
-      );
-      return 0;
-    }),
-  );
+function addList(artifacts: Command, signal: AbortSignal): void {
+  leaf(artifacts, "ls", "List saved artifact sets", "headpond artifacts ls /models/org/name", { isDefault: true })
+    .argument("[model]", "List only the sets of this model")
+    .action(
+      action(signal, async (context, _flags, word: string | undefined) => {
+        const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
+        context.output.result(sets, () =>
+          context.output.table(sets, setColumns, "nothing is saved: see headpond artifacts run --help"),
+        );
+        return 0;
+      }),
+    );
   const show = leaf(
     artifacts,
-    "show <model>",
-    "one set, with its files",
+    "show",
+    "Show the details of one artifact set",
     "headpond artifacts show /models/org/name --engine vllm-0.12 --layout tp4",
-  );
+  ).argument("<model>", modelHelp);
   withKeyFlags(show)
-    .option("--commit <commit>", "of this version of the model; default: the present one")
+    .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
     .action(
       action(signal, async (context, flags, word: string) => {
         const { key } = await keyOfFlags(flags);
@@ -150,30 +167,28 @@ function addLook(artifacts: Command, signal: AbortSignal): void {
 }
 
 function addRemove(artifacts: Command, signal: AbortSignal): void {
-  leaf(
-    artifacts,
-    "rm <path>",
-    "remove a set, or all below a path, as `ls` shows them",
-    "headpond artifacts rm /artifacts/models/org/name",
-  ).action(
-    action(signal, async (context, _flags, word: string) => {
-      const path = parsePath(word);
-      const all = await setsOf(context).list(rootPath);
-      const removed = all.filter((set) => set.path === path || set.path.startsWith(`${path}/`));
-      if (removed.length === 0)
-        throw new HeadpondError("not-found", `${path} has no artifacts: see headpond artifacts ls`);
-      await removeAll(context, removed);
-      return 0;
-    }),
-  );
+  leaf(artifacts, "rm", "Remove artifact sets", "headpond artifacts rm /artifacts/models/org/name")
+    .argument("<path>", "Path of a set as shown by `artifacts ls`, or a directory above several")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const path = parsePath(word);
+        const all = await setsOf(context).list(rootPath);
+        const removed = all.filter((set) => set.path === path || set.path.startsWith(`${path}/`));
+        if (removed.length === 0)
+          throw new HeadpondError("not-found", `${path} has no artifacts: see headpond artifacts ls`);
+        await removeAll(context, removed);
+        return 0;
+      }),
+    );
   leaf(
     artifacts,
     "prune",
-    "remove sets of versions that their models no longer have",
+    "Remove the artifact sets of outdated model versions",
     "headpond artifacts prune --older 7d --plan",
+    { details: "A set stays if an alias points to its version or a policy retains it." },
   )
-    .option("--older <duration>", "only what was saved longer ago", pruneOlderDefault)
-    .option("--plan", "only say what would go")
+    .option("--older <duration>", "Remove only sets older than this", pruneOlderDefault)
+    .option("--plan", "List the sets without removing them")
     .action(
       action(signal, async (context, flags) => {
         const savedBeforeMs = context.clock.wallMs() - parseDurationMs(String(flags["older"]));
@@ -191,21 +206,23 @@ function addRemove(artifacts: Command, signal: AbortSignal): void {
 function addEnvironment(artifacts: Command, signal: AbortSignal): void {
   leaf(
     artifacts,
-    "env <directory>",
-    "variables by which engines keep all that they compile in one directory",
+    "env",
+    "Print environment variables that put all compile caches in one directory",
     'eval "$(headpond artifacts env /var/cache/engine)"',
     { isCluster: true },
-  ).action(
-    action(signal, async (context, _flags, directory: string) => {
-      const variables = engineCaches(directory);
-      context.output.result(variables, () => {
-        for (const [name, value] of Object.entries(variables)) {
-          context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
-        }
-      });
-      return 0;
-    }),
-  );
+  )
+    .argument("<directory>", "Directory for the caches")
+    .action(
+      action(signal, async (context, _flags, directory: string) => {
+        const variables = engineCaches(directory);
+        context.output.result(variables, () => {
+          for (const [name, value] of Object.entries(variables)) {
+            context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
+          }
+        });
+        return 0;
+      }),
+    );
 }
 
 const setColumns: readonly Column<ArtifactSet>[] = [

@@ -1,8 +1,8 @@
-/** Where engines and their compilers keep what they have compiled: the variables that put all of it into one directory. */
+/** The environment variables that put the caches of engines and their compilers into one directory. */
 
 import { join, resolve } from "node:path";
 
-/** The variable, and the directory that it gets below the common one. */
+/** Each variable with its subdirectory. */
 const caches: readonly (readonly [variable: string, directory: string])[] = [
   ["VLLM_CACHE_ROOT", "vllm"],
   ["TORCHINDUCTOR_CACHE_DIR", "inductor"],
@@ -17,7 +17,7 @@ const caches: readonly (readonly [variable: string, directory: string])[] = [
   ["TLLM_LLMAPI_BUILD_CACHE_ROOT", "tensorrt_llm"],
 ];
 
-/** Absolute: an engine may start in another directory than the command that asks. */
+/** Returns absolute paths, because the engine may start in another working directory. */
 export function engineCaches(directory: string): Readonly<Record<string, string>> {
   return Object.fromEntries(caches.map(([variable, name]) => [variable, join(resolve(directory), name)]));
 }

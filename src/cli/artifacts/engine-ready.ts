@@ -1,13 +1,13 @@
-/** When an engine has compiled what it will: it answers requests, and its caches have come to rest. */
+/** Waits until an engine has finished compiling: it serves requests and its caches have stopped changing. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { findTree } from "./tree.ts";
 
 export type EngineWatch = {
-  /** Answers with 200 when the engine is ready. */
+  /** Returns 200 when the engine is ready. */
   readonly url: URL;
-  /** False: the engine has ended, and nothing more will come. */
+  /** Returns false once the engine has exited. */
   readonly isRunning: () => boolean;
   readonly directories: readonly string[];
   readonly clock: Clock;
@@ -15,31 +15,31 @@ export type EngineWatch = {
 };
 
 const pollMs = 1000;
-const answerMsMax = 5000;
-/** A cache that has the same files for so long is at rest. */
-const restMs = 5000;
-/** Some engines go on compiling for shapes that come later: then what there is by now is worth keeping. */
-const restlessMsMax = 5 * 60_000;
+const probeTimeoutMs = 5000;
+/** A cache that is unchanged for this long counts as stable. */
+const stableMs = 5000;
+/** Some engines keep compiling for new shapes. After this long, save what exists. */
+const unstableMsMax = 5 * 60_000;
 
 /** Throws `unavailable` when the engine ends before it is ready. */
 export async function untilCompiled({ url, isRunning, directories, clock, signal }: EngineWatch): Promise<void> {
-  while (!(await answers(url))) {
+  while (!(await isReady(url))) {
     if (!isRunning()) throw new HeadpondError("unavailable", `the engine ended before ${url.href} answered`);
     await clock.sleep(pollMs, signal);
   }
-  const untilMs = clock.monotonicMs() + restlessMsMax;
+  const untilMs = clock.monotonicMs() + unstableMsMax;
   let last = await sizeOf(directories);
   while (isRunning() && clock.monotonicMs() < untilMs) {
-    await clock.sleep(restMs, signal);
+    await clock.sleep(stableMs, signal);
     const size = await sizeOf(directories);
     if (size === last) return;
     last = size;
   }
 }
 
-async function answers(url: URL): Promise<boolean> {
+async function isReady(url: URL): Promise<boolean> {
   try {
-    const response = await fetch(url, { signal: AbortSignal.timeout(answerMsMax), redirect: "error" });
+    const response = await fetch(url, { signal: AbortSignal.timeout(probeTimeoutMs), redirect: "error" });
     await response.body?.cancel();
     return response.ok;
   } catch {

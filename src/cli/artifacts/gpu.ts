@@ -1,4 +1,4 @@
-/** Which GPU this machine has, and which driver: by `nvidia-smi`, else by what the driver shows in `/proc`. */
+/** Detects this machine's GPU and driver, with `nvidia-smi` or else from `/proc`. */
 
 import { execFile } from "node:child_process";
 import { readdir, readFile } from "node:fs/promises";
@@ -6,28 +6,28 @@ import { promisify } from "node:util";
 import { HeadpondError } from "../../base/errors.ts";
 
 export type Gpu = {
-  /** As its maker writes it: `NVIDIA H100 80GB HBM3`. */
+  /** The vendor's name: `NVIDIA H100 80GB HBM3`. */
   readonly name: string;
   readonly driver: string | undefined;
 };
 
-/** A driver that has to wake its GPUs takes seconds; one that hangs is not waited for. */
-const answerMsMax = 30_000;
+/** Allows for a driver that takes seconds to wake its GPUs, but not for one that hangs. */
+const timeoutMs = 30_000;
 const procDirectory = "/proc/driver/nvidia";
 
-/** Throws `invalid` when there is none, or when there are several kinds. */
+/** Throws `invalid` if there is no GPU, or more than one kind. */
 export async function findGpu(): Promise<Gpu> {
-  const gpus = (await askNvidiaSmi()) ?? (await readProc());
+  const gpus = (await runNvidiaSmi()) ?? (await readProc());
   const [first] = gpus;
   if (first === undefined) {
     throw new HeadpondError(
       "invalid",
-      "--gpu auto: neither nvidia-smi nor /proc shows a GPU here: say which, e.g. --gpu H100",
+      "--gpu auto: neither nvidia-smi nor /proc shows a GPU here: name it, e.g. --gpu H100",
     );
   }
   const names = [...new Set(gpus.map(({ name }) => name))];
   if (names.length === 1) return first;
-  throw new HeadpondError("invalid", `--gpu auto: this machine has ${names.join(" and ")}: say which one by --gpu`);
+  throw new HeadpondError("invalid", `--gpu auto: this machine has ${names.join(" and ")}: choose one with --gpu`);
 }
 
 /** The lines of `--query-gpu=name,driver_version --format=csv,noheader`. */
@@ -41,10 +41,10 @@ export function parseNvidiaSmi(text: string): readonly Gpu[] {
     });
 }
 
-async function askNvidiaSmi(): Promise<readonly Gpu[] | undefined> {
+async function runNvidiaSmi(): Promise<readonly Gpu[] | undefined> {
   const query = ["--query-gpu=name,driver_version", "--format=csv,noheader"];
   try {
-    const { stdout } = await promisify(execFile)("nvidia-smi", query, { timeout: answerMsMax });
+    const { stdout } = await promisify(execFile)("nvidia-smi", query, { timeout: timeoutMs });
     const gpus = parseNvidiaSmi(stdout);
     return gpus.length === 0 ? undefined : gpus;
   } catch {

@@ -1,6 +1,6 @@
 /**
- * Puts a set of compiled files onto this machine: into a new directory beside the wanted one, compared with its digests, and then in its
- * place in one step. Nobody sees half a set, and nothing is mixed with what was there. Who crashes leaves the old directory as it was.
+ * Installs an artifact set on this machine: downloads it to a staging directory, verifies the digests, and renames it
+ * into place. A partial set is never visible or mixed with old files, and a crash leaves the old directory unchanged.
  */
 
 import { createHash } from "node:crypto";
@@ -34,11 +34,11 @@ import { markName } from "./tree.ts";
 
 export type InstallOptions = {
   readonly manifest: ArtifactManifest;
-  /** The bytes of the set; opened only if they are needed. */
+  /** Opens the set's data. Called only if it is needed. */
   readonly content: () => Promise<HeadpondFile>;
   /** One for each tree of the set, in their order. */
   readonly directories: readonly string[];
-  /** Put it in the place of files of others, too. */
+  /** Also replace directories that contain unrelated files. */
   readonly replace: boolean;
   readonly signal: AbortSignal;
   readonly onBytes?: (bytes: number) => void;
@@ -48,14 +48,14 @@ export type InstallOptions = {
 const batchBytesMin = 8 * MiB;
 const batchFilesMax = 200;
 const batchesAtOnce = 8;
-/** What crashed installations have left is taken away after so long. */
+/** Age at which the staging directory of a crashed installation is removed. */
 const abandonedMs = 24 * 3600_000;
-/** Nobody else may change what will run. */
+/** The files are executable code, so only the owner may write to them. */
 const modeMask = 0o755;
 
 type Batch = { readonly position: number; readonly files: { readonly path: string; readonly file: ArtifactFile }[] };
 
-/** `there`: the directories hold this set already. Throws `already-exists`, `denied`, `corrupt`. */
+/** Returns `there` if the set is already installed. Throws `already-exists`, `denied` or `corrupt`. */
 export async function install(options: InstallOptions): Promise<"installed" | "there"> {
   const { manifest, directories, signal } = options;
   if (directories.length !== manifest.trees.length) {
@@ -89,7 +89,7 @@ export async function install(options: InstallOptions): Promise<"installed" | "t
     });
     await finish(manifest, stages);
     for (const [i, { directory, mark }] of targets.entries()) {
-      // Another process of this machine was faster, and may use it already.
+      // Another process on this machine installed it first, and may already be using it.
       const isTaken = async () => mark !== markOf(manifest) && (await markAt(directory)) === markOf(manifest);
       await swap(stages[i] as string, directory, isTaken);
     }
@@ -101,12 +101,12 @@ export async function install(options: InstallOptions): Promise<"installed" | "t
 
 type Target = { readonly directory: string; readonly isThere: boolean; readonly mark?: string | undefined };
 
-/** What is at the wanted place, and whether it may be replaced. */
+/** Inspects a target directory and checks that it may be replaced. */
 async function targetOf(named: string, index: number, { manifest, replace }: InstallOptions): Promise<Target> {
   const directory = await realpath(named).catch(() => named);
   const stats = await lstat(directory).catch(() => undefined);
   if (stats === undefined) return { directory, isThere: false };
-  if (!stats.isDirectory()) throw new HeadpondError("not-a-directory", `${named} is no directory`);
+  if (!stats.isDirectory()) throw new HeadpondError("not-a-directory", `${named} is not a directory`);
   const user = process.getuid?.();
   if (user !== undefined && stats.uid !== user) {
     throw new HeadpondError(
@@ -118,16 +118,13 @@ async function targetOf(named: string, index: number, { manifest, replace }: Ins
   if (names.length === 0) return { directory, isThere: false };
   const mark = await markAt(directory);
   if (mark === undefined && !replace) {
-    throw new HeadpondError(
-      "already-exists",
-      `${named} has files that came from elsewhere: --replace puts the set in their place`,
-    );
+    throw new HeadpondError("already-exists", `${named} contains unrelated files: add --replace to overwrite them`);
   }
   const { entries } = manifest.trees[index] as ArtifactTree;
   return { directory, mark, isThere: mark === markOf(manifest) && hasBytes(directory, entries) };
 }
 
-/** After a crash of the machine there can be empty files where names had reached the disk, and bytes had not. */
+/** A machine crash can leave empty files, whose names reached the disk but whose data did not. */
 function hasBytes(directory: string, entries: readonly ArtifactEntry[]): boolean {
   for (const entry of entries) {
     if (entry.kind !== "file" || entry.sizeBytes === 0) continue;
@@ -152,7 +149,7 @@ function makeDirectories({ trees }: ArtifactManifest, stages: readonly string[])
   }
 }
 
-/** Links, and last the rights of directories: one that cannot be written to could not have been filled. */
+/** Creates links and sets directory modes. Modes come last, because a read-only directory cannot be filled. */
 async function finish(manifest: ArtifactManifest, stages: readonly string[]): Promise<void> {
   for (const [i, { entries }] of manifest.trees.entries()) {
     const stage = stages[i] as string;
@@ -186,7 +183,7 @@ function batchesOf({ trees }: ArtifactManifest, stages: readonly string[]): read
 
 async function fetchBatch(content: HeadpondFile, { position, files }: Batch, options: InstallOptions): Promise<void> {
   const length = files.reduce((sum, { file }) => sum + file.sizeBytes, 0);
-  // Each chunk is written before the next one is asked for.
+  // Each chunk is written before the next one is requested.
   await using chunks = content.borrowedStream({ position, length, signal: options.signal });
   let rest: Uint8Array = new Uint8Array(0);
   for (const { path, file } of files) {
@@ -210,7 +207,7 @@ async function fetchBatch(content: HeadpondFile, { position, files }: Batch, opt
       if (left > 0 || hash.digest("hex") !== file.sha256) {
         throw new HeadpondError("corrupt", `${file.path} is not what was saved: nothing was installed`);
       }
-      // Whatever the umask of this process takes away.
+      // Override the umask.
       fchmodSync(descriptor, file.mode & modeMask);
       futimesSync(descriptor, file.modifiedMs / 1000, file.modifiedMs / 1000);
     } finally {
@@ -219,24 +216,26 @@ async function fetchBatch(content: HeadpondFile, { position, files }: Batch, opt
   }
 }
 
-/** Small parts are written by this thread: another one would cost more than to write them. */
+/** Writes small buffers synchronously, which is cheaper than the thread pool. */
 async function writeAll(descriptor: number, bytes: Uint8Array): Promise<void> {
   try {
     for (let done = 0; done < bytes.length; ) {
       const rest = bytes.subarray(done);
       done +=
-        rest.length < smallBytesMax ? writeSync(descriptor, rest) : (await writeAway(descriptor, rest)).bytesWritten;
+        rest.length < smallBytesMax ? writeSync(descriptor, rest) : (await writeAsync(descriptor, rest)).bytesWritten;
     }
   } catch (error) {
     if (!["ENOSPC", "EDQUOT"].includes(errnoOf(error) ?? "")) throw error;
-    throw new HeadpondError("no-space", "there is no room for the artifacts: nothing was installed", { cause: error });
+    throw new HeadpondError("no-space", "not enough disk space for the artifacts: nothing was installed", {
+      cause: error,
+    });
   }
 }
 
 const smallBytesMax = 256 * KiB;
-const writeAway = promisify(write);
+const writeAsync = promisify(write);
 
-/** Takes the place of whatever is there; an empty directory, or none, in one step. */
+/** Moves `stage` to `directory`, atomically if that is empty or missing. */
 async function swap(stage: string, directory: string, isTaken: () => Promise<boolean>): Promise<void> {
   try {
     await rename(stage, directory);
@@ -279,16 +278,16 @@ async function removeAbandoned(directory: string): Promise<void> {
   }
 }
 
-/** Rejects when nothing runs any more: then what was begun can be taken away. */
+/** Rejects only after all tasks have stopped, so that the caller can clean up safely. */
 async function eachAtOnce<T>(items: readonly T[], run: (item: T) => Promise<void>): Promise<void> {
   const left = items.values();
   const failures: unknown[] = [];
-  const lane = async (): Promise<void> => {
+  const runRemaining = async (): Promise<void> => {
     for (const item of left) {
       if (failures.length > 0) return;
       await run(item).catch((error: unknown) => failures.push(error));
     }
   };
-  await Promise.all(Array.from({ length: batchesAtOnce }, lane));
+  await Promise.all(Array.from({ length: batchesAtOnce }, runRemaining));
   if (failures.length > 0) throw failures[0];
 }

@@ -1,4 +1,4 @@
-/** What `artifacts` commands have in common: which set is meant, where sets are, and how one comes onto this machine. */
+/** Shared by the `artifacts` commands: the options that select a set, its location, and restoring it. */
 
 import type { Command } from "commander";
 import { HeadpondError } from "../../base/errors.ts";
@@ -14,21 +14,21 @@ import { filesOf } from "./manifest.ts";
 
 export type Flags = Readonly<Record<string, unknown>>;
 
-/** An engine that waits for a cluster that is away could have compiled meanwhile. */
+/** Short, because an engine could be compiling instead of waiting for an unreachable cluster. */
 const startTimeout = "15s";
 
-/** For commands on the way of an engine that starts: `--timeout` has another default. */
+/** Shortens the default `--timeout` of commands that delay an engine's start. */
 export function beforeEngine(command: Command): Command {
   return command.setOptionValueWithSource("timeout", startTimeout, "default");
 }
 
-/** What a set is for. */
+/** Adds the options that form a set's key. */
 export function withKeyFlags(command: Command): Command {
   return command
-    .requiredOption("--engine <name>", "with its version, e.g. vllm-0.12")
-    .option("--gpu <name>", "e.g. H100; auto: that of this machine", "auto")
-    .option("--layout <name>", "how the model is spread, e.g. tp4 or tp8-pp2", "tp1")
-    .option("--label <key=value...>", "whatever else sets must have in common to be of use");
+    .requiredOption("--engine <name>", "Engine and version, e.g. vllm-0.12")
+    .option("--gpu <name>", "GPU model, e.g. H100; auto detects this machine's GPU", "auto")
+    .option("--layout <name>", "Parallel layout, e.g. tp4 or tp8-pp2", "tp1")
+    .option("--label <key=value...>", "Additional properties that must match, e.g. quantization=fp8");
 }
 
 export function setsOf(context: Context, client = context.client()): ArtifactSets {
@@ -50,11 +50,11 @@ export async function keyOfFlags(
   return { key, facts: { gpu: gpu.name, ...(gpu.driver === undefined ? {} : { driver: gpu.driver }) } };
 }
 
-/** The version that the model has now is part of what a set is of: another one never gets it. */
+/** Resolves the model version. A set is never used for another version. */
 export async function ownerOf(context: Context, word: string, commit: unknown): Promise<ArtifactOwner> {
   const model = await modelPath(context, word);
   if (commit !== undefined) return { model, commit: checkedCommit(String(commit)) };
-  // An alias leads to another path.
+  // An alias resolves to another path.
   const { path, commit: present } = await context.client().revision(model, "main", { signal: context.signal });
   return { model: path, commit: present };
 }
@@ -74,7 +74,7 @@ export type Restored = {
   readonly durationMs: number;
 };
 
-/** Throws `not-found` when there is none. */
+/** Throws `not-found` if the set does not exist. */
 export async function restoreSet(
   context: Context,
   owner: ArtifactOwner,

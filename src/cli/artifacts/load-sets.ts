@@ -1,4 +1,4 @@
-/** `load --artifacts`: what engines have compiled for the version of a model that is loaded goes to the same workers. */
+/** `load --artifacts`: loads a model version's compile caches onto the same workers as the model. */
 
 import type { JobStatus } from "../../base/cluster.ts";
 import type { Path } from "../../base/path.ts";
@@ -8,7 +8,7 @@ import type { Context } from "../core/context.ts";
 import { type ArtifactKey, artifactKey, describeKey, directoryName } from "./artifact-key.ts";
 import { ownerOf, setsOf } from "./key-flags.ts";
 
-/** `wanted`: true for all sets, else parts that a set must have, such as `vllm-0.12,h100`. Returns one job for each set. */
+/** `wanted` is true for all sets, or the key parts to match, such as `vllm-0.12,h100`. Returns one job per set. */
 export async function loadSets(
   context: Context,
   path: Path,

@@ -1,4 +1,4 @@
-/** A client that reads from the worker of its own machine first, and else from a near one. */
+/** Creates a client that prefers this machine's worker, and then nearby ones. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
@@ -13,7 +13,7 @@ export async function machineClient(context: Context): Promise<HeadpondClient> {
   return context.connect({ masters: context.masters(), timeoutMs: context.timeoutMs, ...near });
 }
 
-/** Who may not see the workers can read from them all the same. */
+/** A caller that may not list the workers can still read from them. */
 async function findWorker(context: Context): Promise<WorkerStatus | undefined> {
   try {
     const { workers } = await context.client().cluster({ signal: context.signal });

@@ -64,7 +64,7 @@ test("a link may go up at its beginning only, and never above the directory", ()
 test("what is no manifest, or of a later version, is told apart from what is refused", () => {
   assert.throws(() => parseManifest(Buffer.from("{"), "the set"), { code: "corrupt" });
   assert.throws(() => parseManifest(Buffer.from("null"), "the set"), { code: "unsupported" });
-  assert.throws(() => parsed([file], { format: 2 }), { code: "unsupported", message: /newer/ });
+  assert.throws(() => parsed([file], { format: 2 }), { code: "unsupported", message: /upgrade Headpond/ });
   assert.throws(() => parsed([file], { sizeBytes: 2 }), { code: "corrupt", message: /add up/ });
   assert.throws(() => parsed([file], { id: "../x" }), { code: "corrupt" });
   assert.throws(() => parsed([null]), { code: "denied" });

@@ -1,9 +1,9 @@
 /**
- * What a set of compiled files holds: every file with its size and digest, and where it came from. The bytes of all files lie in one
- * object, in the order of the manifest, so that ten thousand small files cost one request.
+ * The manifest of an artifact set: its origin, and every file with its size and digest. All file data is stored in one
+ * object in manifest order, so ten thousand small files cost one request.
  *
- * A compile cache is code that will run, and whoever may write the set decides what. A manifest is believed only if nothing in it can
- * leave the directory that it is installed in, gain rights, or be more than files, directories and links. Pure.
+ * A compile cache is executable code, controlled by any writer of the set. A manifest is therefore accepted only if it
+ * has nothing but files, directories and links, none of which escapes the target directory or gains privileges.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -17,7 +17,7 @@ export type ArtifactEntry =
       readonly path: string;
       readonly mode: number;
       readonly sizeBytes: number;
-      /** Builds are up to date by it: ninja compares the times of what it made and of what it made that from. */
+      /** Preserved because ninja compares modification times to decide what to rebuild. */
       readonly modifiedMs: number;
       /** Hexadecimal. */
       readonly sha256: string;
@@ -26,9 +26,9 @@ export type ArtifactFile = Extract<ArtifactEntry, { readonly kind: "file" }>;
 
 /** One directory that was saved. */
 export type ArtifactTree = {
-  /** Where it was: some caches hold absolute paths, and are good for nothing elsewhere. */
+  /** The original path. Some caches contain absolute paths and work only there. */
   readonly savedFrom: string;
-  /** Each directory comes before what is in it. */
+  /** Each directory precedes its contents. */
   readonly entries: readonly ArtifactEntry[];
 };
 
@@ -38,13 +38,13 @@ export type ArtifactManifest = {
   readonly commit: string;
   /** `directoryName` of the key. */
   readonly key: string;
-  /** The directory beside the manifest in which `content` lies. */
+  /** Name of the directory beside the manifest that contains `content`. */
   readonly id: string;
   readonly sizeBytes: number;
   readonly savedMs: number;
   /** Host name of the machine. */
   readonly savedBy: string;
-  /** What else is known of the machine, such as its driver. */
+  /** Further information about the machine, such as its driver. */
   readonly facts: Readonly<Record<string, string>>;
   readonly trees: readonly ArtifactTree[];
 };
@@ -55,7 +55,7 @@ export function filesOf({ trees }: Pick<ArtifactManifest, "trees">): readonly Ar
   return trees.flatMap(({ entries }) => entries.filter((entry) => entry.kind === "file"));
 }
 
-/** Throws `corrupt` for what is no manifest, `denied` for what no honest machine has saved. `where` names it in messages. */
+/** Throws `corrupt` for a malformed manifest and `denied` for an unsafe one. `where` names it in messages. */
 export function parseManifest(bytes: Uint8Array, where: string): ArtifactManifest {
   let manifest: ArtifactManifest;
   try {
@@ -64,20 +64,20 @@ export function parseManifest(bytes: Uint8Array, where: string): ArtifactManifes
     throw new HeadpondError("corrupt", `${where} cannot be read: ${(error as Error).message}`, { cause: error });
   }
   if (manifest?.format !== 1) {
-    throw new HeadpondError("unsupported", `${where} has a format that this version does not know: take a newer one`);
+    throw new HeadpondError("unsupported", `${where} has a format that this version does not know: upgrade Headpond`);
   }
   const texts = [manifest.model, manifest.commit, manifest.savedBy];
-  const isWhole =
+  const isValid =
     texts.every((text) => typeof text === "string") &&
     /^[0-9a-f-]{36}$/.test(manifest.id) &&
     [manifest.sizeBytes, manifest.savedMs].every(isCount) &&
     typeof manifest.facts === "object" &&
     keyOf(manifest) !== undefined &&
     Array.isArray(manifest.trees);
-  if (!isWhole) throw new HeadpondError("corrupt", `${where} is no manifest of artifacts`);
+  if (!isValid) throw new HeadpondError("corrupt", `${where} is not an artifact manifest`);
   for (const { savedFrom, entries } of manifest.trees) {
     if (typeof savedFrom !== "string" || !Array.isArray(entries) || entries.length > entriesMax) {
-      throw new HeadpondError("corrupt", `${where} is no manifest of artifacts`);
+      throw new HeadpondError("corrupt", `${where} is not an artifact manifest`);
     }
     checkEntries(entries, where);
   }
@@ -100,7 +100,7 @@ function checkEntries(entries: readonly ArtifactEntry[], where: string): void {
     };
     if (!isInside(path)) refuse("leads out of the directory");
     const parent = path.slice(0, Math.max(0, path.lastIndexOf("/")));
-    // So nothing is written through a link.
+    // This prevents writing through a link.
     if (!directories.has(parent)) refuse("lies in no directory of the set");
     if (seen.has(path)) refuse("is there twice");
     seen.add(path);
@@ -131,8 +131,8 @@ function isInside(path: string): boolean {
 }
 
 /**
- * Whether a link at `path` stays within the directory. It may go up only at its beginning: after a name, which may be a link itself,
- * nobody knows where up is.
+ * Whether a link at `path` stays within the directory. `..` is allowed only at the start of the target, because after a
+ * name that may itself be a link its meaning is unknown.
  */
 export function linkStaysInside(path: string, target: string): boolean {
   const [, up = "", rest = ""] = /^((?:\.\.(?:\/|$))*)(.*)$/s.exec(target) ?? [];

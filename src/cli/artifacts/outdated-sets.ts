@@ -1,6 +1,6 @@
 /**
- * Sets that nobody can have a use for: of versions that their models no longer have. A version that was overwritten in its store is still in use while an
- * alias leads to it or a policy keeps it. Sets of a model of which nothing is there stay: its store may only be away.
+ * Finds artifact sets of versions that their models no longer have. An overwritten version is still in use while an
+ * alias points to it or a policy retains it. Sets of a missing model stay, since its store may only be unreachable.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -8,7 +8,7 @@ import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { ArtifactSet } from "./artifact-sets.ts";
 
-/** Of `sets`, those that were saved before. */
+/** Returns the outdated sets among those saved before `savedBeforeMs`. */
 export async function outdatedSets(
   client: HeadpondClient,
   sets: readonly ArtifactSet[],
@@ -17,19 +17,19 @@ export async function outdatedSets(
 ): Promise<readonly ArtifactSet[]> {
   const old = sets.filter(({ savedMs }) => savedMs < savedBeforeMs);
   if (old.length === 0) return [];
-  const kept = await keptVersions(client, signal);
+  const retained = await retainedVersions(client, signal);
   const present = new Map<Path, string | undefined>();
   const outdated: ArtifactSet[] = [];
   for (const set of old) {
     if (!present.has(set.model)) present.set(set.model, await presentCommit(client, set.model, signal));
     const commit = present.get(set.model);
-    const isInUse = commit === undefined || commit === set.commit || kept.has(`${set.commit} ${set.model}`);
+    const isInUse = commit === undefined || commit === set.commit || retained.has(`${set.commit} ${set.model}`);
     if (!isInUse) outdated.push(set);
   }
   return outdated;
 }
 
-/** Undefined: nothing is there now. */
+/** Returns undefined if the model has no files now. */
 async function presentCommit(client: HeadpondClient, model: Path, signal: AbortSignal): Promise<string | undefined> {
   try {
     const { commit, files } = await client.revision(model, "main", { signal });
@@ -40,13 +40,13 @@ async function presentCommit(client: HeadpondClient, model: Path, signal: AbortS
   }
 }
 
-/** `COMMIT PATH` of each. */
-async function keptVersions(client: HeadpondClient, signal: AbortSignal): Promise<ReadonlySet<string>> {
+/** Returns `COMMIT PATH` of each retained version. */
+async function retainedVersions(client: HeadpondClient, signal: AbortSignal): Promise<ReadonlySet<string>> {
   const versions = await client.policies.versions({ signal }).catch((error: unknown) => {
-    // Masters of a release that keeps none.
+    // The masters predate policies.
     if (isHeadpondError(error, "unsupported")) return [];
     throw error;
   });
-  const kept = versions.filter(({ state, aliases }) => state !== "replaced" || aliases.length > 0);
-  return new Set(kept.map(({ commit, path }) => `${commit} ${path}`));
+  const retained = versions.filter(({ state, aliases }) => state !== "replaced" || aliases.length > 0);
+  return new Set(retained.map(({ commit, path }) => `${commit} ${path}`));
 }

@@ -1,7 +1,7 @@
 /**
- * `artifacts run`: an engine with what others have compiled for it. The set is restored first, and then this process becomes the engine, so
- * signals, exit code and process id are the engine's own. Whatever goes wrong before is said and does not keep it from starting. Where there
- * is no set, a process beside the engine saves one when it is ready.
+ * `artifacts run`: restores an engine's compile caches and then execs the engine, so signals, exit code and process id
+ * are the engine's own. A failed restore is reported but does not prevent the start. If no set exists, a background
+ * process saves one when the engine is ready.
  */
 
 import { type StdioOptions, spawn } from "node:child_process";
@@ -13,33 +13,40 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { action, leaf } from "../core/command.ts";
 import type { CommonFlags, Context } from "../core/context.ts";
+import { modelHelp } from "../core/help.ts";
 import { type ArtifactKey, directoryName } from "./artifact-key.ts";
 import type { ArtifactOwner } from "./artifact-sets.ts";
 import { engineCaches } from "./engine-caches.ts";
 import { beforeEngine, type Flags, keyOfFlags, ownerOf, restoreSet, withKeyFlags } from "./key-flags.ts";
 import { makePipesBlocking, openErrorOutput } from "./shared-pipes.ts";
 
-/** What engines listen on unless they are told otherwise. */
+/** The engines' default ports. */
 const sglangPort = 30_000;
 const otherPort = 8000;
 
 export function addRun(artifacts: Command, signal: AbortSignal): void {
   const run = leaf(
     artifacts,
-    "run <model> <command...>",
-    "start an engine with what others have compiled for it, or save what it compiles",
+    "run",
+    "Start an engine with its compile caches restored",
     "headpond artifacts run /models/org/name --engine vllm-0.12 --layout tp4 -- vllm serve org/name -tp 4",
-  );
+    {
+      details:
+        "If no set exists, a background process saves one when the engine is ready. The engine starts even if the restore fails. --timeout defaults to 15s.",
+    },
+  )
+    .argument("<model>", modelHelp)
+    .argument("<command...>", "The engine's command line, after --");
   withKeyFlags(beforeEngine(run))
-    .option("--dir <directory>", "where the caches go: the same on all machines (default: in ~/.cache/headpond)")
-    .option("--ready <url>", "answers 200 when the engine is ready (default: /health at its --port)")
+    .option("--dir <directory>", "Cache directory; use the same path on all machines (default: in ~/.cache/headpond)")
+    .option("--ready <url>", "URL that returns 200 when the engine is ready (default: /health on its --port)")
     .action(
       action<[string, readonly string[]]>(signal, async (context, flags, word, [name = "", ...args]) => {
         const program = findProgram(name);
         const { directory, missing } = await prepare(context, flags, word);
-        if (missing !== undefined) saveBeside(context.flags, flags, { ...missing, word, directory, args });
+        if (missing !== undefined) saveInBackground(context.flags, flags, { ...missing, word, directory, args });
         await context.close();
-        become(program, [name, ...args], { ...engineCaches(directory), ...definedVariables() });
+        exec(program, [name, ...args], { ...engineCaches(directory), ...definedVariables() });
         return 0;
       }),
     );
@@ -47,11 +54,11 @@ export function addRun(artifacts: Command, signal: AbortSignal): void {
 
 type Prepared = {
   readonly directory: string;
-  /** There was no set for it. */
+  /** Set if no matching set exists. */
   readonly missing?: { readonly owner: ArtifactOwner; readonly key: ArtifactKey };
 };
 
-/** Never throws for what an engine can do without. */
+/** Reports errors instead of throwing, since the engine can start without a set. */
 async function prepare(context: Context, flags: Flags, word: string): Promise<Prepared> {
   const root = resolve(
     String(flags["dir"] ?? join(process.env["XDG_CACHE_HOME"] ?? join(homedir(), ".cache"), "headpond/engines")),
@@ -78,13 +85,13 @@ async function prepare(context: Context, flags: Flags, word: string): Promise<Pr
   }
 }
 
-/** Each version of a model has its own. Compilers take commas for the ends of arguments. */
+/** One directory per model version. It has no commas, which compilers treat as argument separators. */
 function directoryOf(root: string, { owner, key }: Required<Prepared>["missing"]): string {
   return join(root, directoryName(key).replace(/[,=]/g, "_"), owner.commit);
 }
 
-/** Ends with the engine, or when it has saved. */
-function saveBeside(
+/** Starts a background save, which exits when it is done or the engine exits. */
+function saveInBackground(
   common: CommonFlags,
   flags: Flags,
   started: {
@@ -107,7 +114,7 @@ function saveBeside(
   }
   for (const pair of common.set ?? []) words.push("--set", pair);
   const program = process.argv[1] as string;
-  // Its result goes where the engine's log goes.
+  // Send its output to the engine's log.
   const output = openErrorOutput();
   const options = { detached: true, stdio: ["ignore", output, output] satisfies StdioOptions };
   spawn(process.execPath, [...process.execArgv, program, ...words], options).unref();
@@ -120,22 +127,22 @@ export function portOf(engine: string, args: readonly string[]): number {
   return engine.startsWith("sglang") ? sglangPort : otherPort;
 }
 
-/** As a shell finds it. Throws `not-found`. */
+/** Searches `PATH` as a shell does. Throws `not-found`. */
 function findProgram(name: string): string {
-  const places = name.includes("/") ? [""] : (process.env["PATH"] ?? "").split(delimiter);
-  for (const place of places) {
-    const path = place === "" ? resolve(name) : join(place, name);
+  const directories = name.includes("/") ? [""] : (process.env["PATH"] ?? "").split(delimiter);
+  for (const directory of directories) {
+    const path = directory === "" ? resolve(name) : join(directory, name);
     try {
       accessSync(path, constants.X_OK);
       if (statSync(path).isFile()) return path;
     } catch {
-      // The next place has it, or none.
+      // Try the next directory.
     }
   }
   throw new HeadpondError("not-found", `${name}: there is no such program`);
 }
 
-function become(program: string, args: readonly string[], environment: Readonly<Record<string, string>>): never {
+function exec(program: string, args: readonly string[], environment: Readonly<Record<string, string>>): never {
   makePipesBlocking();
   process.execve?.(program, [...args], { ...environment });
   throw new HeadpondError("unsupported", `this system cannot start ${program} in the place of another program`);

@@ -1,6 +1,6 @@
 /**
- * A directory of compiled files as it is on this machine, and its bytes. Sockets, devices, locks, files of process ids, what belongs to
- * somebody else and links out are left out, and told.
+ * Scans and reads a local compile cache directory. Skips locks and pid files, and reports the sockets, devices, other
+ * users' files and escaping links that it skips.
  */
 
 import { createHash } from "node:crypto";
@@ -22,42 +22,42 @@ import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { type ArtifactEntry, type ArtifactFile, type ArtifactTree, entriesMax, linkStaysInside } from "./manifest.ts";
 
-/** A file whose bytes were not looked at yet. */
+/** A file that has not been hashed yet. */
 export type FoundFile = Omit<ArtifactFile, "sha256">;
 type FoundEntry = Exclude<ArtifactEntry, ArtifactFile> | FoundFile;
 
 export type FoundTree = {
   readonly directory: string;
   readonly entries: readonly FoundEntry[];
-  /** Paths with the reasons. */
+  /** Skipped paths, each with the reason. */
   readonly leftOut: readonly string[];
 };
 
-/** In each directory that was installed: which set it is. */
+/** Marker file that identifies the set installed in a directory. */
 export const markName = ".headpond-artifacts.json";
 
 /** Triton writes to `tmp.pid_…` before it renames; NFS keeps `.nfs…` of open files. */
-const passing = /(^lock$|\.lock$|\.pid$|^tmp\.pid_|^\.nfs[0-9a-f]+$)/;
+const temporaryName = /(^lock$|\.lock$|\.pid$|^tmp\.pid_|^\.nfs[0-9a-f]+$)/;
 const readBytesMax = 8 * MiB;
-/** Small files leave together. */
+/** Small files are batched up to this size. */
 const sentBytesMin = MiB;
 
-/** Throws `not-found`, `not-a-directory`, or `invalid` when it holds no files. */
+/** Throws `not-found`, `not-a-directory`, or `invalid` if the directory has no files. */
 export async function findTree(named: string): Promise<FoundTree> {
   const directory = await realpath(named).catch((error: Error) => {
     throw new HeadpondError("not-found", `${named}: ${error.message}`, { cause: error });
   });
   const root = await lstat(directory);
-  if (!root.isDirectory()) throw new HeadpondError("not-a-directory", `${named} is no directory`);
+  if (!root.isDirectory()) throw new HeadpondError("not-a-directory", `${named} is not a directory`);
   const found: { entries: FoundEntry[]; leftOut: string[] } = { entries: [], leftOut: [] };
   const owners = new Set([root.uid, process.getuid?.() ?? root.uid]);
-  // Caches have thousands of files: each call to another thread would cost more than the call itself.
+  // Synchronous: caches have thousands of files, and the thread pool would cost more than each call.
   const visit = (prefix: string): void => {
     for (const name of readdirSync(join(directory, prefix)).sort()) {
       const path = prefix === "" ? name : `${prefix}/${name}`;
-      if (path === markName || passing.test(name)) continue;
+      if (path === markName || temporaryName.test(name)) continue;
       const stats = lstatSync(join(directory, path), { throwIfNoEntry: false });
-      // Gone meanwhile: it was never to stay.
+      // A temporary file that has been removed since the listing.
       if (stats === undefined) continue;
       const entry = owners.has(stats.uid) ? entryOf(directory, path, stats) : "it belongs to another user";
       if (typeof entry === "string") found.leftOut.push(`${path}: ${entry}`);
@@ -73,7 +73,7 @@ export async function findTree(named: string): Promise<FoundTree> {
   throw new HeadpondError("invalid", `${named} holds no files: save it when the engine has started`);
 }
 
-/** A text: why it is left out. */
+/** Returns the entry, or the reason for skipping it. */
 function entryOf(directory: string, path: string, stats: Stats): FoundEntry | string {
   if (stats.isDirectory()) return { kind: "directory", path, mode: stats.mode & 0o777 };
   if (stats.isFile()) {
@@ -89,8 +89,8 @@ function entryOf(directory: string, path: string, stats: Stats): FoundEntry | st
 }
 
 /**
- * The bytes of all files in order; `digests` gets the SHA-256 of each before its last byte is given away, for nobody asks for more then. Throws
- * `version-mismatch` when a file changes meanwhile.
+ * Yields the bytes of all files in order. Each SHA-256 is stored in `digests` before the file's last chunk, because the
+ * consumer may stop there. Throws `version-mismatch` if a file changes while it is read.
  */
 export async function* bytesOf(
   trees: readonly FoundTree[],
@@ -127,7 +127,7 @@ async function* bytesOfFile(
       const length =
         buffer.length < sentBytesMin
           ? readSync(descriptor, buffer)
-          : (await readAway(descriptor, { buffer })).bytesRead;
+          : (await readAsync(descriptor, { buffer })).bytesRead;
       const bytes = buffer.subarray(0, length);
       hash.update(bytes);
       left -= length;
@@ -145,11 +145,10 @@ async function* bytesOfFile(
   }
 }
 
-/** On another thread. */
-const readAway = promisify(read);
+const readAsync = promisify(read);
 const digestOfNothing = createHash("sha256").digest("hex");
 
-/** What was found, with the digests that `bytesOf` has made. */
+/** Combines a scanned tree with the digests from `bytesOf`. */
 export function savedTree({ directory, entries }: FoundTree, digests: ReadonlyMap<FoundFile, string>): ArtifactTree {
   return {
     savedFrom: directory,

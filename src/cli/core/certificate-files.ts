@@ -1,11 +1,11 @@
-/** Files of certificates and keys, as the commands read and write them: a key is for its owner alone, and what is there is replaced whole. */
+/** Reads and writes certificate and key files. Keys are readable only by their owner, and writes are atomic. */
 
 import { readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { Issued } from "../../io/tls/authority.ts";
 
-/** Throws `not-found` with the cure, or `denied`. */
+/** Throws `not-found` with a hint, or `denied`. */
 export function readAuthority(directory: string): Issued {
   return { certificate: readText(join(directory, "ca.pem")), key: readText(join(directory, "ca.key")) };
 }
@@ -14,13 +14,13 @@ export function readText(path: string): string {
   try {
     return readFileSync(path, "utf8");
   } catch (error) {
-    const hint = /\bca\.(pem|key)$/.test(path) ? ": `headpond certs init` makes an authority" : "";
+    const hint = /\bca\.(pem|key)$/.test(path) ? ": `headpond certs init` creates a CA" : "";
     const code = errnoOf(error) === "ENOENT" ? "not-found" : "denied";
     throw new HeadpondError(code, `${(error as Error).message}${hint}`, { cause: error });
   }
 }
 
-/** Between the two they are no pair: a part that looks just then takes them at its next look. */
+/** The files briefly mismatch between the two renames. A node that reads them then retries at its next check. */
 export function writePair(at: { readonly certificate: string; readonly key: string }, pair: Issued): void {
   replaceFile(at.key, pair.key, 0o600);
   replaceFile(at.certificate, pair.certificate, 0o644);

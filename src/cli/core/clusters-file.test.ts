@@ -45,7 +45,7 @@ test("what is wrong with a file of clusters is told with the right key, all at o
     ["clusters:\n", /it names no cluster/],
     ["cluster:\n  a: h1\n", /unknown key cluster: did you mean clusters\?/],
     ["prod-eu: h1\n", /unknown key prod-eu: there are clusters/],
-    ["just a text", /"just a text" is no map/],
+    ["just a text", /"just a text" is not a map/],
     ["clusters: { a: { master: h1 } }", /a: unknown key master: did you mean masters\?/],
     ["clusters: { a: { tokenFile: t } }", /a: masters is missing/],
     ["clusters: { a: { masters: h1, timeout: 5 } }", /a: 5 has no unit of time: write e\.g\. 5s/],

@@ -1,6 +1,6 @@
 /**
- * The file of `--clusters`: several clusters by name, each with its masters and how to be let in there. It is read and checked as the
- * configuration is. Files that it names are looked for from the directory that it lies in, for it is used from anywhere.
+ * Parses the `--clusters` file: named clusters, each with its masters and credentials. It is read and validated like
+ * the configuration. Relative paths are resolved against the file's directory, so it works from anywhere.
  */
 
 import { readFileSync } from "node:fs";
@@ -17,24 +17,24 @@ export type NamedCluster = {
   readonly name: string;
   readonly masters: readonly string[];
   readonly tokenFile: string | undefined;
-  /** Undefined: plain text. */
+  /** Undefined if the cluster does not use TLS. */
   readonly tls: TlsOptions | undefined;
-  /** How long it is waited for when all clusters are asked. */
+  /** Timeout for this cluster when all clusters are queried. */
   readonly timeoutMs: number;
 };
 
 const timeoutDefault = "5s";
 const keys = ["masters", "tokenFile", "tls", "timeout"];
 
-/** In the order of the file. Throws `invalid` that lists every problem. */
+/** Returns the clusters in file order. Throws one `invalid` error that lists every problem. */
 export function readClustersFile(path: string): readonly NamedCluster[] {
   return parseClusters(path, readConfigFile(path)?.content);
 }
 
-/** The one that `--cluster` names. Throws `invalid` when there is no file, `not-found` when it has no such name. */
+/** Returns the cluster that `--cluster` names. Throws `invalid` without a file, and `not-found` for an unknown name. */
 export function clusterOfFile(path: string | undefined, name: string): NamedCluster {
   if (path === undefined) {
-    throw new HeadpondError("invalid", `--cluster ${name}: say where your clusters are, by --clusters FILE`);
+    throw new HeadpondError("invalid", `--cluster ${name}: name the clusters file with --clusters FILE`);
   }
   const all = readClustersFile(path);
   const found = all.find((cluster) => cluster.name === name);
@@ -42,7 +42,7 @@ export function clusterOfFile(path: string | undefined, name: string): NamedClus
   throw new HeadpondError("not-found", `${path} has no ${name}: there are ${all.map((one) => one.name).join(", ")}`);
 }
 
-/** `content`: the parsed document. */
+/** `content` is the parsed document. */
 export function parseClusters(path: string, content: unknown): readonly NamedCluster[] {
   const problems: string[] = [];
   const attempt = <T>(what: string, run: () => readonly T[]): readonly T[] => {
@@ -74,14 +74,14 @@ export function parseClusters(path: string, content: unknown): readonly NamedClu
   return found;
 }
 
-/** `- { name: prod-eu, masters: ... }`: a list says the same as a map. */
+/** Converts the list form (`- { name: prod-eu, masters: ... }`) to a map entry. */
 function namedEntry(item: unknown): [string, unknown] {
   const { name, ...entry } = asMap(item);
   if (name === undefined || name === null) throw new HeadpondError("invalid", "a cluster of the list has no name");
   return [String(name), entry];
 }
 
-/** What proves there who is asking. Throws `invalid` when the file cannot be read, or holds nothing. */
+/** Reads the cluster's token. Throws `invalid` if the file is unreadable or empty. */
 export function tokenOfCluster({ name, tokenFile }: NamedCluster): string | undefined {
   if (tokenFile === undefined) return undefined;
   let token: string | undefined;
@@ -98,14 +98,14 @@ function parseCluster(directory: string, name: string, entry: unknown): NamedClu
   if (!/^[\p{L}\p{N}][\p{L}\p{N}._-]{0,63}$/u.test(name)) {
     throw new HeadpondError("invalid", "a name is up to 64 letters, digits, dots, underscores and hyphens");
   }
-  // `prod-eu: h1:7070,h2:7070` says all that is needed.
+  // Short form: `prod-eu: h1:7070,h2:7070`.
   const given = typeof entry === "string" || Array.isArray(entry) ? { masters: entry } : asMap(entry);
   const other = Object.keys(given).find((key) => !keys.includes(key));
   if (other !== undefined) throw new HeadpondError("invalid", unknown(other, keys));
   const { masters, tokenFile, tls, timeout } = given;
   if (masters === undefined || masters === null) throw new HeadpondError("invalid", "masters is missing");
   const found = (path: unknown): string =>
-    // What the file holds may stand here itself.
+    // PEM text may be given inline.
     String(path).startsWith("-----BEGIN ")
       ? String(path)
       : resolve(directory, String(path).replace(/^~(?=\/)/, homedir()));
@@ -120,7 +120,7 @@ function parseCluster(directory: string, name: string, entry: unknown): NamedClu
   };
 }
 
-/** By the same keys and rules as the section `tls` of the configuration. */
+/** Uses the keys and rules of the configuration's `tls` section. */
 function parseTls(section: unknown, found: (path: unknown) => string): TlsOptions | undefined {
   if (section === undefined || section === null) return undefined;
   const options = tlsOf(checkedTls(section));
@@ -138,11 +138,11 @@ function checkedTls(section: unknown): Config {
   }
 }
 
-/** Where all lines below a key are commented out, there is nothing. */
+/** A key whose children are all commented out parses as null. */
 function asMap(value: unknown): Readonly<Record<string, unknown>> {
   if (value === undefined || value === null) return {};
   if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
-  throw new HeadpondError("invalid", `${JSON.stringify(value).slice(0, 80)} is no map of keys and values`);
+  throw new HeadpondError("invalid", `${JSON.stringify(value).slice(0, 80)} is not a map of keys and values`);
 }
 
 function unknown(key: string, known: readonly string[]): string {

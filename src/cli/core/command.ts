@@ -1,20 +1,20 @@
-/** What the files of this folder share to add a command: where it goes, and how it is run. */
+/** Helpers that define a command and run its action. */
 
 import { type Command, Option } from "commander";
 import { errorTable, toHeadpondError } from "../../base/errors.ts";
 import { Context, withCommonFlags } from "./context.ts";
 import { explainWrongVerbs } from "./unknown-command.ts";
 
-/** Where the files of this folder add their commands. */
+/** The context in which command files register their commands. */
 export type Commands = {
   readonly program: Command;
   readonly fs: Command;
   readonly signal: AbortSignal;
-  /** `program` may hold no more than the command that runs. */
+  /** Builds the full tree. `program` may contain only the command that is running. */
   readonly wholeProgram: () => Promise<Command>;
 };
 
-/** Wraps an action: makes its context, prints its error, sets the exit code, closes what it opened. */
+/** Wraps an action: creates its context, prints its error, sets the exit code and closes the context. */
 export function action<Args extends readonly unknown[]>(
   signal: AbortSignal,
   run: (context: Context, flags: Readonly<Record<string, unknown>>, ...args: Args) => Promise<number | undefined>,
@@ -40,24 +40,31 @@ export function exitCodeOf(error: unknown): number {
   return known.outcome === "unknown" ? errorTable["unknown-outcome"].exitCode : errorTable[known.code].exitCode;
 }
 
-/**
- * A command with the common flags and an example in its help; `isDefault`: what its group does when no verb is given; `isCluster`: it
- * starts masters and is not told where they are.
- */
+type LeafOptions = {
+  /** Further sentences for the command's own help, below the summary. */
+  readonly details?: string;
+  /** The group runs this command when no verb is given. */
+  readonly isDefault?: boolean;
+  /** The command does not connect to masters, so it has no options that locate them. */
+  readonly isCluster?: boolean;
+};
+
+/** Adds a command with the common options. `summary` is one line without a full stop, and appears in its group's help. */
 export function leaf(
   parent: Command,
-  usage: string,
-  description: string,
+  name: string,
+  summary: string,
   example: string,
-  options: { readonly isDefault?: boolean; readonly isCluster?: boolean } = {},
+  options: LeafOptions = {},
 ): Command {
-  const { isDefault, isCluster = false } = options;
-  const command = parent.command(usage, isDefault === undefined ? {} : { isDefault }).description(description);
+  const { details, isDefault, isCluster = false } = options;
+  const command = parent.command(name, isDefault === undefined ? {} : { isDefault });
+  command.summary(summary).description(details === undefined ? summary : `${summary}.\n\n${details}`);
   if (isDefault === true) explainWrongVerbs(parent, command);
   return withCommonFlags(command, { asksMasters: !isCluster }).addHelpText("after", `\nExample:\n  ${example}\n`);
 }
 
-/** A flag that people type by habit and that changes nothing here, e.g. `ls -l`; `why` tells the reader of the code. */
+/** A hidden flag accepted for compatibility with Unix tools, e.g. `ls -l`. `why` documents it in the code. */
 export function habit(flag: string, why: string): Option {
   return new Option(flag, why).hideHelp();
 }

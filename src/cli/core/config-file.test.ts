@@ -31,7 +31,7 @@ test("a file means the same in each encoding that editors save", async () => {
   assert.deepEqual(await read(text.replaceAll("\n", "\r\n")), wanted);
   assert.deepEqual(await read(text.replace("  place", "\u00a0\u00a0place")), wanted);
   assert.equal(await read(""), null);
-  await assert.rejects(read(Buffer.from(text, "latin1")), /c\.yaml: it is no text in UTF-8: save it as UTF-8/);
+  await assert.rejects(read(Buffer.from(text, "latin1")), /c\.yaml: it is not UTF-8 text: save it as UTF-8/);
 });
 
 test("what is wrong with a file is told in one line, with the place", async () => {

@@ -1,7 +1,4 @@
-/**
- * The configuration file: where it is looked for, and its text as people and their editors save it. UTF-8 with and without a mark,
- * and UTF-16, are read; anything else is refused with the cause.
- */
+/** Finds and decodes the configuration file. Accepts UTF-8, with or without a byte order mark, and UTF-16. */
 
 import { readFileSync } from "node:fs";
 import { parse as parseYaml } from "yaml";
@@ -14,11 +11,11 @@ export type ConfigFile = {
 };
 
 const names = ["headpond.yaml", "headpond.yml"];
-const places = [...names, ...names.map((name) => `/etc/headpond/${name}`)];
+const defaultPaths = [...names, ...names.map((name) => `/etc/headpond/${name}`)];
 
-/** The file that was named, else the first that is there. Throws `invalid`. */
+/** Reads the named file, or else the first default file that exists. Throws `invalid`. */
 export function readConfigFile(named: string | undefined): ConfigFile | undefined {
-  for (const path of named === undefined ? places : [named]) {
+  for (const path of named === undefined ? defaultPaths : [named]) {
     let bytes: Buffer;
     try {
       bytes = readFileSync(path);
@@ -36,11 +33,11 @@ function decodeText(path: string, bytes: Buffer): string {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch (error) {
-    throw wrongFile(path, "it is no text in UTF-8: save it as UTF-8 in your editor", error);
+    throw wrongFile(path, "it is not UTF-8 text: save it as UTF-8 in your editor", error);
   }
 }
 
-/** By the byte order mark; without one, plain letters in UTF-16 have a zero in every other byte. */
+/** Detects the encoding by the byte order mark, or by the zero bytes of ASCII text in UTF-16. */
 function encodingOf(bytes: Buffer): string {
   const [first, second] = bytes;
   if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return "utf-16le";
@@ -49,12 +46,12 @@ function encodingOf(bytes: Buffer): string {
 }
 
 function parseText(path: string, text: string): unknown {
-  // Copied from a web page, an indentation may be of spaces that YAML does not know.
+  // Indentation copied from a web page may contain non-breaking spaces, which YAML rejects.
   const plain = text.replace(/^[ \u00a0\u2007\u202f]+/gm, (spaces) => " ".repeat(spaces.length));
   try {
     return parseYaml(plain);
   } catch (error) {
-    // The message goes on with the lines of the file.
+    // The rest of the message quotes the file.
     const [what = ""] = (error as Error).message.split("\n");
     throw wrongFile(path, what.replace(/:$/, ""), error);
   }

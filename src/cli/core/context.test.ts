@@ -20,7 +20,7 @@ function mastersOf(environment: Readonly<Partial<Record<(typeof names)[number], 
 
 test("a command for one cluster asks none by chance where several are named", () => {
   const several = { HEADPOND_CLUSTERS: "clusters.yaml" };
-  assert.throws(() => mastersOf(several), /asks one cluster: say which of the file by --cluster NAME/);
+  assert.throws(() => mastersOf(several), /works on one cluster: select it with --cluster NAME/);
   assert.deepEqual(mastersOf({}), ["localhost:7070"]);
   assert.deepEqual(mastersOf({ ...several, HEADPOND_MASTERS: "h1:7070" }), ["h1:7070"]);
   assert.deepEqual(mastersOf({ ...several, HEADPOND_WORKER_MASTERS: "h2:7070" }), ["h2:7070"]);

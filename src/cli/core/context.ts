@@ -1,4 +1,4 @@
-/** What every command gets: the common flags, the output, the configuration, and a client when it asks for one. */
+/** The context of every command: common options, output, configuration and a lazily created client. */
 
 import { readFileSync } from "node:fs";
 import { hostname, userInfo } from "node:os";
@@ -13,7 +13,7 @@ import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } fr
 import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
 import { Output } from "./output.ts";
-import { keptToken } from "./saved-tokens.ts";
+import { savedToken } from "./saved-tokens.ts";
 import { tlsOf } from "./tls-settings.ts";
 
 export type CommonFlags = {
@@ -27,10 +27,10 @@ export type CommonFlags = {
   readonly set?: readonly string[];
 };
 
-/** Who waits is told for what after so long. */
+/** Delay before telling the user what the command is waiting for. */
 const silenceMsMax = 1000;
 const timeoutMsDefault = 60_000;
-/** Of work that takes as long as there is data: checkpoints, verification, a master that catches up. */
+/** For work that scales with the data: checkpoints, verification, a master catching up. */
 const longTimeoutMsDefault = 30 * 60_000;
 
 export class Context {
@@ -39,9 +39,9 @@ export class Context {
   readonly clock = new NodeClock();
   /** Fires on Ctrl-C: long commands stop cleanly. */
   readonly signal: AbortSignal;
-  /** Of several: the one that is asked. */
+  /** The selected cluster of a clusters file. */
   #cluster: NamedCluster | undefined;
-  /** Several are asked at once: none of them says that it is waited for. */
+  /** Several clusters are queried at once, so waiting notes are suppressed. */
   readonly #isOneOfMany: boolean;
   #client: HeadpondClient | undefined;
   #loaded: LoadedConfig | undefined;
@@ -68,7 +68,7 @@ export class Context {
     return this.flags.timeout === undefined ? longTimeoutMsDefault : this.timeoutMs;
   }
 
-  /** Settings by `--set`. Throws `invalid` for one that does not exist. */
+  /** The settings given by `--set`. Throws `invalid` for an unknown key. */
   get settings(): Partial<Record<SettingKey, unknown>> {
     return parseSetFlags(this.flags.set ?? []);
   }
@@ -90,21 +90,18 @@ export class Context {
     return this.#configPath;
   }
 
-  /** All of `--clusters` or `HEADPOND_CLUSTERS`; undefined: one is asked. */
+  /** All clusters of `--clusters` or `HEADPOND_CLUSTERS`, or undefined if the command targets one cluster. */
   clusters(): readonly NamedCluster[] | undefined {
     const file = this.#clustersFile();
     return file === undefined || this.#chosen() !== undefined ? undefined : readClustersFile(file);
   }
 
-  /** Who names masters means those, whatever the environment says of clusters. */
+  /** `--masters` overrides `HEADPOND_CLUSTERS`. */
   #clustersFile(): string | undefined {
     const { masters, clusters, cluster } = this.flags;
     if (masters === undefined) return clusters ?? (process.env["HEADPOND_CLUSTERS"] || undefined);
     if (clusters === undefined && cluster === undefined) return undefined;
-    throw new HeadpondError(
-      "invalid",
-      "--masters says where one cluster is: leave out --clusters and --cluster, or it",
-    );
+    throw new HeadpondError("invalid", "--masters cannot be combined with --clusters or --cluster");
   }
 
   #chosen(): NamedCluster | undefined {
@@ -115,7 +112,7 @@ export class Context {
     return this.#cluster;
   }
 
-  /** Masters by flag, environment, configuration file, default. */
+  /** Returns the masters from the flag, the environment, the configuration file or the default, in that order. */
   masters(): readonly string[] {
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.masters;
@@ -123,46 +120,46 @@ export class Context {
     const text = this.flags.masters ?? process.env["HEADPOND_MASTERS"];
     if (text !== undefined) return parseMasterAddresses(text).map(formatAddress);
     const { config, sources } = this.loadConfig();
-    // Who has named clusters does not mean whatever may run on this machine.
+    // With a clusters file, do not fall back to a master on this machine.
     if (sources["worker.masters"] === "default" && this.#clustersFile() !== undefined) throw whichCluster();
     return config["worker.masters"];
   }
 
   client(): HeadpondClient {
     const startMs = this.clock.monotonicMs();
-    let isTold = false;
+    let isReported = false;
     this.#client ??= this.connect({
       masters: this.masters(),
       timeoutMs: this.timeoutMs,
       onWait: ({ message }, remainingMs) => {
-        if (isTold || this.#isOneOfMany || this.clock.monotonicMs() - startMs < silenceMsMax) return;
-        isTold = true;
+        if (isReported || this.#isOneOfMany || this.clock.monotonicMs() - startMs < silenceMsMax) return;
+        isReported = true;
         this.output.note(`waiting for the masters, for ${formatDuration(remainingMs)} at most: ${message}`);
       },
     });
     return this.#client;
   }
 
-  /** Another client than the command's own, with the certificate that the configuration names and the token that there is for its masters. */
+  /** Creates an additional client with the configured certificate and the token for these masters. */
   connect(options: ConnectOptions): HeadpondClient {
     const tls = this.tls();
     const token = options.token ?? this.#token();
     return connect({
-      clientName: personHere(),
+      clientName: localUser(),
       ...options,
       ...(tls === undefined ? {} : { tls }),
       ...(token === undefined ? {} : { token }),
     });
   }
 
-  /** A token goes to no other cluster than its own: that of the environment is for the one that the environment names. */
+  /** A token is sent only to its own cluster, so the environment's token is not used for a named cluster. */
   #token(): ConnectOptions["token"] {
     const masters = this.masters();
     const cluster = this.#chosen();
-    return cluster === undefined ? tokenFor(masters) : (tokenOfCluster(cluster) ?? keptToken(masters));
+    return cluster === undefined ? tokenFor(masters) : (tokenOfCluster(cluster) ?? savedToken(masters));
   }
 
-  /** How this machine speaks TLS to the cluster, if it does. Who names the masters needs no configuration, be there one or not. */
+  /** Returns the TLS options, if any. With explicit masters, a broken configuration file is ignored. */
   tls(): TlsOptions | undefined {
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.tls;
@@ -181,24 +178,24 @@ export class Context {
 }
 
 function whichCluster(): HeadpondError {
-  return new HeadpondError("invalid", "this command asks one cluster: say which of the file by --cluster NAME");
+  return new HeadpondError("invalid", "this command works on one cluster: select it with --cluster NAME");
 }
 
-/** How masters call whoever has shown no token. */
-function personHere(): string {
+/** The name that masters record for a caller without a token. */
+function localUser(): string {
   try {
     return `${userInfo().username}@${hostname()}`;
   } catch {
-    // A container may run as somebody who has no name.
+    // A container may run under a uid that has no name.
     return `somebody@${hostname()}`;
   }
 }
 
-/** `HEADPOND_TOKEN`, else what is in the file `HEADPOND_TOKEN_FILE` at any time, else what `headpond login` has kept. */
+/** Uses `HEADPOND_TOKEN`, else the current content of `HEADPOND_TOKEN_FILE`, else the token saved by `login`. */
 function tokenFor(masters: readonly string[]): ConnectOptions["token"] {
-  const { HEADPOND_TOKEN: told, HEADPOND_TOKEN_FILE: file } = process.env;
-  if (told !== undefined && told.trim() !== "") return told.trim();
-  return file === undefined || file === "" ? keptToken(masters) : () => tokenIn(file);
+  const { HEADPOND_TOKEN: fromEnvironment, HEADPOND_TOKEN_FILE: file } = process.env;
+  if (fromEnvironment !== undefined && fromEnvironment.trim() !== "") return fromEnvironment.trim();
+  return file === undefined || file === "" ? savedToken(masters) : () => tokenIn(file);
 }
 
 function tokenIn(file: string): string {
@@ -212,17 +209,17 @@ function tokenIn(file: string): string {
 /** Adds the flags that every command has. */
 export function withCommonFlags(command: Command, options: { readonly asksMasters: boolean }): Command {
   const add = (flags: string, description: string): Command => command.addOption(commonOption(flags, description));
-  add("--json", "print JSON and nothing else on stdout");
+  add("--json", "Print only JSON on stdout");
   if (options.asksMasters) {
-    add("--masters <addresses>", "host:port of the masters, comma separated (HEADPOND_MASTERS)");
-    add("--clusters <file>", "ask all clusters of this file, or one of them (HEADPOND_CLUSTERS)");
-    add("--cluster <name>", "this cluster of the file");
+    add("--masters <addresses>", "Comma-separated host:port of the masters (env: HEADPOND_MASTERS)");
+    add("--clusters <file>", "File that lists several clusters (env: HEADPOND_CLUSTERS)");
+    add("--cluster <name>", "Use this cluster from the clusters file");
   }
-  add("--config <file>", "configuration file (default: headpond.yaml, /etc/headpond/headpond.yaml)");
-  add("--timeout <duration>", "give up after, e.g. 30s");
-  add("--set <key=value...>", "override one setting of the configuration");
-  add("-v, --verbose", "say more on stderr");
-  return command.addHelpOption(commonOption("-h, --help", "display help for command"));
+  add("--config <file>", "Configuration file (default: headpond.yaml, /etc/headpond/headpond.yaml)");
+  add("--timeout <duration>", "Timeout for requests to the cluster, e.g. 30s");
+  add("--set <key=value...>", "Override a configuration setting");
+  add("-v, --verbose", "Print more detail");
+  return command.addHelpOption(commonOption("-h, --help", "Show help"));
 }
 
 function parseSetFlags(pairs: readonly string[]): Partial<Record<SettingKey, unknown>> {

@@ -1,13 +1,13 @@
-/**
- * How `--help` is laid out: commands by what they are for, and of a command its own options first. Those that every command has come last,
- * so that nobody looks for the others among them.
- */
+/** Layout of `--help`: top-level commands grouped by purpose, and a command's own options before the common ones. */
 
 import { Command, type Help, Option } from "commander";
 
 export const commonOptions = "Common options:";
 
-/** The commands at the top of the tree, by what people come for. */
+/** Help of an argument that `modelPath` resolves. */
+export const modelHelp = "Path, model name (org/name, org/name@alias) or hf://org/name[@revision]";
+
+/** The top-level commands by heading. */
 export const commandGroups: Readonly<Record<string, readonly string[]>> = {
   "Run:": ["up", "master", "worker", "format"],
   "Data:": ["mount", "unmount", "mounts", "fs", "load", "free", "jobs"],
@@ -15,7 +15,7 @@ export const commandGroups: Readonly<Record<string, readonly string[]>> = {
   "Costs and webhooks:": ["egress", "hooks"],
   "Operations:": ["status", "cluster", "journal", "doctor", "config"],
   "Security:": ["login", "logout", "access", "tokens", "certs", "secrets", "audit"],
-  "This program:": ["version", "completion", "help"],
+  "Other:": ["version", "completion", "help"],
 };
 
 /** For `configureHelp` of the program; every command inherits it. */
@@ -27,9 +27,9 @@ export const helpLayout: Partial<Help> = {
   },
 };
 
-/** Gives the commands at the top their headings. */
+/** Assigns the top-level commands to their headings. */
 export function groupCommands(program: Command): void {
-  const help = new Command("help").argument("[command]").description("display help for command");
+  const help = new Command("help").argument("[command]", "Name of the command").description("Show help for a command");
   program.addHelpCommand(help);
   for (const command of [...program.commands, help]) {
     const [heading] = Object.entries(commandGroups).find(([, names]) => names.includes(command.name())) ?? [];

@@ -1,6 +1,6 @@
 /**
- * A model on the command line, by its path or by its name at the Hub: `hf://org/name[@revision]` is the directory where the cluster shows
- * that commit. The Hub is mounted for it as the mirror would do it, by the same settings.
+ * Resolves a model argument: a path, a model name, or `hf://org/name[@revision]`. For the last it mounts the Hub with
+ * the mirror's settings and returns the directory of that commit.
  */
 
 import type { Config } from "../../base/config.ts";
@@ -12,7 +12,7 @@ import { HubOrigin, type HubOriginSettings } from "../../gateway/hub/origin.ts";
 import { parseHubUri } from "../../under-store/hub/uri.ts";
 import type { Context } from "./context.ts";
 
-/** Undefined: the settings say that nothing is taken from the Hub. */
+/** Returns undefined if fetching from the Hub is turned off. */
 export function hubOriginSettings(config: Config): HubOriginSettings | undefined {
   const endpoint = config["hub.endpoint"];
   const tokenFile = config["hub.tokenFile"];
@@ -26,9 +26,9 @@ export function hubOriginSettings(config: Config): HubOriginSettings | undefined
   };
 }
 
-/** A model of the cluster by its path or its name, e.g. `acme/chat@prod`. Throws `invalid`. */
+/** Resolves a path or a model name such as `acme/chat@prod`. Throws `invalid`. */
 export function namedModel(context: Context, word: string): Path {
-  // Who writes a path needs no configuration.
+  // A path needs no configuration.
   return word.startsWith("/") ? parsePath(word) : parseModelPath(word, hubRootOf(context));
 }
 
@@ -36,7 +36,7 @@ export function hubRootOf(context: Context): Path {
   return parsePath(context.loadConfig().config["gateways.hubRoot"]);
 }
 
-/** Throws `invalid` for what is neither a path nor a repository, `not-found` for one that the Hub does not have. */
+/** Throws `invalid` for a malformed argument, and `not-found` for a repository that the Hub does not have. */
 export async function modelPath(context: Context, word: string): Promise<Path> {
   if (!/^hf:\/\//i.test(word)) return namedModel(context, word);
   const { repository, revision = "main" } = parseHubUri(word);

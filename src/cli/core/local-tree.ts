@@ -1,13 +1,13 @@
 /**
- * All that is below a local directory, each directory before what is in it. Links are followed: what the Hub's own cache shows as a
- * model consists of them. What cannot be followed, or is no file, is told and not passed over.
+ * Walks a local directory, parents first. Follows links, because models in a Hub cache consist of them. Broken links
+ * and special files are reported, not silently skipped.
  */
 
 import { readdir, realpath, stat } from "node:fs/promises";
 import { join } from "node:path";
 
 export type LocalEntry = {
-  /** Relative to the directory that was asked for. */
+  /** Relative to the root of the walk. */
   readonly name: string;
   readonly path: string;
 } & (
@@ -20,7 +20,7 @@ export async function* localTree(directory: string): AsyncGenerator<LocalEntry, 
   yield* below(directory, "", [await realpath(directory)]);
 }
 
-/** `ancestors`: the real paths of the directories on the way, into which a link must not lead back. */
+/** `ancestors` are the real paths of the parent directories, used to detect link cycles. */
 async function* below(
   directory: string,
   prefix: string,

@@ -1,7 +1,6 @@
 /**
- * A question to all clusters of `--clusters` at once, and their answers side by side. A cluster that does not answer within its time is a
- * row with the reason; the others do not wait for it. A command says what it asks and how an answer looks, and serves one cluster as well
- * as many.
+ * Queries all clusters of `--clusters` concurrently and shows the results in one table. A cluster that times out gets a
+ * row with the reason and does not delay the others. The same command code serves one cluster or many.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -15,21 +14,21 @@ export type ClusterAnswer<T> = { readonly cluster: string } & (
 );
 
 export type Question<T, Row> = {
-  /** Asks one cluster, the one of the context that it gets. */
+  /** Queries the cluster of the given context. */
   readonly ask: (context: Context) => Promise<T>;
-  /** How people see the answer of one cluster. */
+  /** Prints the result of a single cluster. */
   readonly show: (answer: T) => void;
-  /** The same for many, in one table. */
+  /** Converts a result to rows of the combined table. */
   readonly rows: (answer: T) => readonly Row[];
   readonly columns: readonly Column<Row>[];
-  /** Of rows of all clusters; absent: cluster by cluster. */
+  /** Sorts the rows of all clusters. Default: grouped by cluster. */
   readonly order?: (a: Row, b: Row) => number;
 };
 
 const partlyDone = 5;
 const unavailable = 4;
 
-/** Prints what one cluster, or each of many, answers. Returns the exit code: 5 when some are missing, 4 when all are. */
+/** Prints the result of one or all clusters. Returns the exit code: 5 if some failed, 4 if all did. */
 export async function answerOfClusters<T, Row>(context: Context, question: Question<T, Row>): Promise<number> {
   const clusters = context.clusters();
   if (clusters === undefined) {
@@ -43,7 +42,7 @@ export async function answerOfClusters<T, Row>(context: Context, question: Quest
   return missing === 0 ? 0 : missing === answers.length ? unavailable : partlyDone;
 }
 
-/** In the order of `clusters`. Fails only when the command is interrupted. */
+/** Returns results in the order of `clusters`. Fails only if the command is interrupted. */
 async function askAll<T>(
   { flags, signal }: Context,
   clusters: readonly NamedCluster[],
@@ -75,7 +74,7 @@ export function showAnswers<T, Row>(
     "error" in one ? [] : rows(one.answer).map((row) => ({ cluster: one.cluster, row })),
   );
   if (order !== undefined) answered.sort((a, b) => order(a.row as Row, b.row as Row));
-  // Also those that answered, and have nothing to show: each cluster is seen.
+  // Every cluster gets a row, even if its result is empty.
   const others = answers.filter(({ cluster }) => !answered.some((line) => line.cluster === cluster));
   const hasMissing = others.some((one) => "error" in one);
   const reason: Column<Line> = {

@@ -1,4 +1,4 @@
-/** `load --path`: which worker runs on this machine, and where it shows a model as ordinary files. */
+/** `load --path`: finds this machine's worker, and the directory in which it exposes a model as ordinary files. */
 
 import { lookup } from "node:dns/promises";
 import { hostname, networkInterfaces } from "node:os";
@@ -10,13 +10,13 @@ import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
 import type { Context } from "./context.ts";
 
-/** A model that is whole is there as files in well under a second; a busy machine needs longer. */
+/** A fully cached model normally appears in under a second, but a busy machine needs longer. */
 const waitMsMax = 30_000;
 const pollMs = 100;
 
 export type ModelDirectory = { readonly worker: WorkerId; readonly path: Path; readonly directory: string };
 
-/** The worker of this machine. Throws `unavailable` when there is none. */
+/** Returns this machine's worker. Throws `unavailable` if there is none. */
 export async function workerHere(context: Context, among?: readonly WorkerId[]): Promise<WorkerId> {
   const { workers } = await context.client().cluster({ signal: context.signal });
   const found = await workerOfMachine(
@@ -33,7 +33,7 @@ export async function workerHere(context: Context, among?: readonly WorkerId[]):
   );
 }
 
-/** The one of `workers` that runs on this machine; of several the one that the configuration is of. */
+/** Returns the worker that runs on this machine, preferring the one in the configuration. */
 export async function workerOfMachine(
   context: Context,
   workers: readonly WorkerStatus[],
@@ -47,10 +47,10 @@ export async function workerOfMachine(
   return configured ?? here[0];
 }
 
-/** Of the models at or below a path that somebody has named: undefined if none has just that name. Throws `invalid` when he has named several. */
+/** Picks the model that `path` names from those at or below it. Throws `invalid` if the path is ambiguous. */
 export function theModel(models: readonly ModelStatus[], path: Path): ModelStatus | undefined {
   const [first, ...others] = models;
-  // An alias leads elsewhere, and to one model only.
+  // An alias resolves to exactly one model, at another path.
   const named = models.find((candidate) => candidate.path === path) ?? (mayHaveAlias(path) ? first : undefined);
   if (named !== undefined || others.length === 0) return named;
   throw new HeadpondError(
@@ -59,7 +59,7 @@ export function theModel(models: readonly ModelStatus[], path: Path): ModelStatu
   );
 }
 
-/** Waits until the worker shows the model. Throws `not-found` for a path that is no model, `unavailable` when it is not shown. */
+/** Waits until the worker exposes the model. Throws `not-found` if the path is not a model, or `unavailable`. */
 export async function waitForDirectory(context: Context, path: Path, worker: WorkerId): Promise<ModelDirectory> {
   const { clock, signal, flags, timeoutMs } = context;
   const client = context.client();
@@ -69,7 +69,7 @@ export async function waitForDirectory(context: Context, path: Path, worker: Wor
   for (;;) {
     const model = theModel(await client.models({ path, signal }), path);
     if (model === undefined) {
-      throw new HeadpondError("not-found", `${path} is no model: headpond models ls shows what can be had as files`);
+      throw new HeadpondError("not-found", `${path} is not a model: headpond models ls lists the models`);
     }
     const directory = model.places.find((place) => place.worker === worker)?.directory;
     if (directory !== undefined) return { worker, path, directory };

@@ -1,6 +1,6 @@
 /**
- * What the command line prints. Results go to stdout: aligned tables for people, one JSON document (or NDJSON for
- * streams) with `--json`, and then nothing else. Diagnostics and progress go to stderr.
+ * CLI output. Results go to stdout as aligned tables, or with `--json` as one JSON document (NDJSON for streams) and
+ * nothing else. Diagnostics and progress go to stderr.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -27,7 +27,7 @@ export class Output {
     this.#colour = options.streams.out.isTTY === true && !options.noColour && !options.json;
   }
 
-  /** Progress bars make sense: a person watches, and nobody parses. */
+  /** Whether to show progress bars: stderr is a terminal and the output is not JSON. */
   get interactive(): boolean {
     return this.#streams.err.isTTY === true && !this.json;
   }
@@ -36,7 +36,7 @@ export class Output {
     return this.#streams.err.columns ?? 80;
   }
 
-  /** The result: `document` as JSON, else `human`. */
+  /** Prints `document` with `--json`, and otherwise calls `human`. */
   result(document: unknown, human: () => void): void {
     if (this.json) this.#streams.out.write(`${JSON.stringify(document)}\n`);
     else human();
@@ -47,7 +47,7 @@ export class Output {
     this.result(document, human);
   }
 
-  /** Written as it is: file contents, completion scripts. */
+  /** Writes text unescaped, for file contents and completion scripts. */
   raw(text: string): void {
     this.#streams.out.write(text);
   }
@@ -61,12 +61,12 @@ export class Output {
     this.#streams.err.write(text);
   }
 
-  /** A line of results: what would steer a terminal is shown as text, for names of files may be anything. */
+  /** Prints a result line. Control characters are escaped, because file names may contain any. */
   line(text = ""): void {
     this.#streams.out.write(`${visible(text)}\n`);
   }
 
-  /** `none` stands for an empty table. */
+  /** Prints `none` instead if there are no rows. */
   table<Row>(rows: readonly Row[], columns: readonly Column<Row>[], none?: string): void {
     if (rows.length === 0 && none !== undefined) return this.line(none);
     const cells = rows.map((row) => columns.map((column) => visible(column.value(row))));
@@ -109,7 +109,7 @@ export class Output {
   }
 }
 
-/** Control characters as escapes, but for the colours of `bold` and `state`. */
+/** Escapes control characters, except the colour codes of `bold` and `state`. */
 function visible(text: string): string {
   return text.replace(controls, (found) =>
     colours.test(found) ? found : `\\x${(found.codePointAt(0) ?? 0).toString(16).padStart(2, "0")}${found.slice(1)}`,

@@ -1,4 +1,4 @@
-/** Headpond paths as people type them: with patterns that no shell expands, because the files are not on this machine. */
+/** Expands glob patterns in Headpond paths, which the shell cannot do because the files are not local. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { joinPath, type Path, parsePath, pathNames, rootPath } from "../../base/path.ts";
@@ -7,8 +7,8 @@ import type { HeadpondClient } from "../../client/connect.ts";
 type Names = Pick<HeadpondClient, "stat" | "list">;
 
 /**
- * The paths that the words mean, in the order of the words. A word with `*`, `?` or `[...]` stands for all names that match, unless
- * something has just this name. Throws `not-found` when nothing matches.
+ * Expands the words in order. A word with `*`, `?` or `[...]` is a pattern unless a path with exactly that name exists.
+ * Throws `not-found` if a pattern matches nothing.
  */
 export async function namedPaths(
   client: Names,
@@ -18,13 +18,13 @@ export async function namedPaths(
   const found: Path[] = [];
   for (const word of words) {
     const path = parsePath(word);
-    if (!/[*?[]/.test(path) || (await isThere(client, path, signal))) found.push(path);
+    if (!/[*?[]/.test(path) || (await exists(client, path, signal))) found.push(path);
     else found.push(...(await matches(client, path, signal)));
   }
   return found;
 }
 
-/** `*` and `?` stand for any text and any character, `[a-c]` for one of some; the whole name has to match. */
+/** Converts a glob (`*`, `?`, `[a-c]`) to a regular expression that matches a whole name. */
 export function globPattern(glob: string, flags = ""): RegExp {
   const source = glob.replace(/\[[!^]?[^\]]+\]|[^]/g, (part) => {
     if (part === "*") return ".*";
@@ -35,7 +35,7 @@ export function globPattern(glob: string, flags = ""): RegExp {
   return new RegExp(`^${source}$`, `su${flags}`);
 }
 
-async function isThere(client: Names, path: Path, signal: AbortSignal): Promise<boolean> {
+async function exists(client: Names, path: Path, signal: AbortSignal): Promise<boolean> {
   try {
     await client.stat(path, { signal });
     return true;
@@ -52,15 +52,15 @@ async function matches(client: Names, pattern: Path, signal: AbortSignal): Promi
     const isLast = depth === names.length - 1;
     if (!/[*?[]/.test(name)) {
       const children = parents.map((parent) => joinPath(parent, name));
-      parents = isLast ? await filterThere(client, children, signal) : children;
+      parents = isLast ? await filterExisting(client, children, signal) : children;
       continue;
     }
     const wanted = globPattern(name);
     const children: Path[] = [];
     for (const parent of parents) {
-      for await (const row of listIfThere(client, parent, signal)) {
+      for await (const row of listIfExists(client, parent, signal)) {
         const child = row.path.slice(row.path.lastIndexOf("/") + 1);
-        // As in a shell, hidden names have to be asked for.
+        // As in a shell, a hidden name matches only an explicit leading dot.
         if (wanted.test(child) && (name.startsWith(".") || !child.startsWith("."))) children.push(row.path);
       }
     }
@@ -70,13 +70,13 @@ async function matches(client: Names, pattern: Path, signal: AbortSignal): Promi
   return parents;
 }
 
-async function filterThere(client: Names, paths: readonly Path[], signal: AbortSignal): Promise<Path[]> {
-  const there: Path[] = [];
-  for (const path of paths) if (await isThere(client, path, signal)) there.push(path);
-  return there;
+async function filterExisting(client: Names, paths: readonly Path[], signal: AbortSignal): Promise<Path[]> {
+  const existing: Path[] = [];
+  for (const path of paths) if (await exists(client, path, signal)) existing.push(path);
+  return existing;
 }
 
-async function* listIfThere(client: Names, path: Path, signal: AbortSignal): AsyncGenerator<{ readonly path: Path }> {
+async function* listIfExists(client: Names, path: Path, signal: AbortSignal): AsyncGenerator<{ readonly path: Path }> {
   try {
     yield* client.list(path, { signal });
   } catch (error) {

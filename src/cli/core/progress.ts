@@ -1,4 +1,4 @@
-/** A progress bar on the terminal's stderr: redrawn in place, at most ten times a second; nothing where nobody watches. */
+/** A progress bar on stderr, redrawn at most ten times a second, and only on a terminal. */
 
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import type { Output } from "./output.ts";

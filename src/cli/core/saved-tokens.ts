@@ -1,6 +1,6 @@
 /**
- * The tokens that `headpond login` has kept, by the addresses of the masters that they are for, in a file that only its owner reads. A token goes to no other
- * masters than those.
+ * Stores the tokens of `headpond login` by master address, in a file that only its owner can read. A token is sent only
+ * to the masters that it was saved for.
  */
 
 import { chmodSync, mkdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -8,48 +8,51 @@ import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 
-type Kept = { readonly masters: readonly string[]; readonly token: string };
+type SavedToken = { readonly masters: readonly string[]; readonly token: string };
 
 /** `$XDG_CONFIG_HOME/headpond/tokens.json`, in `~/.config` if that is not set. */
-export function keptTokensFile(environment: Readonly<Record<string, string | undefined>> = process.env): string {
+export function savedTokensFile(environment: Readonly<Record<string, string | undefined>> = process.env): string {
   return join(environment["XDG_CONFIG_HOME"] ?? join(homedir(), ".config"), "headpond", "tokens.json");
 }
 
-/** Undefined also for who has no home that he can look into, such as a service. Throws `invalid` when others can read the file, or it is none of ours. */
-export function keptToken(masters: readonly string[], file = keptTokensFile()): string | undefined {
+/**
+ * Returns undefined if there is no token or no readable home directory, as for a service. Throws `invalid` if the file
+ * is malformed or readable by others.
+ */
+export function savedToken(masters: readonly string[], file = savedTokensFile()): string | undefined {
   try {
-    return read(file).find((kept) => isFor(kept, masters))?.token;
+    return read(file).find((saved) => isFor(saved, masters))?.token;
   } catch (error) {
     if (["EACCES", "ENOTDIR"].includes(errnoOf(error) ?? "")) return undefined;
     throw error;
   }
 }
 
-/** In the place of what was kept for any of these masters. */
-export function keepToken(masters: readonly string[], token: string, file = keptTokensFile()): void {
-  write(file, [...read(file).filter((kept) => !isFor(kept, masters)), { masters, token }]);
+/** Replaces any token saved for one of these masters. */
+export function saveToken(masters: readonly string[], token: string, file = savedTokensFile()): void {
+  write(file, [...read(file).filter((saved) => !isFor(saved, masters)), { masters, token }]);
 }
 
-/** False: there was none. */
-export function forgetToken(masters: readonly string[], file = keptTokensFile()): boolean {
+/** Returns false if no token was saved. */
+export function forgetToken(masters: readonly string[], file = savedTokensFile()): boolean {
   const all = read(file);
-  const others = all.filter((kept) => !isFor(kept, masters));
+  const others = all.filter((saved) => !isFor(saved, masters));
   if (others.length === all.length) return false;
   if (others.length === 0) rmSync(file);
   else write(file, others);
   return true;
 }
 
-function isFor(kept: Kept, masters: readonly string[]): boolean {
-  return kept.masters.some((master) => masters.includes(master));
+function isFor(saved: SavedToken, masters: readonly string[]): boolean {
+  return saved.masters.some((master) => masters.includes(master));
 }
 
-function read(file: string): readonly Kept[] {
+function read(file: string): readonly SavedToken[] {
   let text: string;
   try {
     const { mode } = statSync(file);
     if ((mode & 0o077) !== 0) {
-      throw new HeadpondError("invalid", `${file} can be read by others: chmod 600 it, and take back its tokens`);
+      throw new HeadpondError("invalid", `${file} can be read by others: chmod 600 it, and revoke its tokens`);
     }
     text = readFileSync(file, "utf8");
   } catch (error) {
@@ -57,7 +60,7 @@ function read(file: string): readonly Kept[] {
     throw error;
   }
   try {
-    return (JSON.parse(text) as { readonly tokens: readonly Kept[] }).tokens.map(({ masters, token }) => ({
+    return (JSON.parse(text) as { readonly tokens: readonly SavedToken[] }).tokens.map(({ masters, token }) => ({
       masters: masters.map(String),
       token: String(token),
     }));
@@ -66,8 +69,8 @@ function read(file: string): readonly Kept[] {
   }
 }
 
-/** Whole or not at all, and never readable by others on the way. */
-function write(file: string, tokens: readonly Kept[]): void {
+/** Writes atomically. The file is never readable by others, even briefly. */
+function write(file: string, tokens: readonly SavedToken[]): void {
   mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
   const next = `${file}.${process.pid}`;
   rmSync(next, { force: true });

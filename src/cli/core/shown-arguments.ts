@@ -1,17 +1,17 @@
 /**
- * What lists of processes show of a command line: everybody on the machine can read those. Node writes a process's title over its arguments, so a secret is there for the moment
- * in which Node starts only; `--secret` of `mount` avoids that, too.
+ * Hides secrets from process listings, which all local users can read. Setting the process title overwrites the
+ * arguments, so a secret is visible only while Node starts. `mount --secret` avoids even that.
  */
 
-/** Tokens of `certs invite`, and those of people and programs. */
+/** Invitation tokens and access tokens. */
 const tokenPattern = /^(hp1\.|hp_)/;
 const secretPattern =
   /^((?:--[\w-]+=)?[\w.-]*(?:secret|passw|token|credential|authorization|key)[\w.-]*(?<!file)=)(?!env:|file:)./i;
 
-/** Of a webhook's receiver: what follows its host lets anybody write there. */
+/** A webhook URL's path is a secret, since it lets anyone post there. */
 const receiverPattern = /^((?:--url=)?https?:\/\/[^/?#]*).+$/is;
 
-/** The words with their secrets replaced; undefined: there are none. */
+/** Returns the words with their secrets masked, or undefined if there are none. */
 export function withoutSecrets(words: readonly string[]): readonly string[] | undefined {
   const shown = words.map((word, i) => {
     if (words[i - 1] === "--url" || word.startsWith("--url=")) return word.replace(receiverPattern, "$1/***");

@@ -1,9 +1,9 @@
-/** The section `tls` of the configuration, as the doors take it. */
+/** Converts the configuration's `tls` section to TLS options. */
 
 import type { Config } from "../../base/config.ts";
 import type { TlsOptions } from "../../io/tls/options.ts";
 
-/** Undefined: this process speaks plain text. */
+/** Returns undefined if TLS is off. */
 export function tlsOf(config: Config): TlsOptions | undefined {
   const { "tls.ca": ca, "tls.certificate": certificate, "tls.key": key, "tls.mode": mode = "require" } = config;
   if (mode === "off" || ca === undefined || certificate === undefined || key === undefined) return undefined;

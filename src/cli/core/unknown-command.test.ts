@@ -31,10 +31,10 @@ for (const [line, wanted] of [
   ["models version acme/chat", /unknown command 'version'\n\(Did you mean versions\?\)/],
   ["egress prices add aws gcp 0.01", /unknown command 'add'/],
   ["egress price", /unknown command 'price'\n\(Did you mean prices\?\)/],
-  ["policy --json ls", /options stand behind the command: headpond policy ls/],
+  ["policy --json ls", /options go after the command: headpond policy ls/],
   ["policy ls chat", /too many arguments for 'ls'/],
   ["models acme/chat acme/tiny", /too many arguments for 'ls'/],
-  ["--clusters clusters.yaml models", /unknown option '--clusters'\n\(options stand behind the command/],
+  ["--clusters clusters.yaml models", /unknown option '--clusters'\n\(options go after the command/],
 ] as const) {
   test(`a wrong command line hears what is meant: ${line}`, async () => assert.match(await saidTo(line), wanted));
 }

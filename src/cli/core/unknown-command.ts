@@ -1,6 +1,6 @@
 /**
- * What the command line answers to a word that is no command. People leave out the group (`headpond mkdir`), type a verb that there is not
- * (`headpond policy show`) or put options first: the answer names what they mean, where that can be told.
+ * Suggestions for mistyped commands: a missing group (`headpond mkdir`), an unknown verb (`headpond policy show`), or
+ * options before the command.
  */
 
 import type { Command } from "commander";
@@ -8,7 +8,7 @@ import { nearestName } from "../../base/config.ts";
 
 const meantMax = 3;
 
-/** For the whole tree: `headpond budget` is `headpond egress budget`. */
+/** Searches the whole tree: `headpond budget` suggests `headpond egress budget`. */
 export function explainWrongCommands(program: Command): void {
   explain(program, (message, code) => {
     if (code === "commander.unknownOption") return `${message}${hintOfOrder(program, message)}`;
@@ -19,15 +19,15 @@ export function explainWrongCommands(program: Command): void {
   });
 }
 
-/** For a group with a verb of its own for no verb: without this the wrong verb would be an argument too many of that one. */
-export function explainWrongVerbs(group: Command, standing: Command): void {
-  explain(standing, (message, code) => {
-    const word = standing.args[0] ?? "";
-    if (code !== "commander.excessArguments" || group.args[0] === standing.name() || !/^[a-z-]+$/i.test(word)) {
+/** For a group with a default command, which would otherwise report an unknown verb as an excess argument. */
+export function explainWrongVerbs(group: Command, defaultCommand: Command): void {
+  explain(defaultCommand, (message, code) => {
+    const word = defaultCommand.args[0] ?? "";
+    if (code !== "commander.excessArguments" || group.args[0] === defaultCommand.name() || !/^[a-z-]+$/i.test(word)) {
       return message;
     }
     const verbs = group.commands.map((command) => command.name());
-    if (verbs.includes(word)) return `error: options stand behind the command: ${pathOf(group)} ${word} --help`;
+    if (verbs.includes(word)) return `error: options go after the command: ${pathOf(group)} ${word} --help`;
     const nearest = nearestName(word, verbs);
     const hint = nearest === undefined ? `there are ${verbs.join(", ")}` : `Did you mean ${nearest}?`;
     return `error: unknown command '${word}'\n(${hint})`;
@@ -39,16 +39,16 @@ function explain(command: Command, explained: (message: string, code: string | u
   command.error = (message, options) => error(explained(message, options?.code), options);
 }
 
-/** `headpond --clusters FILE models`: the option is right, and its place is not. */
+/** Explains a valid option in the wrong position, as in `headpond --clusters FILE models`. */
 function hintOfOrder(program: Command, message: string): string {
   const flag = /'(--?[\w-]+)/.exec(message)?.[1];
   const isKnown = leavesOf(program).some(({ options }) =>
     options.some(({ long, short }) => [long, short].includes(flag)),
   );
-  return isKnown ? "\n(options stand behind the command, e.g. headpond models ls --json)" : "";
+  return isKnown ? "\n(options go after the command, e.g. headpond models ls --json)" : "";
 }
 
-/** Of that very name; else in the singular or plural. */
+/** Finds commands with exactly this name, or else its singular or plural. */
 function commandsNamed(program: Command, word: string): readonly string[] {
   const all = leavesOf(program);
   const same = all.filter((command) => command.name() === word);

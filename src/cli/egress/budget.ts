@@ -1,4 +1,4 @@
-/** `egress budget ls|set|rm`: how much may move between places in a day or a month, and what happens then. */
+/** `egress budget ls|set|rm`: daily or monthly limits on traffic between locations. */
 
 import type { Command } from "commander";
 import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
@@ -11,8 +11,10 @@ import { action, leaf } from "../core/command.ts";
 import type { Output } from "../core/output.ts";
 
 export function addEgressBudget(egress: Command, signal: AbortSignal): void {
-  const budget = egress.command("budget").description("how much may move between places, and what happens then");
-  leaf(budget, "ls", "budgets, and what is spent of them", "headpond egress budget ls", { isDefault: true }).action(
+  const budget = egress.command("budget").description("Limit the volume or cost of traffic between locations");
+  leaf(budget, "ls", "List the budgets and how much of each is spent", "headpond egress budget ls", {
+    isDefault: true,
+  }).action(
     action(signal, async (context) => {
       const budgets = await context.client().egress.budgets({ signal });
       context.output.result(budgets, () => showBudgets(context.output, budgets));
@@ -21,17 +23,23 @@ export function addEgressBudget(egress: Command, signal: AbortSignal): void {
   );
   leaf(
     budget,
-    "set <name>",
-    "a new budget, or other terms for the one of that name",
+    "set",
+    "Create or replace a budget",
     "headpond egress budget set eu --limit '$500' --to 'aws/eu-*' --hard",
+    { details: "A budget only warns when it is spent, unless --hard is set." },
   )
-    .requiredOption("--limit <amount>", "$500, or 10TB")
-    .option("--per <period>", "day or month, in UTC", "month")
-    .option("--path <path>", "what lies at or below it counts", "/")
-    .option("--from <place>", "aws/us-east-1, aws/*, internet", "*")
-    .option("--to <place>", "the same", "*")
-    .option("--hard", "loads wait when it is spent; else it only warns")
-    .option("--readers <policy>", "with --hard: refuse readers, too, or let them continue", "continue")
+    .argument("<name>", "Name of the budget")
+    .requiredOption("--limit <amount>", "Limit in dollars or bytes, e.g. '$500' or 10TB")
+    .option("--per <period>", "Period in UTC: day or month", "month")
+    .option("--path <path>", "Count only traffic for files at or below this path", "/")
+    .option("--from <place>", "Source location, e.g. aws/us-east-1, aws/* or internet", "*")
+    .option("--to <place>", "Destination location, in the same form as --from", "*")
+    .option("--hard", "Pause loads when the budget is spent")
+    .option(
+      "--readers <policy>",
+      "With --hard, how to treat reads when the budget is spent: continue or refuse",
+      "continue",
+    )
     .action(
       action(signal, async (context, flags, name: string) => {
         const wanted = budgetOf(name, flags);
@@ -40,13 +48,15 @@ export function addEgressBudget(egress: Command, signal: AbortSignal): void {
         return 0;
       }),
     );
-  leaf(budget, "rm <name>", "take a budget away", "headpond egress budget rm eu").action(
-    action(signal, async (context, _flags, name: string) => {
-      await context.client().egress.removeBudget(name, { signal });
-      context.output.result({ name }, () => context.output.line(`budget ${name} is gone`));
-      return 0;
-    }),
-  );
+  leaf(budget, "rm", "Remove a budget", "headpond egress budget rm eu")
+    .argument("<name>", "Name of the budget")
+    .action(
+      action(signal, async (context, _flags, name: string) => {
+        await context.client().egress.removeBudget(name, { signal });
+        context.output.result({ name }, () => context.output.line(`budget ${name} is gone`));
+        return 0;
+      }),
+    );
 }
 
 /** Throws `invalid`. */
@@ -70,10 +80,10 @@ export function budgetOf(name: string, flags: Readonly<Record<string, unknown>>)
 function oneOfWords<const T extends readonly string[]>(flag: string, text: string, words: T): T[number] {
   const word = words.find((each) => each === text.trim().toLowerCase());
   if (word !== undefined) return word;
-  throw new HeadpondError("invalid", `${flag} ${text}: take ${words.join(" or ")}`);
+  throw new HeadpondError("invalid", `${flag} ${text}: use ${words.join(" or ")}`);
 }
 
-/** `$500`, `500 USD`, `1,500$`; else a size. A bare number could be either. */
+/** Parses dollars (`$500`, `500 USD`, `1,500$`) or a size. A bare number is ambiguous. */
 function parseLimit(text: string): Pick<EgressBudget, "unit" | "limit"> {
   const money = /^(?:(?:\$|usd)\s*([\d.,]+)|([\d.,]+)\s*(?:\$|usd|dollars?))$/i.exec(text.trim());
   if (money === null) {
@@ -85,7 +95,7 @@ function parseLimit(text: string): Pick<EgressBudget, "unit" | "limit"> {
     }
     return { unit: "bytes", limit: parseSizeBytes(text) };
   }
-  // Only as thousands: 1,500.
+  // Accept commas only as thousands separators.
   const number = (money[1] ?? money[2] ?? "").replace(/,(?=\d{3}(?:[,.]|$))/g, "");
   const dollars = Number(number);
   if (Number.isFinite(dollars)) return { unit: "dollars", limit: Math.round(dollars * 1e6) };

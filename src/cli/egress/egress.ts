@@ -1,4 +1,4 @@
-/** `egress`: what bytes cost that leave a region or a cloud. Each verb has a file of its own. */
+/** `egress`: traffic that leaves a region or cloud, and its cost. */
 
 import type { Commands } from "../core/command.ts";
 import { addEgressBudget } from "./budget.ts";
@@ -6,7 +6,7 @@ import { addEgressPrices } from "./prices.ts";
 import { addEgressReport } from "./report.ts";
 
 export function addEgress({ program, signal }: Commands): void {
-  const egress = program.command("egress").description("traffic between regions and clouds: report, budgets, prices");
+  const egress = program.command("egress").description("Report and limit traffic between regions and clouds");
   addEgressReport(egress, signal);
   addEgressBudget(egress, signal);
   addEgressPrices(egress, signal);

@@ -28,17 +28,17 @@ function contested(theirs: typeof toGoogle) {
   };
 }
 
-test("somebody who sets another price in the same moment is not in the way", async () => {
+test("a concurrent change of another price does not conflict", async () => {
   const prices = contested(toAzure);
   const { state } = await changeLink(prices, "us-east-1", "gcp", () => ({ set: [toGoogle] }), signal);
   assert.deepEqual(state.links, [toAzure, toGoogle]);
 });
 
-test("whoever would overwrite what somebody else has just set hears of it instead", async () => {
+test("a concurrent change of the same price is reported, not overwritten", async () => {
   const prices = contested({ ...toGoogle, dollarsPerGb: 0.01 });
   await assert.rejects(
     changeLink(prices, "us-east-1", "gcp", () => ({ set: [toGoogle] }), signal),
-    { code: "version-mismatch", message: /somebody else has just changed this price: .* \$0\.01 a GB/ },
+    { code: "version-mismatch", message: /this price was changed concurrently: .* \$0\.01 a GB/ },
   );
   assert.equal((await prices.state()).links[0]?.dollarsPerGb, 0.01);
 });

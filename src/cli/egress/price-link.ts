@@ -1,4 +1,4 @@
-/** One price of the operator's: how it is changed while others change theirs, and how it is told. */
+/** Changes one custom price with optimistic concurrency, and formats prices. */
 
 import { formatDollars, parseLocationPattern } from "../../base/egress/price-input.ts";
 import type { LinkPrice } from "../../base/egress/prices.ts";
@@ -15,7 +15,7 @@ export type ChangedLink = {
   readonly state: PriceState;
 };
 
-/** Whoever changes another link in the same moment is not in the way. Throws `version-mismatch` when somebody else has changed this one. */
+/** Retries after concurrent changes to other links. Throws `version-mismatch` if this link was changed. */
 export async function changeLink(
   prices: Pick<PriceList, "state" | "change">,
   from: string,
@@ -28,10 +28,10 @@ export async function changeLink(
     const state = await prices.state({ signal });
     const link = { from: parseLocationPattern(from, state.places), to: parseLocationPattern(to, state.places) };
     const before = state.links.find((one) => one.from === link.from && one.to === link.to);
-    const text = before && said(before);
+    const text = before && describePrice(before);
     if (seen !== undefined && seen.text !== text) {
       const now = text ?? `${link.from} > ${link.to} has no price`;
-      throw new HeadpondError("version-mismatch", `somebody else has just changed this price: ${now}`);
+      throw new HeadpondError("version-mismatch", `this price was changed concurrently: ${now}`);
     }
     seen = { text };
     try {
@@ -42,7 +42,7 @@ export async function changeLink(
   }
 }
 
-export function said({ from, to, dollarsPerGb, bytesPerSecond }: LinkPrice): string {
+export function describePrice({ from, to, dollarsPerGb, bytesPerSecond }: LinkPrice): string {
   const rate = bytesPerSecond === undefined ? "" : `, ${formatRate(bytesPerSecond)}`;
   return `${from} > ${to}: ${formatDollars(dollarsPerGb)} a GB${rate}`;
 }

@@ -1,7 +1,4 @@
-/**
- * `egress prices`: what a GB costs from one place to another, and how fast the link is. Without prices of one's own the public ones of the
- * large clouds count.
- */
+/** `egress prices`: the cost per GB and the bandwidth between locations. Defaults to the large clouds' list prices. */
 
 import type { Command } from "commander";
 import { nearestName } from "../../base/config.ts";
@@ -12,27 +9,19 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { PriceState } from "../../client/connect.ts";
 import { action, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { changeLink, type Ends, formatRate, said } from "./price-link.ts";
+import { changeLink, describePrice, type Ends, formatRate } from "./price-link.ts";
 
 const patternShownMax = 44;
 
 const examples =
-  "\nPlaces: aws/us-east-1, aws/us-*, aws/*, internet, * for all. Of links that fit the most specific one counts.\n";
+  "\nLocations: aws/us-east-1, aws/us-*, aws/*, internet, or * for all. The most specific matching price applies.\n";
 
 export function addEgressPrices(egress: Command, signal: AbortSignal): void {
-  const prices = egress
-    .command("prices")
-    .description("what a GB costs between places: the clouds' public prices, or yours");
-  leaf(
-    prices,
-    "ls",
-    "your prices, and what counts between the places of this cluster",
-    "headpond egress prices --all",
-    {
-      isDefault: true,
-    },
-  )
-    .option("--all", "the public prices of all clouds, too")
+  const prices = egress.command("prices").description("Manage the transfer prices between locations");
+  leaf(prices, "ls", "List custom prices and the prices that apply to this cluster", "headpond egress prices --all", {
+    isDefault: true,
+  })
+    .option("--all", "Also list the public prices of all clouds")
     .action(
       action(signal, async (context, flags) => {
         const state = await context.client().prices.state({ signal });
@@ -44,11 +33,14 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
     );
   leaf(
     prices,
-    "set <from> <to> <dollars-per-gb>",
-    "what bytes from one place to another cost here",
+    "set",
+    "Set a custom price, which overrides the public one",
     "headpond egress prices set aws/us-east-1 'gcp/*' 0.02 --rate 10Gbit/s",
   )
-    .option("--rate <rate>", "what the link carries, e.g. 10Gbit/s")
+    .argument("<from>", "Source location or pattern")
+    .argument("<to>", "Destination location or pattern")
+    .argument("<dollars-per-gb>", "Price in dollars per GB")
+    .option("--rate <rate>", "Bandwidth of the link, e.g. 10Gbit/s")
     .addHelpText("after", examples)
     .action(
       action(signal, async (context, flags, from: string, to: string, price: string) => {
@@ -63,36 +55,34 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
           }),
           signal,
         );
-        warnOfStrangers(context, link, state.places);
+        warnOfUnknownLocations(context, link, state.places);
         const set = { ...link, dollarsPerGb, ...rate };
-        context.output.result({ ...set, version: state.version }, () => context.output.line(`${said(set)}`));
+        context.output.result({ ...set, version: state.version }, () => context.output.line(`${describePrice(set)}`));
         return 0;
       }),
     );
-  leaf(
-    prices,
-    "rm <from> <to>",
-    "take a price of yours away",
-    "headpond egress prices rm aws/us-east-1 'gcp/*'",
-  ).action(
-    action(signal, async (context, _flags, from: string, to: string) => {
-      const { link, before, state } = await changeLink(
-        context.client().prices,
-        from,
-        to,
-        (ends) => ({ remove: [ends] }),
-        signal,
-      );
-      if (before === undefined) {
-        throw new HeadpondError("not-found", `no price of yours is set from ${link.from} to ${link.to}`);
-      }
-      context.output.result({ removed: before, version: state.version }, () =>
-        context.output.line(`${link.from} > ${link.to} has no price of yours any more`),
-      );
-      return 0;
-    }),
-  );
-  leaf(prices, "reset", "back to the public prices alone", "headpond egress prices reset").action(
+  leaf(prices, "rm", "Remove a custom price", "headpond egress prices rm aws/us-east-1 'gcp/*'")
+    .argument("<from>", "Source location or pattern")
+    .argument("<to>", "Destination location or pattern")
+    .action(
+      action(signal, async (context, _flags, from: string, to: string) => {
+        const { link, before, state } = await changeLink(
+          context.client().prices,
+          from,
+          to,
+          (ends) => ({ remove: [ends] }),
+          signal,
+        );
+        if (before === undefined) {
+          throw new HeadpondError("not-found", `no price of yours is set from ${link.from} to ${link.to}`);
+        }
+        context.output.result({ removed: before, version: state.version }, () =>
+          context.output.line(`${link.from} > ${link.to} has no price of yours any more`),
+        );
+        return 0;
+      }),
+    );
+  leaf(prices, "reset", "Remove all custom prices", "headpond egress prices reset").action(
     action(signal, async (context) => {
       const { links, version } = await context.client().prices.state({ signal });
       const state = await context.client().prices.change({ reset: true, ifVersion: version }, { signal });
@@ -104,8 +94,8 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
   );
 }
 
-/** A pattern that fits no place of the cluster is taken, for places may come; but it may be a typing error. */
-function warnOfStrangers(context: Context, { from, to }: Ends, places: readonly string[]): void {
+/** A pattern that matches no location is accepted, since one may be added later, but it may be a typo. */
+function warnOfUnknownLocations(context: Context, { from, to }: Ends, places: readonly string[]): void {
   for (const pattern of [from, to]) {
     if (pattern === internet || places.some((place) => matchesLocation(pattern, place as PriceLocation))) continue;
     const nearest = nearestName(pattern, places);
@@ -116,7 +106,7 @@ function warnOfStrangers(context: Context, { from, to }: Ends, places: readonly 
 
 type Counted = LinkPrice & { readonly own: boolean };
 
-/** What counts from each place of the cluster to each other one. */
+/** Returns the effective price between each pair of the cluster's locations. */
 function pricesBetween({ version, links, places }: PriceState): readonly Counted[] {
   const prices = new Prices({ version, links });
   return places.flatMap((from) =>
@@ -149,7 +139,9 @@ function show(context: Context, state: PriceState, counted: readonly Counted[], 
       { title: "BY", value: ({ by }) => by },
     ]);
   const own = state.links.map((link) => ({ ...link, by: "you" }));
-  const dear = counted.filter(({ dollarsPerGb, bytesPerSecond }) => dollarsPerGb > 0 || bytesPerSecond !== undefined);
+  const notable = counted.filter(
+    ({ dollarsPerGb, bytesPerSecond }) => dollarsPerGb > 0 || bytesPerSecond !== undefined,
+  );
   if (isAll) {
     const listed = priceLists.flatMap(({ cloud, readOn, links }) =>
       links.map((link) => ({ ...link, by: `${cloud}, ${readOn}` })),
@@ -158,19 +150,19 @@ function show(context: Context, state: PriceState, counted: readonly Counted[], 
     return;
   }
   if (own.length > 0) table(own);
-  if (dear.length > 0) {
+  if (notable.length > 0) {
     if (own.length > 0) {
       output.line();
       output.line("between the places of this cluster:");
     }
-    table(dear.map((link) => ({ ...link, by: link.own ? "you" : "public price" })));
+    table(notable.map((link) => ({ ...link, by: link.own ? "you" : "public price" })));
   }
   if (state.places.includes(internet)) {
     output.note(
-      "nobody knows where some under stores are (`headpond mounts`): their bytes count as free, until a mount has the option place=",
+      "the location of some under stores is unknown (`headpond mounts`): their traffic counts as free until the mount has the option place=",
     );
   }
-  if (own.length + dear.length === 0) {
+  if (own.length + notable.length === 0) {
     output.line(
       `nothing costs anything between the places of this cluster: ${state.places.join(", ") || "it has none yet"}`,
     );
@@ -178,7 +170,7 @@ function show(context: Context, state: PriceState, counted: readonly Counted[], 
   }
 }
 
-/** Some public prices are for thirty kinds of regions. */
+/** Some public prices list thirty region patterns. */
 function shortened(pattern: string): string {
   return pattern.length <= patternShownMax ? pattern : `${pattern.slice(0, patternShownMax - 1)}…`;
 }

@@ -31,6 +31,6 @@ test("a spreadsheet gets names whole, times that it knows, and no formula", () =
 test("what to sum up by is read as people write it", () => {
   assert.deepEqual(parseGroups(" Models, day "), ["model", "day"]);
   assert.deepEqual(parseGroups(""), ["model"]);
-  assert.throws(() => parseGroups("week"), { code: "invalid", message: /take mount, model/ });
-  assert.throws(() => parseGroups("day,month"), { code: "invalid", message: /take one of them/ });
+  assert.throws(() => parseGroups("week"), { code: "invalid", message: /use mount, model/ });
+  assert.throws(() => parseGroups("day,month"), { code: "invalid", message: /use only one of them/ });
 });

@@ -1,4 +1,4 @@
-/** `egress report`: what moved between places and what it cost, as a table, as CSV that spreadsheets open, or as JSON. */
+/** `egress report`: traffic between locations and its cost, as a table, CSV or JSON. */
 
 import type { Command } from "commander";
 import {
@@ -22,15 +22,18 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
   leaf(
     egress,
     "report",
-    "what moved between places, what it cost, and what was saved",
+    "Report traffic between locations, its cost and the savings",
     "headpond egress report --by day --since 2026-12 --csv > december.csv",
-    { isDefault: true },
+    { isDefault: true, details: "Savings are relative to every worker downloading its own copy from the under store." },
   )
-    .option("--by <groups>", `${egressGroupings.join(", ")}; several with commas`, "model")
-    .option("--since <time>", "7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z, in UTC (default: this month)")
-    .option("--until <time>", "the same; a day or a month counts as a whole (default: now)")
-    .option("--path <path>", "only models and mounts at or below it")
-    .option("--csv", "comma-separated, for spreadsheets")
+    .option("--by <groups>", `Comma-separated columns to group by: ${egressGroupings.join(", ")}`, "model")
+    .option(
+      "--since <time>",
+      "Start in UTC: 7d, 2026-12, 2026-12-01 or 2026-12-01T14:00Z (default: start of this month)",
+    )
+    .option("--until <time>", "End, in the same form; a day or month is included in full (default: now)")
+    .option("--path <path>", "Include only models and mounts at or below this path")
+    .option("--csv", "Print CSV")
     .action(
       action(signal, (context, flags) => {
         const { output, clock } = context;
@@ -69,10 +72,10 @@ export function parseGroups(text: string): readonly EgressGrouping[] {
     const wanted = name.toLowerCase().replace(/s$/, "");
     const group = egressGroupings.find((each) => each === wanted);
     if (group !== undefined) return group;
-    throw new HeadpondError("invalid", `--by ${name}: take ${egressGroupings.join(", ")}, or several with commas`);
+    throw new HeadpondError("invalid", `--by ${name}: use ${egressGroupings.join(", ")}, or several with commas`);
   });
   const times = groups.filter((group) => group === "hour" || group === "day" || group === "month");
-  if (times.length > 1) throw new HeadpondError("invalid", `--by ${times.join(",")}: take one of them`);
+  if (times.length > 1) throw new HeadpondError("invalid", `--by ${times.join(",")}: use only one of them`);
   return groups.length === 0 ? ["model"] : [...new Set(groups)];
 }
 
@@ -136,7 +139,7 @@ function minute(timeMs: number): string {
   return new Date(timeMs).toISOString().slice(0, 16).replace("T", " ");
 }
 
-/** As RFC 4180 has it. Spreadsheets need the mark at the beginning to read names right, and times in a form that they know. */
+/** Formats RFC 4180 CSV, with the byte order mark and time format that spreadsheets need. */
 export function csvOf({ rows }: EgressStatement, by: readonly EgressGrouping[]): string {
   const names = by.flatMap((group) => csvFields[group]);
   const sums = ["bytes", "dollars", "copyBytes", "copyDollars", "savedDollars"] as const;
@@ -163,7 +166,7 @@ const csvFields = {
   month: ["period"],
 } as const satisfies Record<EgressGrouping, readonly (keyof Row)[]>;
 
-/** What begins as a formula would be read as one. */
+/** Escapes text that a spreadsheet would evaluate as a formula. */
 function quoted(text: string): string {
   const plain = /^[=+\-@\t\r]/.test(text) ? `'${text}` : text;
   return /[",\r\n]/.test(plain) ? `"${plain.replaceAll('"', '""')}"` : plain;

@@ -1,4 +1,4 @@
-/** `fs mkdir|touch|rm|mv|pin|unpin|ttl|replicas|chmod|chown|attr|sync|persist`: changes of the namespace. */
+/** `fs mkdir|touch|rm|mv|pin|unpin|ttl|replicas|chmod|chown|attr|sync|persist`: commands that change the namespace. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
@@ -12,14 +12,15 @@ import { parseCount } from "./list.ts";
 export function addFsChange(commands: Commands): void {
   addNames(commands);
   addAttributes(commands);
-  addCacheWishes(commands);
+  addCacheSettings(commands);
   addSync(commands);
   addPersist(commands);
 }
 
 function addNames({ fs, signal }: Commands): void {
-  leaf(fs, "mkdir <paths...>", "make directories", "headpond fs mkdir -p /runs/2026/11")
-    .option("-p, --parents", "missing parents too; no error if it exists")
+  leaf(fs, "mkdir", "Create directories", "headpond fs mkdir -p /runs/2026/11")
+    .argument("<paths...>", "Directories to create")
+    .option("-p, --parents", "Create missing parents, and succeed if the directory exists")
     .action(
       action(signal, async (context, flags, words: readonly string[]) => {
         for (const word of words) {
@@ -29,9 +30,10 @@ function addNames({ fs, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(fs, "touch <path>", "make an empty file", "headpond fs touch /locks/job-7 --exclusive --attr owner=node-3")
-    .option("--exclusive", "fail if it exists")
-    .option("--attr <key=value...>", "attributes of the new file")
+  leaf(fs, "touch", "Create an empty file", "headpond fs touch /locks/job-7 --exclusive --attr owner=node-3")
+    .argument("<path>", "File to create")
+    .option("--exclusive", "Fail if the file exists")
+    .option("--attr <key=value...>", "Attributes of the new file")
     .action(
       action(signal, async (context, flags, word: string) => {
         const ref = await context.client().create(parsePath(word), {
@@ -42,14 +44,12 @@ function addNames({ fs, signal }: Commands): void {
         return done(context, ref, `made ${word}`);
       }),
     );
-  leaf(
-    fs,
-    "rm <paths...>",
-    "remove files or directories (under a mount: in the under store too)",
-    "headpond fs rm -r /runs/old",
-  )
-    .option("-r, --recursive", "a directory with all below it")
-    .option("-f, --force", "no error for what is not there")
+  leaf(fs, "rm", "Remove files or directories", "headpond fs rm -r /runs/old", {
+    details: "Below a mount, this also deletes them from the under store.",
+  })
+    .argument("<paths...>", "Paths or glob patterns")
+    .option("-r, --recursive", "Remove directories with their contents")
+    .option("-f, --force", "Ignore paths that do not exist")
     .addOption(habit("-R", "as -r"))
     .action(
       action(signal, async (context, flags, words: readonly string[]) => {
@@ -68,8 +68,10 @@ function addNames({ fs, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(fs, "mv <from> <to>", "rename", "headpond fs mv --no-replace /runs/a /runs/b")
-    .option("--no-replace", "fail if the target exists")
+  leaf(fs, "mv", "Move or rename a file or directory", "headpond fs mv --no-replace /runs/a /runs/b")
+    .argument("<from>", "Current path")
+    .argument("<to>", "New path, in the same mount")
+    .option("--no-replace", "Fail if the target exists")
     .action(
       action(signal, async (context, flags, from: string, to: string) => {
         const replace = flags["replace"] !== false;
@@ -80,24 +82,34 @@ function addNames({ fs, signal }: Commands): void {
 }
 
 function addAttributes({ fs, signal }: Commands): void {
-  leaf(fs, "chmod <mode> <path>", "change permission bits", "headpond fs chmod 640 /runs/a").action(
-    action(signal, async (context, _flags, mode: string, word: string) => {
-      if (!/^[0-7]{3,4}$/.test(mode)) throw new HeadpondError("invalid", `mode ${mode}: write it in octal, e.g. 644`);
-      const ref = await context.client().setAttributes(parsePath(word), { mode: Number.parseInt(mode, 8) }, { signal });
-      return done(context, ref, `changed ${word}`);
-    }),
-  );
-  leaf(fs, "chown <owner> <path>", "change owner, or owner:group", "headpond fs chown alice:ml /runs/a").action(
-    action(signal, async (context, _flags, names: string, word: string) => {
-      const [owner, group] = names.split(":");
-      const change = { ...(owner ? { owner } : {}), ...(group ? { group } : {}) };
-      const ref = await context.client().setAttributes(parsePath(word), change, { signal });
-      return done(context, ref, `changed ${word}`);
-    }),
-  );
-  const attr = fs.command("attr").description("user attributes of a file or directory");
-  leaf(attr, "set <path> <pairs...>", "set attributes", "headpond fs attr set /runs/a state=done --if-version 3")
-    .option("--if-version <n>", "only if the inode still has this version")
+  leaf(fs, "chmod", "Change permission bits", "headpond fs chmod 640 /runs/a")
+    .argument("<mode>", "Octal mode, e.g. 644")
+    .argument("<path>", "File or directory")
+    .action(
+      action(signal, async (context, _flags, mode: string, word: string) => {
+        if (!/^[0-7]{3,4}$/.test(mode)) throw new HeadpondError("invalid", `mode ${mode}: write it in octal, e.g. 644`);
+        const ref = await context
+          .client()
+          .setAttributes(parsePath(word), { mode: Number.parseInt(mode, 8) }, { signal });
+        return done(context, ref, `changed ${word}`);
+      }),
+    );
+  leaf(fs, "chown", "Change the owner or group", "headpond fs chown alice:ml /runs/a")
+    .argument("<owner>", "OWNER, OWNER:GROUP or :GROUP")
+    .argument("<path>", "File or directory")
+    .action(
+      action(signal, async (context, _flags, names: string, word: string) => {
+        const [owner, group] = names.split(":");
+        const change = { ...(owner ? { owner } : {}), ...(group ? { group } : {}) };
+        const ref = await context.client().setAttributes(parsePath(word), change, { signal });
+        return done(context, ref, `changed ${word}`);
+      }),
+    );
+  const attr = fs.command("attr").description("Manage the user attributes of a file or directory");
+  leaf(attr, "set", "Set attributes", "headpond fs attr set /runs/a state=done --if-version 3")
+    .argument("<path>", "File or directory")
+    .argument("<pairs...>", "Attributes as key=value")
+    .option("--if-version <n>", "Fail unless the path has this version (see `fs stat`)")
     .action(
       action(signal, async (context, flags, word: string, pairs: readonly string[]) => {
         const wanted = flags["ifVersion"];
@@ -111,74 +123,81 @@ function addAttributes({ fs, signal }: Commands): void {
         return done(context, ref, `set ${pairs.join(" ")} of ${word}`);
       }),
     );
-  leaf(attr, "get <path> [name]", "one attribute, or all", "headpond fs attr get /runs/a state").action(
-    action(signal, async (context, _flags, word: string, name: string | undefined) => {
-      const { attributes } = await context.client().stat(parsePath(word), { signal });
-      if (name === undefined) {
-        context.output.result(attributes, () => {
-          for (const [key, value] of Object.entries(attributes)) context.output.line(`${key}=${value}`);
-        });
+  leaf(attr, "get", "Print attributes", "headpond fs attr get /runs/a state")
+    .argument("<path>", "File or directory")
+    .argument("[name]", "Attribute to print (default: all)")
+    .action(
+      action(signal, async (context, _flags, word: string, name: string | undefined) => {
+        const { attributes } = await context.client().stat(parsePath(word), { signal });
+        if (name === undefined) {
+          context.output.result(attributes, () => {
+            for (const [key, value] of Object.entries(attributes)) context.output.line(`${key}=${value}`);
+          });
+          return 0;
+        }
+        const value = attributes[name];
+        if (value === undefined) throw new HeadpondError("not-found", `${word} has no attribute ${name}`);
+        context.output.result({ [name]: value }, () => context.output.line(value));
         return 0;
-      }
-      const value = attributes[name];
-      if (value === undefined) throw new HeadpondError("not-found", `${word} has no attribute ${name}`);
-      context.output.result({ [name]: value }, () => context.output.line(value));
-      return 0;
-    }),
-  );
-  leaf(attr, "rm <path> <names...>", "remove attributes", "headpond fs attr rm /runs/a state").action(
-    action(signal, async (context, _flags, word: string, names: readonly string[]) => {
-      const ref = await context.client().setAttributes(parsePath(word), { remove: names }, { signal });
-      return done(context, ref, `removed ${names.join(" ")} of ${word}`);
-    }),
-  );
-}
-
-function addCacheWishes({ fs, signal }: Commands): void {
-  for (const [verb, pinned] of [["pin", true] as const, ["unpin", false] as const]) {
-    const what = pinned ? "keep the cached bytes of a file or tree" : "let cached bytes be evicted again";
-    leaf(fs, `${verb} <path>`, what, `headpond fs ${verb} /models/org/name`).action(
-      action(signal, async (context, _flags, word: string) => {
-        const ref = await context.client().pin(parsePath(word), pinned, { signal });
-        return done(context, ref, `${verb}ned ${word}`);
       }),
     );
+  leaf(attr, "rm", "Remove attributes", "headpond fs attr rm /runs/a state")
+    .argument("<path>", "File or directory")
+    .argument("<names...>", "Attributes to remove")
+    .action(
+      action(signal, async (context, _flags, word: string, names: readonly string[]) => {
+        const ref = await context.client().setAttributes(parsePath(word), { remove: names }, { signal });
+        return done(context, ref, `removed ${names.join(" ")} of ${word}`);
+      }),
+    );
+}
+
+function addCacheSettings({ fs, signal }: Commands): void {
+  for (const [verb, pinned] of [["pin", true] as const, ["unpin", false] as const]) {
+    const summary = pinned ? "Protect a file or tree from eviction" : "Allow a file or tree to be evicted again";
+    leaf(fs, verb, summary, `headpond fs ${verb} /models/org/name`)
+      .argument("<path>", "File or directory")
+      .action(
+        action(signal, async (context, _flags, word: string) => {
+          const ref = await context.client().pin(parsePath(word), pinned, { signal });
+          return done(context, ref, `${verb}ned ${word}`);
+        }),
+      );
   }
-  leaf(
-    fs,
-    "ttl <path> <duration>",
-    "free or delete after a while; `none` takes the TTL away",
-    "headpond fs ttl /runs/a 7d --action delete",
-  )
-    .option("--action <action>", "free (cached bytes only) or delete", "free")
+  leaf(fs, "ttl", "Free or delete a file or tree after a time", "headpond fs ttl /runs/a 7d --action delete")
+    .argument("<path>", "File or directory")
+    .argument("<duration>", "Time to live, e.g. 7d; none removes the TTL")
+    .option("--action <action>", "Action on expiry: free (evict the cached data) or delete", "free")
     .action(
       action(signal, async (context, flags, word: string, duration: string) => {
         const ttlAction = flags["action"];
         if (ttlAction !== "free" && ttlAction !== "delete") {
-          throw new HeadpondError("invalid", `--action ${String(ttlAction)}: there are free and delete`);
+          throw new HeadpondError("invalid", `--action ${String(ttlAction)}: use free or delete`);
         }
         const ttlMs = duration === "none" ? undefined : parseDurationMs(duration);
         const ref = await context.client().ttl(parsePath(word), ttlMs, { action: ttlAction, signal });
         return done(context, ref, ttlMs === undefined ? `${word} has no TTL` : `${ttlAction} ${word} in ${duration}`);
       }),
     );
-  leaf(
-    fs,
-    "replicas <path> <min> <max>",
-    "how many workers should hold a file",
-    "headpond fs replicas /models/org/name 2 4",
-  ).action(
-    action(signal, async (context, _flags, word: string, min: string, max: string) => {
-      const range = { min: parseCount(min, "min"), max: parseCount(max, "max") };
-      const ref = await context.client().replicas(parsePath(word), range, { signal });
-      return done(context, ref, `${word}: ${min} to ${max} replicas`);
-    }),
-  );
+  leaf(fs, "replicas", "Set how many workers cache a file or tree", "headpond fs replicas /models/org/name 2 4", {
+    details: "The masters add replicas up to the minimum and free those above the maximum.",
+  })
+    .argument("<path>", "File or directory")
+    .argument("<min>", "Minimum number of replicas")
+    .argument("<max>", "Maximum number of replicas")
+    .action(
+      action(signal, async (context, _flags, word: string, min: string, max: string) => {
+        const range = { min: parseCount(min, "min"), max: parseCount(max, "max") };
+        const ref = await context.client().replicas(parsePath(word), range, { signal });
+        return done(context, ref, `${word}: ${min} to ${max} replicas`);
+      }),
+    );
 }
 
 function addSync({ fs, signal }: Commands): void {
-  leaf(fs, "sync <path>", "bring the namespace up to date with the under store", "headpond fs sync -R /models")
-    .option("-R, --recursive", "the whole tree")
+  leaf(fs, "sync", "Update the namespace from the under store", "headpond fs sync -R /models")
+    .argument("<path>", "File or directory below a mount")
+    .option("-R, --recursive", "Sync the whole tree")
     .action(
       action(signal, async (context, flags, word: string) => {
         for await (const progress of context
@@ -200,38 +219,44 @@ function addSync({ fs, signal }: Commands): void {
     );
 }
 
-/** Writes go through to the under store before they are answered, so there is only to check that nothing is left over. */
+/** Writes reach the under store before they are acknowledged, so this only checks for unfinished ones. */
 function addPersist({ fs, signal }: Commands): void {
   leaf(
     fs,
-    "persist <path>",
-    "see that every byte of a file or tree is in its under store (writes go through, so it is unless one is under way)",
+    "persist",
+    "Check that a file or tree is completely in its under store",
     "headpond fs persist /models/org/name",
-  ).action(
-    action(signal, async (context, _flags, word: string) => {
-      const path = parsePath(word);
-      const status = await context.client().stat(path, { signal });
-      if (status.mount === undefined) {
-        throw new HeadpondError("no-mount", `${path} is under no mount: there is no under store to persist it to`);
-      }
-      const open: string[] = [];
-      let files = 0;
-      const look = (row: FileStatus): void => {
-        if (row.kind !== "file") return;
-        files++;
-        if (!row.complete) open.push(row.path);
-      };
-      look(status);
-      if (status.kind === "directory") {
-        for await (const row of context.client().list(path, { recursive: true, signal })) look(row);
-      }
-      context.output.result({ path, files, open }, () => {
-        context.output.line(`${files - open.length} of ${files} files are in ${status.mount}'s under store`);
-        for (const name of open) context.output.line(`being written: ${name}`);
-      });
-      return open.length === 0 ? 0 : 5;
-    }),
-  );
+    {
+      details:
+        "Writes go through to the under store, so only files that are still being written can be missing. Exits with code 5 if there are any.",
+    },
+  )
+    .argument("<path>", "File or directory")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const path = parsePath(word);
+        const status = await context.client().stat(path, { signal });
+        if (status.mount === undefined) {
+          throw new HeadpondError("no-mount", `${path} is under no mount: there is no under store to persist it to`);
+        }
+        const open: string[] = [];
+        let files = 0;
+        const count = (row: FileStatus): void => {
+          if (row.kind !== "file") return;
+          files++;
+          if (!row.complete) open.push(row.path);
+        };
+        count(status);
+        if (status.kind === "directory") {
+          for await (const row of context.client().list(path, { recursive: true, signal })) count(row);
+        }
+        context.output.result({ path, files, open }, () => {
+          context.output.line(`${files - open.length} of ${files} files are in ${status.mount}'s under store`);
+          for (const name of open) context.output.line(`being written: ${name}`);
+        });
+        return open.length === 0 ? 0 : 5;
+      }),
+    );
 }
 
 function done(context: Context, document: unknown, text: string): number {
@@ -241,7 +266,7 @@ function done(context: Context, document: unknown, text: string): number {
   return 0;
 }
 
-/** `form`: how a pair looks, for whoever wrote something else. */
+/** `form` is the example shown in the error for a malformed pair. */
 export function parsePairs(pairs: readonly string[], form = "key=value"): Record<string, string> {
   const result: Record<string, string> = {};
   for (const pair of pairs) {

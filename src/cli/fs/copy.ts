@@ -1,6 +1,6 @@
 /**
- * `fs cp`: files and trees between the local disk, standard input or output, and Headpond. A local file appears whole
- * or not at all: bytes go to a temporary name beside it, which is renamed when the last one is there.
+ * `fs cp`: copies files and trees between Headpond, the local disk and standard input or output. A download is written
+ * to a temporary name and renamed when complete.
  */
 
 import { once } from "node:events";
@@ -19,14 +19,12 @@ import { namedPaths } from "../core/path-arguments.ts";
 import { ProgressBar } from "../core/progress.ts";
 
 export function addFsCopy({ fs, signal }: Commands): void {
-  leaf(
-    fs,
-    "cp <from-and-to...>",
-    "copy between local and Headpond paths: /path is Headpond's, ./path and file:/path are on this machine",
-    "headpond fs cp -r ./model /models/org/name",
-  )
-    .option("-r, --recursive", "a whole tree")
-    .option("--exclusive", "fail if the target exists")
+  leaf(fs, "cp", "Copy files to, from or within Headpond", "headpond fs cp -r ./model /models/org/name", {
+    details: "/path is a Headpond path. ./path and file:/path are local, and - is standard input or output.",
+  })
+    .argument("<from-and-to...>", "One or more sources, followed by the destination")
+    .option("-r, --recursive", "Copy directories with their contents")
+    .option("--exclusive", "Fail if the target exists")
     .addOption(habit("-R", "as -r"))
     .addOption(habit("-a", "as -r"))
     .addOption(habit("-p", "times and modes are the copy's own"))
@@ -35,7 +33,7 @@ export function addFsCopy({ fs, signal }: Commands): void {
       action(signal, async (context, flags, words: readonly string[]) => {
         const [to, ...reversed] = words.toReversed();
         if (to === undefined || reversed.length === 0) {
-          throw new HeadpondError("invalid", "cp needs two paths: from where, and to where");
+          throw new HeadpondError("invalid", "cp needs two paths: a source and a destination");
         }
         const copy = new Copy(context, {
           recursive: ["recursive", "R", "a"].some((flag) => flags[flag] === true),
@@ -50,7 +48,7 @@ export function addFsCopy({ fs, signal }: Commands): void {
     );
 }
 
-/** The exit code of what was done in part. */
+/** Exit code for partial success. */
 const partlyDone = 5;
 
 class Copy {
@@ -86,16 +84,16 @@ class Copy {
     throw new HeadpondError("invalid", "one side must be a Headpond path: /path is Headpond's, ./path is local");
   }
 
-  /** Several sources need a directory to go to. */
+  /** Throws unless `to` is a directory, as several sources require. */
   async needDirectory(to: Location, word: string): Promise<void> {
     const isOne =
       to.kind === "headpond"
         ? await this.#isHeadpondDirectory(parsePath(to.path))
         : to.kind === "local" && (await isDirectory(to.path));
-    if (!isOne) throw new HeadpondError("not-a-directory", `${word} is no directory: several files cannot go there`);
+    if (!isOne) throw new HeadpondError("not-a-directory", `${word} is not a directory: several files cannot go there`);
   }
 
-  /** Says what was done; returns the exit code. */
+  /** Prints the summary and returns the exit code. */
   finish(): number {
     const { output, flags } = this.#context;
     this.#bar.clear();
@@ -130,7 +128,7 @@ class Copy {
     const temporary = `${to}.headpond-${process.pid}.tmp`;
     const handle = await open(temporary, "w");
     try {
-      // One `write` may take a part only, e.g. when the disk fills up; this goes on until it has all, or says why not.
+      // Unlike `write`, `appendFile` never writes only part of a chunk without an error, e.g. on a full disk.
       for await (const chunk of this.#counted(file.stream({ signal: this.#context.signal })))
         await handle.appendFile(chunk);
       await handle.close();
@@ -140,7 +138,7 @@ class Copy {
       await unlink(temporary).catch(() => {});
       const { code = "" } = error as NodeJS.ErrnoException;
       if (code !== "ENOSPC" && code !== "EDQUOT") throw error;
-      throw new HeadpondError("no-space", `${to}: there is no room for it: make some, then copy again`, {
+      throw new HeadpondError("no-space", `${to}: not enough disk space: free some, then copy again`, {
         cause: error,
       });
     } finally {
@@ -248,7 +246,7 @@ async function isDirectory(path: string): Promise<boolean> {
   return (await stat(path).catch(() => undefined))?.isDirectory() === true;
 }
 
-/** What the words name; patterns of Headpond's names are expanded here, those of local ones by the shell. */
+/** Resolves the sources. Headpond patterns are expanded here, local ones by the shell. */
 async function sourcesOf(context: Context, words: readonly string[]): Promise<readonly Location[]> {
   const sources: Location[] = [];
   for (const word of words) {
@@ -262,7 +260,7 @@ async function sourcesOf(context: Context, words: readonly string[]): Promise<re
   return sources;
 }
 
-/** `/tmp/x` is Headpond's: whoever meant this machine's is told how to say so. */
+/** `/tmp/x` is a Headpond path. If it looks local, the error explains the `file:` prefix. */
 function localHint(path: Path, error: unknown): unknown {
   if (!isHeadpondError(error, "not-found", "no-mount")) return error;
   const directory = dirname(path);
@@ -272,7 +270,7 @@ function localHint(path: Path, error: unknown): unknown {
   });
 }
 
-/** Which side of a copy a word names: a bare `/path` is Headpond's; `./`, `../`, `~` and `file:` are local; `-` is standard input or output. */
+/** One side of a copy: `/path` is in Headpond; `./`, `../`, `~` and `file:` are local; `-` is stdin or stdout. */
 type Location =
   | { readonly kind: "headpond"; readonly path: string }
   | { readonly kind: "local"; readonly path: string }

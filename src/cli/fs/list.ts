@@ -1,4 +1,4 @@
-/** `fs ls|stat|tree|find|du|location`: looks, changes nothing. */
+/** `fs ls|stat|tree|find|du|location`: read-only namespace commands. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
@@ -21,9 +21,10 @@ const rowColumns: readonly Column<FileStatus>[] = [
 ];
 
 export function addFsList({ fs, signal }: Commands): void {
-  leaf(fs, "ls [paths...]", "list directories", "headpond fs ls '/models/org/*/*.json' --json")
-    .option("-R, --recursive", "the whole tree")
-    .option("--limit <n>", "at most so many rows")
+  leaf(fs, "ls", "List files and directories", "headpond fs ls '/models/org/*/*.json' --json")
+    .argument("[paths...]", "Paths or glob patterns (default: /)")
+    .option("-R, --recursive", "List the whole tree")
+    .option("--limit <n>", "Maximum number of rows")
     .addOption(habit("-l", "rows are long"))
     .addOption(habit("-a", "nothing is hidden"))
     .addOption(habit("-h", "sizes have units"))
@@ -37,21 +38,19 @@ export function addFsList({ fs, signal }: Commands): void {
       }),
     );
 
-  leaf(
-    fs,
-    "stat <path>",
-    "all that is known of a file or directory",
-    "headpond fs stat /models/org/name/config.json",
-  ).action(
-    action(signal, async (context, _flags, word: string) => {
-      const status = await context.client().stat(parsePath(word), { signal });
-      context.output.result(status, () => context.output.facts(describeStatus(status)));
-      return 0;
-    }),
-  );
+  leaf(fs, "stat", "Show the metadata of a file or directory", "headpond fs stat /models/org/name/config.json")
+    .argument("<path>", "File or directory")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const status = await context.client().stat(parsePath(word), { signal });
+        context.output.result(status, () => context.output.facts(describeStatus(status)));
+        return 0;
+      }),
+    );
 
-  leaf(fs, "tree [path]", "the tree below a directory", "headpond fs tree /models")
-    .option("--depth <n>", "levels to show", "3")
+  leaf(fs, "tree", "Show a directory tree", "headpond fs tree /models")
+    .argument("[path]", "Root of the tree (default: /)")
+    .option("--depth <n>", "Number of levels to show", "3")
     .action(
       action(signal, async (context, flags, word: string | undefined) => {
         const depth = Math.min(treeDepthMax, parseCount(String(flags["depth"]), "--depth"));
@@ -73,13 +72,14 @@ export function addFsList({ fs, signal }: Commands): void {
 
   leaf(
     fs,
-    "find <path>",
-    "files below a directory that match",
+    "find",
+    "Search a tree by name, size or type",
     "headpond fs find /models --name '*.safetensors' --min-size 1GiB",
   )
-    .option("--name <pattern>", "of the last name; * and ? stand for any text and any character")
-    .option("--min-size <size>", "at least so large")
-    .option("--type <kind>", "file (f) or directory (d)")
+    .argument("<path>", "Directory to search")
+    .option("--name <pattern>", "Glob pattern for the base name, e.g. '*.json'")
+    .option("--min-size <size>", "Minimum size, e.g. 1GiB")
+    .option("--type <kind>", "Type of entry: file (f) or directory (d)")
     .action(
       action(signal, async (context, flags, word: string) => {
         const pattern = flags["name"] === undefined ? undefined : globPattern(String(flags["name"]));
@@ -96,7 +96,8 @@ export function addFsList({ fs, signal }: Commands): void {
       }),
     );
 
-  leaf(fs, "du [paths...]", "files, bytes and cached bytes below paths", "headpond fs du /models/org/name")
+  leaf(fs, "du", "Show the file count, size and cached size of trees", "headpond fs du /models/org/name")
+    .argument("[paths...]", "Paths or glob patterns (default: /)")
     .addOption(habit("-s", "it sums up"))
     .addOption(habit("-h", "sizes have units"))
     .action(
@@ -114,26 +115,23 @@ export function addFsList({ fs, signal }: Commands): void {
       }),
     );
 
-  leaf(
-    fs,
-    "location <path>",
-    "which workers hold a file's blocks",
-    "headpond fs location /models/org/name/model.safetensors",
-  ).action(
-    action(signal, async (context, _flags, word: string) => {
-      const location = await context.client().location(parsePath(word), { signal });
-      context.output.result(location, () =>
-        context.output.table(location.holders, [
-          { title: "WORKER", value: (row) => row.worker.id },
-          { title: "PLACE", value: (row) => row.worker.place },
-          { title: "BLOCKS", value: (row) => String(row.blocks), align: "right" },
-          { title: "BYTES", value: (row) => formatBytes(row.bytes), align: "right" },
-          { title: "WHOLE", value: (row) => (row.complete ? "yes" : "no") },
-        ]),
-      );
-      return 0;
-    }),
-  );
+  leaf(fs, "location", "Show which workers cache a file", "headpond fs location /models/org/name/model.safetensors")
+    .argument("<path>", "File to locate")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const location = await context.client().location(parsePath(word), { signal });
+        context.output.result(location, () =>
+          context.output.table(location.holders, [
+            { title: "WORKER", value: (row) => row.worker.id },
+            { title: "PLACE", value: (row) => row.worker.place },
+            { title: "BLOCKS", value: (row) => String(row.blocks), align: "right" },
+            { title: "BYTES", value: (row) => formatBytes(row.bytes), align: "right" },
+            { title: "WHOLE", value: (row) => (row.complete ? "yes" : "no") },
+          ]),
+        );
+        return 0;
+      }),
+    );
 }
 
 const kinds: Readonly<Record<string, "any" | FileStatus["kind"]>> = {
@@ -144,7 +142,7 @@ const kinds: Readonly<Record<string, "any" | FileStatus["kind"]>> = {
   d: "directory",
 };
 
-/** Rows of one directory, or of each of several under its name; a file is its own row, as with `ls`. */
+/** Lists like `ls`: files first, then each directory, with a heading if there are several paths. */
 async function listAll(
   context: Context,
   paths: readonly Path[],
@@ -154,13 +152,13 @@ async function listAll(
   const client = context.client();
   let shown = 0;
   const collect = async (rows: AsyncIterable<FileStatus> | Iterable<FileStatus>): Promise<FileStatus[]> => {
-    const kept: FileStatus[] = [];
+    const collected: FileStatus[] = [];
     for await (const row of rows) {
       if (shown++ >= most) break;
       if (output.json) output.item(row, () => {});
-      else kept.push(row);
+      else collected.push(row);
     }
-    return kept;
+    return collected;
   };
   const files: FileStatus[] = [];
   const directories: Path[] = [];

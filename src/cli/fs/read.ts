@@ -1,4 +1,4 @@
-/** `fs cat|head|tail|checksum`: bytes of a file, to standard output. */
+/** `fs cat|head|tail|checksum`: commands that read file contents. */
 
 import { once } from "node:events";
 import { parsePath } from "../../base/path.ts";
@@ -8,22 +8,26 @@ import type { Context } from "../core/context.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 
 export function addFsRead({ fs, signal }: Commands): void {
-  leaf(fs, "cat <paths...>", "write files to standard output", "headpond fs cat /models/org/name/config.json").action(
-    action(signal, async (context, _flags, words: readonly string[]) => {
-      for (const path of await namedPaths(context.client(), words, signal)) await print(context, path, () => ({}));
-      return 0;
-    }),
-  );
-  leaf(fs, "head <path>", "the first bytes of a file", "headpond fs head /models/org/name/README.md -c 2KiB")
-    .option("-c, --bytes <size>", "how many", "1KiB")
+  leaf(fs, "cat", "Write files to standard output", "headpond fs cat /models/org/name/config.json")
+    .argument("<paths...>", "Files or glob patterns")
+    .action(
+      action(signal, async (context, _flags, words: readonly string[]) => {
+        for (const path of await namedPaths(context.client(), words, signal)) await print(context, path, () => ({}));
+        return 0;
+      }),
+    );
+  leaf(fs, "head", "Print the first bytes of a file", "headpond fs head /models/org/name/README.md -c 2KiB")
+    .argument("<path>", "File to read")
+    .option("-c, --bytes <size>", "Number of bytes", "1KiB")
     .action(
       action(signal, async (context, flags, word: string) => {
         const length = parseSizeBytes(String(flags["bytes"]));
         return print(context, word, (sizeBytes) => ({ position: 0, length: Math.min(length, sizeBytes) }));
       }),
     );
-  leaf(fs, "tail <path>", "the last bytes of a file", "headpond fs tail /logs/train.log -c 4KiB")
-    .option("-c, --bytes <size>", "how many", "1KiB")
+  leaf(fs, "tail", "Print the last bytes of a file", "headpond fs tail /logs/train.log -c 4KiB")
+    .argument("<path>", "File to read")
+    .option("-c, --bytes <size>", "Number of bytes", "1KiB")
     .action(
       action(signal, async (context, flags, word: string) => {
         const length = parseSizeBytes(String(flags["bytes"]));
@@ -35,26 +39,28 @@ export function addFsRead({ fs, signal }: Commands): void {
     );
   leaf(
     fs,
-    "checksum <path>",
-    "SHA-256 of a file, read through the cache",
+    "checksum",
+    "Compute a file's SHA-256 by reading it through the cache",
     "headpond fs checksum /models/org/name/model.safetensors",
-  ).action(
-    action(signal, async (context, _flags, word: string) => {
-      const path = parsePath(word);
-      const file = await context.client().open(path, { signal });
-      // Loaded here only: it compiles WebAssembly, which those who read or list need not wait for.
-      const { Digest } = await import("../../io/hash/hash.ts");
-      const hash = new Digest("sha256");
-      for await (const chunk of file.stream({ signal })) hash.update(chunk);
-      await file.close();
-      const document = { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.descriptor.sizeBytes };
-      context.output.result(document, () => context.output.line(`${document.value}  ${path}`));
-      return 0;
-    }),
-  );
+  )
+    .argument("<path>", "File to read")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const path = parsePath(word);
+        const file = await context.client().open(path, { signal });
+        // Imported lazily, because it compiles WebAssembly and would slow down the other commands.
+        const { Digest } = await import("../../io/hash/hash.ts");
+        const hash = new Digest("sha256");
+        for await (const chunk of file.stream({ signal })) hash.update(chunk);
+        await file.close();
+        const document = { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.descriptor.sizeBytes };
+        context.output.result(document, () => context.output.line(`${document.value}  ${path}`));
+        return 0;
+      }),
+    );
 }
 
-/** Streams the part of the file that `choose` picks; waits for the reader of our output. */
+/** Streams the range that `choose` picks to stdout, with backpressure. */
 async function print(
   context: Context,
   word: string,

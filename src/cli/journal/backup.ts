@@ -1,6 +1,6 @@
 /**
- * `journal backup`: the journal of a running cluster into a directory, from a standby if there is one. `journal restore`: the first master of a
- * new cluster out of that, as of any index it holds; or out of a shared store; or, when most masters are lost for good, out of the directory of one that is left.
+ * `journal backup` copies a running cluster's journal to a directory, from a standby if there is one. `journal restore`
+ * creates the first master of a new cluster from a backup, a shared store, or a surviving master's directory.
  */
 
 import { randomUUID } from "node:crypto";
@@ -27,15 +27,14 @@ import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 
 export function addBackup({ signal }: Commands, parent: Commands["program"]): void {
-  leaf(
-    parent,
-    "backup <directory>",
-    "copy the journal of a running cluster; nothing is stopped",
-    "headpond journal backup /backups/2026-11-24",
-  )
-    .option("--from <id>", "this master; by default a standby, or the leader if it is alone")
-    .option("--history", "from the oldest checkpoint there is, so that earlier moments can be restored, too")
-    .option("--local", "what that master has, even if there is no leader")
+  leaf(parent, "backup", "Back up the journal of a running cluster", "headpond journal backup /backups/2026-11-24", {
+    details:
+      "The cluster keeps serving. The backup contains the secrets of mounts, encrypted if the masters have a key.",
+  })
+    .argument("<directory>", "Local directory for the backup")
+    .option("--from <id>", "Master to copy from (default: a standby, or the leader if there is none)")
+    .option("--history", "Start at the oldest checkpoint, so that earlier states can be restored too")
+    .option("--local", "Copy that master's own log even if there is no leader; it may lack recent changes")
     .action(
       action(signal, async (context, flags, directory: string) => {
         const from = flags["from"] === undefined ? await standby(context) : parseMasterId(flags["from"]);
@@ -54,7 +53,7 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
             ["can be restored", `as of any index from ${result.fromIndex} to ${toIndex}`],
           ]);
           context.output.line(
-            "keep it safe, and a copy of secrets.key elsewhere: secrets of mounts are in it, sealed if there is a key",
+            "keep it safe, and a copy of secrets.key elsewhere: it contains the secrets of mounts, encrypted if there is a key",
           );
         });
         return 0;
@@ -62,29 +61,31 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
     );
   leaf(
     parent,
-    "restore <source>",
-    "make the first master of a new cluster out of a backup, or of a shared store (its URI)",
+    "restore",
+    "Create the first master of a new cluster from a backup",
     "headpond journal restore /backups/2026-11-24 --dir /var/lib/headpond/master",
+    { details: "Give the destination with --dir or --store. The restored cluster gets a new cluster id." },
   )
-    .option("--dir <directory>", "master.dir of the new master; empty")
-    .option("--store <uri>", "instead: an empty shared store, in which masters of a journal with ZooKeeper begin")
-    .option("--store-option <key=value...>", "as journal.zookeeper.storeOptions")
-    .option("--source-option <key=value...>", "of a source that is a shared store, as journal.zookeeper.storeOptions")
-    .option("--index <n>", "as of this entry; by default the last one")
+    .argument("<source>", "Backup directory, or URI of a shared journal store")
+    .option("--dir <directory>", "Empty master.dir of the new master")
+    .option("--store <uri>", "Restore to this empty shared store instead, for a ZooKeeper journal")
+    .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
+    .option("--source-option <key=value...>", "Options of a source store, as in journal.zookeeper.storeOptions")
+    .option("--index <n>", "Restore up to this journal entry (default: the last)")
     .option("--id <id>", "master.id of the new master, for a Raft journal", "m1")
     .option(
       "--listen <address>",
-      "host:port by which other masters will reach its journal; without it the journal is local",
+      "Create a Raft journal that other masters reach at this host:port (default: a local journal)",
     )
     .option(
       "--force-new-cluster",
-      "the source is master.dir of a master that is left, when a majority of its cluster is lost for good",
+      "Restore from a surviving master's master.dir after a majority is permanently lost; acknowledged changes may be lost",
     )
     .action(
       action(signal, async (context, flags, source: string) => {
         const forced = flags["forceNewCluster"] === true;
         if (flags["store"] === undefined && flags["dir"] === undefined) {
-          throw new HeadpondError("invalid", "say where: --dir DIRECTORY or --store URI");
+          throw new HeadpondError("invalid", "give a destination: --dir DIRECTORY or --store URI");
         }
         const restore = (from: RestoreSource): Promise<number> =>
           flags["store"] === undefined
@@ -96,7 +97,7 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
     );
 }
 
-/** Without a leader no master knows whether it has all; it can give what it has. */
+/** Without a leader, no master knows whether its log is complete, but it can still provide it. */
 function withLocalAdvice(error: unknown): unknown {
   if (!isHeadpondError(error, "not-leader")) return error;
   const advice = "with --local the backup holds what one master has, which may lack the newest changes";
@@ -146,7 +147,7 @@ async function restoreToDirectory(
   }
 }
 
-/** The store is only read. Its checkpoint is brought beside the new directory first, where there is room for it. */
+/** Only reads the store. Its checkpoint is staged beside the new directory, where there is space for it. */
 async function withStoreSource(
   context: Context,
   uri: string,
@@ -235,22 +236,22 @@ function explain(
   ]);
   if (done.forced) {
     output.line("what may be lost: entries that the lost masters acknowledged and this one never received.");
-    output.line("what may appear: entries that this one received and nobody had acknowledged yet.");
-    output.line("never start a master of the old cluster again: clients that reach it would be told of another past");
+    output.line("what may appear: entries that this one received and were not yet acknowledged.");
+    output.line("never start a master of the old cluster again: clients that reach it would see a different history");
   }
   const next = isStore
     ? "start masters on empty directories, with this as journal.zookeeper.store and a journal.zookeeper.root of their own"
     : "start a master on the directory, and others with --join";
-  output.line(`next: ${next}; workers that run end when they hear of it: started again, they keep their caches`);
+  output.line(`next: ${next}; running workers exit when they connect to it, and keep their caches when restarted`);
 }
 
-/** A master that does not lead, so that the leader has nothing to do with it. */
+/** Picks a standby, to keep the load off the leader. */
 async function standby(context: Context): Promise<string | undefined> {
   const { members } = await context.client().membership.members({ signal: context.signal });
   return members.find(({ role, reachable }) => role !== "leader" && reachable !== false)?.id;
 }
 
-/** Writes what a master sends into a directory of its own. */
+/** Streams a master's backup into `directory`. */
 export async function fetchBackup(
   context: Context,
   directory: string,

@@ -1,4 +1,4 @@
-/** What is recorded in a journal, for eyes: commands without the secrets that they carry. */
+/** Formats journal entries for display, with their secrets masked. */
 
 import { isSealed } from "../../base/auth/sealed.ts";
 import type { Command } from "../../namespace/command.ts";
@@ -13,7 +13,7 @@ export function describePayload(payload: Uint8Array): object {
   return payload.length === 0 ? { kind: "no-op" } : withoutSecrets(decodeCommand(payload));
 }
 
-/** The journal keeps the secrets of mounts, sealed or not, which every master needs; a dump is for eyes. */
+/** The journal contains mount secrets, encrypted or not, and a dump must not show them. */
 function withoutSecrets(command: Command): Command {
   if (command.kind === "change-access" || command.kind === "seal-mount") {
     const hide = (_name: string, value: unknown): unknown =>

@@ -1,6 +1,6 @@
 /**
- * `format`: initialises a master's journal. A directory that holds one already is emptied only if its cluster id is typed. Each
- * founder of a Raft cluster is formatted with the same cluster id; `--join` makes one that waits to be added.
+ * `format`: initializes a master's journal. An existing journal is erased only if its cluster id is given. All initial
+ * members of a Raft cluster use the same cluster id; `--join` prepares a master to be added later.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,11 +12,14 @@ import type { Context } from "../core/context.ts";
 import type { NewJournal } from "../roles/master-directory.ts";
 
 export function addFormat({ program, signal }: Commands): void {
-  leaf(program, "format", "initialise a master's directory", "headpond format --config headpond.yaml")
-    .option("--dir <directory>", "instead of master.dir")
-    .option("--cluster-id <id>", "the same for every founder of a Raft cluster, and new for each cluster")
-    .option("--join", "for a Raft cluster that exists: this master is going to be added to it")
-    .option("--erase <cluster-id>", "erase what is there; the id must be the one of the cluster that is erased")
+  leaf(program, "format", "Initialize a master's directory", "headpond format --config headpond.yaml", {
+    details:
+      "Run it once on each initial member of a Raft cluster, or on the first master of a ZooKeeper journal. A single master formats an empty directory at its first start, unless cluster.id is set.",
+  })
+    .option("--dir <directory>", "Directory to format (default: master.dir)")
+    .option("--cluster-id <id>", "Cluster id: the same on all initial members, and never reused for another cluster")
+    .option("--join", "Prepare this master to be added to an existing Raft cluster")
+    .option("--erase <cluster-id>", "Erase the existing journal, which must belong to this cluster id")
     .action(
       action(signal, async (context, flags) => {
         const directory = flags["dir"] === undefined ? context.loadConfig().config["master.dir"] : String(flags["dir"]);
@@ -92,6 +95,6 @@ function whatNext(journal: NewJournal): readonly string[] {
   if (others.length === 0) return ["next: start it with `headpond master`"];
   return [
     `next: \`headpond format --cluster-id ${clusterId}\` for ${others.join(" and ")} too, then start all of them with \`headpond master\`;`,
-    "the cluster begins when all founders have met",
+    "the cluster starts when all initial members have connected",
   ];
 }

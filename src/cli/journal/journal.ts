@@ -1,6 +1,6 @@
 /**
- * `journal status|checkpoint|dump|verify|diff|repair|backup|restore|migrate`: on a running cluster, or with `--dir` on files at rest. `dump` needs the files:
- * it shows what was recorded, entry by entry.
+ * `journal status|checkpoint|dump|verify|diff|repair|backup|restore|migrate`, on a running cluster or, with `--dir` or
+ * `--store`, on stored files. `dump` works only on stored files.
  */
 
 import { randomUUID } from "node:crypto";
@@ -24,13 +24,13 @@ import { storeOptions, withSharedLog } from "./shared-log.ts";
 
 export function addJournal(commands: Commands): void {
   const { program, signal } = commands;
-  const journal = program.command("journal").description("the masters' journal: backup, restore, verify, migrate");
+  const journal = program.command("journal").description("Back up, restore, verify and migrate the masters' journal");
   addMigrate(commands, journal);
   addBackup(commands, journal);
   addRepair(commands, journal);
-  const status = leaf(journal, "status", "position and size of the log", "headpond journal status");
-  status.option("--store <uri>", "the log in a shared store, whether a master runs or not");
-  status.option("--store-option <key=value...>", "as journal.zookeeper.storeOptions").action(
+  const status = leaf(journal, "status", "Show the journal's position and size", "headpond journal status");
+  status.option("--store <uri>", "Read this shared store directly; no master needs to run");
+  status.option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions").action(
     action(signal, async (context, flags) => {
       const { store } = flags as { readonly store?: string };
       if (store !== undefined) return showStored(context, store, flags);
@@ -48,7 +48,7 @@ export function addJournal(commands: Commands): void {
       return 0;
     }),
   );
-  leaf(journal, "checkpoint", "save the state and cut the log behind it", "headpond journal checkpoint").action(
+  leaf(journal, "checkpoint", "Write a checkpoint and truncate the log", "headpond journal checkpoint").action(
     action(signal, async (context) => {
       const made = await context.client().journalCheckpoint({ signal, timeoutMs: context.longTimeoutMs });
       context.output.result(made, () =>
@@ -59,10 +59,16 @@ export function addJournal(commands: Commands): void {
       return 0;
     }),
   );
-  leaf(journal, "verify", "read the whole log and check it", "headpond journal verify --dir /var/lib/headpond/master")
-    .option("--dir <directory>", "master.dir of a master that does not run, or its journal")
-    .option("--store <uri>", "the log in a shared store, whoever runs")
-    .option("--store-option <key=value...>", "as journal.zookeeper.storeOptions")
+  leaf(
+    journal,
+    "verify",
+    "Check the whole journal for damage",
+    "headpond journal verify --dir /var/lib/headpond/master",
+    { details: "Checks the running cluster unless --dir or --store is given. Exits with code 1 if it finds damage." },
+  )
+    .option("--dir <directory>", "master.dir of a stopped master, or its journal directory")
+    .option("--store <uri>", "Read this shared store directly; masters may be running")
+    .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
     .action(
       action(signal, async (context, flags) => {
         const report = await verifyNamed(context, flags);
@@ -78,14 +84,15 @@ export function addJournal(commands: Commands): void {
   leaf(
     journal,
     "dump",
-    "the recorded commands, one a line",
+    "Print journal entries, one per line",
     "headpond journal dump --dir /var/lib/headpond/master --from 100",
+    { details: "Requires --dir or --store. Secrets are masked." },
   )
-    .option("--dir <directory>", "master.dir of a master that does not run, or its journal")
-    .option("--store <uri>", "the log in a shared store, whoever runs")
-    .option("--store-option <key=value...>", "as journal.zookeeper.storeOptions")
-    .option("--from <index>", "first entry", "1")
-    .option("--limit <n>", "at most so many", "1000")
+    .option("--dir <directory>", "master.dir of a stopped master, or its journal directory")
+    .option("--store <uri>", "Read this shared store directly; masters may be running")
+    .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
+    .option("--from <index>", "Index of the first entry", "1")
+    .option("--limit <n>", "Maximum number of entries", "1000")
     .action(
       action(signal, async (context, flags) => {
         let left = parseCount(String(flags["limit"]), "--limit");
@@ -104,13 +111,13 @@ export function addJournal(commands: Commands): void {
         const { dir, store } = flags as { readonly dir?: string; readonly store?: string };
         if (store !== undefined) await withSharedLog(store, storeOptions(flags), signal, (log) => show(log.dump(from)));
         else if (dir !== undefined) await show(dumpJournal(new NodeDisk(), await logAt(dir), from));
-        else throw new HeadpondError("invalid", "say which journal: --dir DIRECTORY of a master, or --store URI");
+        else throw new HeadpondError("invalid", "name a journal: --dir DIRECTORY of a master, or --store URI");
         return 0;
       }),
     );
 }
 
-/** The directory, if there is a log in it. */
+/** Resolves a journal directory. Throws if its log is in shared storage. */
 async function logAt(named: string): Promise<string> {
   const directory = await journalNamed(new NodeDisk(), named);
   const shared = await readSharedIdentity(new NodeDisk(), directory);
@@ -124,11 +131,13 @@ async function logAt(named: string): Promise<string> {
 function electionFact(election: JournalStatus["election"]): readonly (readonly [string, string])[] {
   if (election === undefined) return [];
   const { connected, candidates, problem } = election;
-  const says = connected ? `${candidates} masters take part` : "ZooKeeper does not answer: nobody else can lead now";
+  const says = connected
+    ? `${candidates} masters take part`
+    : "ZooKeeper does not answer: no other master can take over";
   return [["election", problem ?? says]];
 }
 
-/** What the store alone says: nobody leads there, and nobody has applied anything. */
+/** Shows the status from the store alone, which has no leader or applied index. */
 async function showStored(context: Context, store: string, flags: Readonly<Record<string, unknown>>): Promise<number> {
   const { signal, output } = context;
   const status = await withSharedLog(store, storeOptions(flags), signal, (log) => log.status());
@@ -144,7 +153,7 @@ async function showStored(context: Context, store: string, flags: Readonly<Recor
   return 0;
 }
 
-/** Of the running cluster, unless files or a store are named. */
+/** Verifies the running cluster, unless a directory or store is given. */
 async function verifyNamed(
   context: Context,
   flags: Readonly<Record<string, unknown>>,

@@ -41,7 +41,7 @@ export async function migrateOnline(context: Context, flags: Readonly<Record<str
     if (isAbort) {
       const move = await driver.abort();
       output.result({ aborted: move ?? null }, () =>
-        output.line(move === undefined ? "no move is prepared: nothing to do" : `the move ${move} was taken back`),
+        output.line(move === undefined ? "no move is prepared: nothing to do" : `the move ${move} was aborted`),
       );
       return 0;
     }
@@ -72,7 +72,7 @@ function addressesOf(
   return { ...(raw["journal.raft.members"] as Record<string, string>), ...given };
 }
 
-/** What this command's configuration says of the new journal, beside defaults. */
+/** Returns the new journal's settings that this command's configuration sets explicitly. */
 function settingsFor({ raw, sources }: LoadedConfig, to: JournalType, address: string): MoveSettings {
   const settings: Record<string, unknown> = {};
   for (const key of Object.keys(raw) as SettingKey[]) {

@@ -1,6 +1,6 @@
 /**
- * `journal migrate`: moves a running cluster to another journal. With `--dir`, at rest: what one master began becomes the first of several,
- * in place, and back as long as it has not started so.
+ * `journal migrate`: moves a running cluster to another journal type. With `--dir` it converts a stopped single master
+ * to Raft in place, or back as long as it has not started as a Raft member.
  */
 
 import { randomUUID } from "node:crypto";
@@ -19,16 +19,23 @@ export function addMigrate({ signal }: Commands, parent: Commands["program"]): v
   leaf(
     parent,
     "migrate",
-    "move a running cluster to another journal; or, with --dir, make a stopped local master the first of several",
+    "Migrate a cluster to another journal type",
     "headpond journal migrate --to raft --member m1=h1:7072",
+    {
+      details:
+        "Migrates the running cluster; if interrupted, run it again. With --dir, converts a stopped single master to the first member of a Raft cluster, or back (--to local) if it has not started since.",
+    },
   )
-    .option("--to <type>", "local, raft or zookeeper")
-    .option("--member <id=address...>", "for raft: host:port by which other masters will reach this one's journal")
-    .option("--without <id...>", "masters that need not be ready, and stay behind")
-    .option("--abort", "take back a move that is prepared and not decided")
-    .option("--dir <directory>", "master.dir of a master that does not run: raft, or local to take it back")
-    .option("--id <id>", "with --dir: master.id from now on", "m1")
-    .option("--listen <address>", "with --dir: host:port by which other masters will reach its journal")
+    .option("--to <type>", "Target journal type: local, raft or zookeeper")
+    .option(
+      "--member <id=address...>",
+      "With --to raft: the host:port at which other masters reach each master's journal",
+    )
+    .option("--without <id...>", "Masters to leave out of the new journal")
+    .option("--abort", "Abort a migration that is prepared but not committed")
+    .option("--dir <directory>", "Convert this master.dir of a stopped master")
+    .option("--id <id>", "With --dir: the new master.id", "m1")
+    .option("--listen <address>", "With --dir: the host:port at which other masters reach its journal")
     .action(
       action(signal, async (context, flags) => {
         if (flags["dir"] === undefined) return (await import("./migrate-online.ts")).migrateOnline(context, flags);
@@ -63,7 +70,7 @@ export function addMigrate({ signal }: Commands, parent: Commands["program"]): v
           context.output.line("next: start it with this in its configuration, then let others join with --join:");
           context.output.line(`  master: { id: ${id} }`);
           context.output.line(`  journal: { type: raft, raft: { listen: 0.0.0.0:${port} } }`);
-          context.output.line("until then `headpond journal migrate --to local` takes it back");
+          context.output.line("until then `headpond journal migrate --to local` reverts this");
         });
         return 0;
       }),
@@ -79,7 +86,7 @@ export function reachableAddress(given: unknown): string {
   return formatAddress(address);
 }
 
-/** With the lock of the master's directory, if `directory` is one; it may also be that of the journal itself. */
+/** Runs `work` under the master's lock. `directory` is the master's directory or its journal directory. */
 async function locked<T>(disk: Disk, directory: string, work: (journal: string) => Promise<T>): Promise<T> {
   const inside = journalDirectory(directory);
   const isMaster = await readMeta(disk, inside).then(

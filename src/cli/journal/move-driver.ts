@@ -1,6 +1,6 @@
 /**
- * Drives a move of the journal of a running cluster (docs/migration.md): asks every master for its steps, in order. It holds nothing that is not
- * in the masters: killed at any moment it can be run again, and goes on with what it finds.
+ * Drives the journal migration of a running cluster (docs/migration.md) by sending each master its steps in order. All
+ * state is in the masters, so it can be killed at any point and run again.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -12,7 +12,7 @@ export type MoveTargetMaster = {
   readonly id: string;
   /** `host:port` of its RPC. */
   readonly rpc: string;
-  /** Of its journal, for the other masters; empty if the new journal has no traffic of its own. */
+  /** Its journal address, or empty if the new journal has no peer traffic. */
   readonly address: string;
   readonly settings: MoveSettings;
 };
@@ -21,7 +21,7 @@ export type MoveDriverOptions = {
   readonly connect: (options: ConnectOptions) => HeadpondClient;
   readonly to: JournalType;
   readonly masters: readonly MoveTargetMaster[];
-  /** These need not be ready, and are not members of the new journal. */
+  /** Masters that are left out of the new journal. */
   readonly without: readonly string[];
   readonly newMove: () => string;
   readonly clock: Clock;
@@ -42,14 +42,14 @@ export type Moved = {
 type Report = Awaited<ReturnType<HeadpondClient["membership"]["move"]>>;
 
 const pollMs = 50;
-/** One master's answer to a question; steps that wait take longer. */
-const askTimeoutMs = 2000;
+/** Timeout of a status request. Steps have the longer one. */
+const reportTimeoutMs = 2000;
 const stepTimeoutMs = 60_000;
 
 export class MoveDriver {
   readonly #options: MoveDriverOptions;
   readonly #clients = new Map<string, HeadpondClient>();
-  /** By an earlier move: they are no part of the cluster any more. */
+  /** Masters that an earlier migration left out of the cluster. */
   readonly #leftBehind = new Set<string>();
 
   constructor(options: MoveDriverOptions) {
@@ -63,13 +63,13 @@ export class MoveDriver {
     await Promise.all([...this.#clients.values()].map((client) => client.close()));
   }
 
-  /** What each master says of itself; who does not answer is left out. */
+  /** Returns the report of each master that responds. */
   async reports(): Promise<Map<string, Report>> {
     const found = new Map<string, Report>();
     await Promise.all(
       [...this.#clients].map(async ([id, client]) => {
         const report = await client.membership
-          .move({ step: "report" }, { timeoutMs: askTimeoutMs, signal: this.#options.signal })
+          .move({ step: "report" }, { timeoutMs: reportTimeoutMs, signal: this.#options.signal })
           .catch(() => undefined);
         if (report !== undefined) found.set(id, report);
       }),
@@ -78,7 +78,7 @@ export class MoveDriver {
     return found;
   }
 
-  /** Throws when there is nothing that can be moved, or another move is under way. */
+  /** Throws if the journal cannot be migrated, or another migration is in progress. */
   async run(): Promise<Moved> {
     const { to, note, newMove } = this.#options;
     const reports = await this.reports();
@@ -90,7 +90,7 @@ export class MoveDriver {
     if (open !== undefined && open.to !== to) {
       throw new HeadpondError(
         "already-exists",
-        `a move to ${open.to} (${open.move}) is prepared: go on with it by --to ${open.to}, or take it back by --abort`,
+        `a move to ${open.to} (${open.move}) is prepared: continue it with --to ${open.to}, or cancel it with --abort`,
       );
     }
     const cut = [...reports.values()].find((report) => report.to === to && ["moving", "moved"].includes(report.phase));
@@ -103,7 +103,7 @@ export class MoveDriver {
         );
       }
       note(`the move ${cut.move} to ${to} is decided already`);
-      return this.#arrive(cut.move, cut.generation);
+      return this.#awaitCompletion(cut.move, cut.generation);
     }
     const move = open?.move ?? newMove();
     note(
@@ -112,33 +112,33 @@ export class MoveDriver {
         .join(", ")}`,
     );
     const generation = await this.#commit(move);
-    return this.#arrive(move, generation);
+    return this.#awaitCompletion(move, generation);
   }
 
-  /** Takes back what is prepared; the leader first, which then cannot commit it. */
+  /** Aborts a prepared migration, on the leader first so that it can no longer commit. */
   async abort(): Promise<string | undefined> {
     const reports = await this.reports();
     const move = [...reports.values()].find(({ phase }) => phase === "preparing" || phase === "ready")?.move;
     if (move === undefined) return undefined;
     const order = [...reports.values()].sort((a, b) => Number(b.leads) - Number(a.leads));
-    for (const { id } of order) await this.#ask(id, { step: "abort", move });
+    for (const { id } of order) await this.#send(id, { step: "abort", move });
     return move;
   }
 
-  /** Asks those who have not begun yet, and answer; who was dead is asked when it is back. */
+  /** Prepares the reachable masters that have not started. The others are prepared when they return. */
   async #prepare(move: string, reports: ReadonlyMap<string, Report>): Promise<void> {
     const { to } = this.#options;
     for (const { id, address, settings } of this.#members()) {
       const report = reports.get(id);
       if (report === undefined || (report.move === move && report.phase !== "moved")) continue;
-      await this.#ask(id, { step: "prepare", move, to, address, settings: JSON.stringify(settings) });
+      await this.#send(id, { step: "prepare", move, to, address, settings: JSON.stringify(settings) });
     }
   }
 
-  /** When all are level. Resolves with the generation of the new journal. */
+  /** Commits once all masters have caught up. Returns the generation of the new journal. */
   async #commit(move: string): Promise<number> {
     const { note, clock, signal } = this.#options;
-    let told = "";
+    let lastNote = "";
     for (;;) {
       const reports = await this.reports();
       const arrived = [...reports.values()].find((report) => report.move === move && report.phase === "moved");
@@ -154,14 +154,14 @@ export class MoveDriver {
         const outcome = await this.#tryCommit(leader, move, reports);
         if (outcome !== undefined) return outcome;
       }
-      const text = waiting.length > 0 ? waiting.join("; ") : "nobody leads";
-      if (text !== told) note(`waiting: ${text}`);
-      told = text;
+      const text = waiting.length > 0 ? waiting.join("; ") : "no leader";
+      if (text !== lastNote) note(`waiting: ${text}`);
+      lastNote = text;
       await clock.sleep(pollMs, signal);
     }
   }
 
-  /** `undefined`: look again. */
+  /** Returns `undefined` if the caller should poll again. */
   async #tryCommit(leader: Report, move: string, reports: ReadonlyMap<string, Report>): Promise<number | undefined> {
     const { to, note } = this.#options;
     const ids = to === "local" ? [leader.id] : this.#members().map(({ id }) => id);
@@ -172,7 +172,7 @@ export class MoveDriver {
       members[id] = member;
     }
     try {
-      const { generation } = await this.#ask(leader.id, { step: "commit", move, members: JSON.stringify(members) });
+      const { generation } = await this.#send(leader.id, { step: "commit", move, members: JSON.stringify(members) });
       return generation;
     } catch (error) {
       note(`${leader.id} could not commit: ${toHeadpondError(error).message}`);
@@ -180,18 +180,18 @@ export class MoveDriver {
     }
   }
 
-  /** Until the new journal has a leader and all members have opened it. */
-  async #arrive(move: string, generation: number): Promise<Moved> {
+  /** Waits until the new journal has a leader and all members have opened it. */
+  async #awaitCompletion(move: string, generation: number): Promise<Moved> {
     const { clock, signal, note } = this.#options;
-    let told = "";
+    let lastNote = "";
     for (;;) {
       const reports = await this.reports();
       const members = [...reports.values()].filter(({ phase }) => phase !== "left-behind");
-      const there = members.filter((report) => report.generation >= generation && report.phase === "moved");
-      const leader = there.find(({ leads }) => leads);
-      const missing = members.filter((report) => !there.includes(report)).map(({ id, phase }) => `${id} is ${phase}`);
+      const moved = members.filter((report) => report.generation >= generation && report.phase === "moved");
+      const leader = moved.find(({ leads }) => leads);
+      const missing = members.filter((report) => !moved.includes(report)).map(({ id, phase }) => `${id} is ${phase}`);
       if (leader?.cut !== undefined && missing.length === 0) {
-        for (const { id, cut } of there) {
+        for (const { id, cut } of moved) {
           if (cut?.digest === leader.cut.digest && cut.index === leader.cut.index) continue;
           throw new HeadpondError(
             "corrupt",
@@ -207,12 +207,12 @@ export class MoveDriver {
           index,
           digest,
           leader: leader.id,
-          masters: there.map(({ id }) => id),
+          masters: moved.map(({ id }) => id),
         };
       }
-      const text = missing.length > 0 ? missing.join("; ") : "nobody leads yet";
-      if (text !== told) note(`decided; ${text}`);
-      told = text;
+      const text = missing.length > 0 ? missing.join("; ") : "no leader yet";
+      if (text !== lastNote) note(`decided; ${text}`);
+      lastNote = text;
       await clock.sleep(pollMs, signal);
     }
   }
@@ -222,7 +222,7 @@ export class MoveDriver {
     return masters.filter(({ id }) => !without.includes(id) && !this.#leftBehind.has(id));
   }
 
-  #ask(id: string, request: Parameters<HeadpondClient["membership"]["move"]>[0]): Promise<Report> {
+  #send(id: string, request: Parameters<HeadpondClient["membership"]["move"]>[0]): Promise<Report> {
     const client = this.#clients.get(id);
     if (client === undefined) throw new HeadpondError("not-found", `no master ${id}`);
     return client.membership.move(request, { timeoutMs: stepTimeoutMs, signal: this.#options.signal });

@@ -1,6 +1,6 @@
 /**
- * `journal diff`: whether masters hold the same: by their digests if they run, entry by entry if two directories are given.
- * `journal repair`: a master whose state differs gets another one's.
+ * `journal diff` compares running masters by digest, or two stored journals entry by entry. `journal repair` replaces a
+ * diverged master's state with another master's.
  */
 
 import { join, resolve } from "node:path";
@@ -21,11 +21,17 @@ import { isStoreUri, storeOptions, withSharedLog } from "./shared-log.ts";
 export function addRepair({ signal }: Commands, parent: Commands["program"]): void {
   leaf(
     parent,
-    "diff [left] [right]",
-    "whether masters hold the same: of a running cluster, or of two directories",
+    "diff",
+    "Compare the state of masters",
     "headpond journal diff /var/lib/headpond/m1 /var/lib/headpond/m2",
+    {
+      details:
+        "Without arguments, compares the digests of the running masters. Exits with code 1 if they differ, and 5 if not all could be compared.",
+    },
   )
-    .option("--store-option <key=value...>", "of shared stores, as journal.zookeeper.storeOptions")
+    .argument("[left]", "master.dir or shared store URI to compare entry by entry")
+    .argument("[right]", "The second directory or URI")
+    .option("--store-option <key=value...>", "Options of the shared stores, as in journal.zookeeper.storeOptions")
     .action(
       action(signal, async (context, flags, left: string | undefined, right: string | undefined) => {
         if (left === undefined) return diffRunning(context);
@@ -57,11 +63,12 @@ export function addRepair({ signal }: Commands, parent: Commands["program"]): vo
   leaf(
     parent,
     "repair",
-    "give a stopped master whose state differs the state of another one",
+    "Replace a diverged master's state with that of another master",
     "headpond journal repair --dir /var/lib/headpond/master --masters h1:7070,h3:7070",
+    { details: "Stop the master first. It keeps its own log." },
   )
-    .requiredOption("--dir <directory>", "master.dir of the master to be repaired; it must not run")
-    .option("--from <id>", "the master whose state is taken; by default the leader")
+    .requiredOption("--dir <directory>", "master.dir of the stopped master")
+    .option("--from <id>", "Master to copy the state from (default: the leader)")
     .action(
       action(signal, async (context, flags) => {
         const disk = new NodeDisk({ isPrivate: true });
@@ -108,7 +115,7 @@ export function addRepair({ signal }: Commands, parent: Commands["program"]): vo
     );
 }
 
-/** Two logs at rest: directories, or URIs of shared stores, which have the same options. */
+/** Compares two stored logs, each a directory or a shared store URI. Both stores use the same options. */
 async function compareNamed(
   disk: NodeDisk,
   [left, right]: readonly [string, string],
@@ -126,11 +133,11 @@ async function compareNamed(
   return open(left, (one) => open(right, (other) => compareLogs(one, other, describe)));
 }
 
-/** Compares what masters say of themselves: digests at the same entry, from each master's own mouth where it answers. */
+/** Compares the digests that the masters report for the same entry. */
 async function diffRunning(context: Context): Promise<number> {
   let { masters } = await askMasters(context);
   let found = compareDigests(masters);
-  // Entries go on coming: what cannot be compared at one moment can at another.
+  // Under write load the masters may be at different entries, so retry.
   for (let round = 1; found.verdict === "unknown" && round < comparisonsMax; round++) {
     await context.clock.sleep(comparisonIntervalMs, context.signal);
     ({ masters } = await askMasters(context));
@@ -149,16 +156,16 @@ async function diffRunning(context: Context): Promise<number> {
 
 const comparisonsMax = 20;
 const comparisonIntervalMs = 300;
-/** 5: done in part. */
+/** 5 means partial success. */
 const exitCodes = { same: 0, different: 1, unknown: 5 } as const;
 
 const verdicts = {
   same: "same",
   different: "DIFFERENT: equal entries gave different states: headpond journal repair",
-  unknown: "not all masters have a digest at the same entry now: ask again when nothing changes",
+  unknown: "not all masters have a digest at the same entry now: try again when nothing changes",
 } as const;
 
-/** `unknown`: nothing differs, but not all could be compared. */
+/** `unknown` means that no difference was found, but not all masters could be compared. */
 export function compareDigests(masters: readonly MasterStatus[]): { readonly verdict: keyof typeof verdicts } {
   const byIndex = new Map<number, Set<string>>();
   for (const master of masters) {

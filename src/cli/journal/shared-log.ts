@@ -1,4 +1,4 @@
-/** A log in a shared store, named by its URI, for the tools that look at journals at rest. */
+/** Opens a log in a shared store by URI, for the offline journal tools. */
 
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -11,12 +11,12 @@ export function isStoreUri(text: string): boolean {
   return text.includes("://");
 }
 
-/** What `--store-option` was given. */
+/** Returns the values of `--store-option`. */
 export function storeOptions(flags: Readonly<Record<string, unknown>>): readonly string[] {
   return (flags["storeOption"] as readonly string[] | undefined) ?? [];
 }
 
-/** `settings`: `name=value` each, as `journal.zookeeper.storeOptions` has them. */
+/** `settings` are `name=value` pairs, as in `journal.zookeeper.storeOptions`. */
 export async function openStore(uri: string, settings: readonly string[]): Promise<SharedStore> {
   const options: Record<string, string> = {};
   for (const setting of settings) {

@@ -1,4 +1,4 @@
-/** `alias`: names such as `acme/chat@prod` that lead to one version of a model; `rollback`: back to the version before. */
+/** `alias` manages names such as `acme/chat@prod` that point to a model version. `rollback` reverts one. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, splitAlias, versionBefore } from "../../base/models/aliases.ts";
@@ -9,34 +9,37 @@ import type { Context } from "../core/context.ts";
 import { namedModel } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
 
-/** What `set` gets for a version as people write it. */
+/** A parsed version argument. */
 type Target = { readonly target: Path; readonly commit?: string };
 
 export function addAlias({ program, signal }: Commands): void {
-  const group = program.command("alias").description("names that lead to a version of a model: acme/chat@prod");
-  leaf(group, "ls [model]", "where aliases lead", "headpond alias ls acme/chat", { isDefault: true }).action(
-    action(signal, async (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
-      const aliases = await context.client().aliases.list({ ...path, signal });
-      context.output.result(aliases, () => showAliases(context, aliases));
-      return 0;
-    }),
-  );
-  leaf(group, "show <alias>", "who has switched an alias, and when", "headpond alias show acme/chat@prod").action(
-    action(signal, async (context, _flags, word: string) => {
-      const alias = await find(context, word);
-      context.output.result(alias, () => showHistory(context, alias));
-      return 0;
-    }),
-  );
-  leaf(
-    group,
-    "set <alias> <version>",
-    "let an alias lead to a version: v12, acme/chat/v12, @COMMIT, or where another alias leads, @staging",
-    "headpond alias set acme/chat@prod v12",
-  )
-    .option("--when-ready", "not before the version is READY where the present one is")
-    .option("--if-version <n>", "only if nobody has switched it since")
+  const group = program
+    .command("alias")
+    .description("Manage aliases such as acme/chat@prod, which point to model versions");
+  leaf(group, "ls", "List aliases and their versions", "headpond alias ls acme/chat", { isDefault: true })
+    .argument("[model]", "List only the aliases of this model")
+    .action(
+      action(signal, async (context, _flags, word: string | undefined) => {
+        const path = word === undefined ? {} : { path: namedModel(context, word) };
+        const aliases = await context.client().aliases.list({ ...path, signal });
+        context.output.result(aliases, () => showAliases(context, aliases));
+        return 0;
+      }),
+    );
+  leaf(group, "show", "Show an alias's history", "headpond alias show acme/chat@prod")
+    .argument("<alias>", "Alias, e.g. acme/chat@prod")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const alias = await find(context, word);
+        context.output.result(alias, () => showHistory(context, alias));
+        return 0;
+      }),
+    );
+  leaf(group, "set", "Point an alias to a model version", "headpond alias set acme/chat@prod v12")
+    .argument("<alias>", "Alias, e.g. acme/chat@prod")
+    .argument("<version>", "v12, acme/chat/v12, @COMMIT, or another alias such as @staging")
+    .option("--when-ready", "Switch only when the new version is READY wherever the current one is")
+    .option("--if-version <n>", "Fail unless the alias has this version number (0: it must not exist)")
     .action(
       action(signal, async (context, flags, word: string, version: string) => {
         const path = namedModel(context, word);
@@ -52,17 +55,22 @@ export function addAlias({ program, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(group, "rm <alias>", "take an alias away; the versions stay", "headpond alias rm acme/chat@old").action(
-    action(signal, async (context, _flags, word: string) => {
-      const path = namedModel(context, word);
-      await context.client().aliases.remove(path, { signal });
-      context.output.result({ removed: path }, () => context.output.line(`removed ${path}`));
-      return 0;
-    }),
-  );
-  leaf(program, "rollback <alias>", "move an alias back to the version before", "headpond rollback acme/chat@prod")
-    .option("--to <version>", "to this version: v11, acme/chat/v11 or @COMMIT")
-    .option("--now", "do not wait until it is loaded: readers get it from its store meanwhile")
+  leaf(group, "rm", "Remove an alias, but not its versions", "headpond alias rm acme/chat@old")
+    .argument("<alias>", "Alias, e.g. acme/chat@old")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const path = namedModel(context, word);
+        await context.client().aliases.remove(path, { signal });
+        context.output.result({ removed: path }, () => context.output.line(`removed ${path}`));
+        return 0;
+      }),
+    );
+  leaf(program, "rollback", "Point an alias back to its previous version", "headpond rollback acme/chat@prod", {
+    details: "If that version is not loaded, the alias switches once it is READY wherever the current one is.",
+  })
+    .argument("<alias>", "Alias, e.g. acme/chat@prod")
+    .option("--to <version>", "Roll back to this version: v11, acme/chat/v11 or @COMMIT")
+    .option("--now", "Switch immediately; reads go to the under store until the version is loaded")
     .action(
       action(signal, async (context, flags, word: string) => {
         const now = await find(context, word);
@@ -73,7 +81,7 @@ export function addAlias({ program, signal }: Commands): void {
         }
         const to = before === undefined ? targetOf(context, now.path, String(flags["to"])) : asTarget(now.path, before);
         const { target, ...commit } = to;
-        const whenReady = flags["now"] !== true && !(await isThere(context, now, to));
+        const whenReady = flags["now"] !== true && !(await isLoaded(context, now, to));
         const options = { ...commit, ifVersion: now.version, whenReady, signal };
         const alias = await context.client().aliases.set(now.path, target, options);
         context.output.result(alias, () => context.output.line(sentence(alias)));
@@ -82,8 +90,11 @@ export function addAlias({ program, signal }: Commands): void {
     );
 }
 
-/** Whether a version is where the present one is; says how long it takes if it is not. Throws when its bytes are nowhere. */
-async function isThere(context: Context, now: Alias, { target, commit = "" }: Target): Promise<boolean> {
+/**
+ * Whether a version is READY wherever the current one is. If not, prints the minimum load time. Throws if its data is
+ * no longer available.
+ */
+async function isLoaded(context: Context, now: Alias, { target, commit = "" }: Target): Promise<boolean> {
   const { signal, output } = context;
   const { series } = splitAlias(now.path);
   const versions = await context.client().policies.versions({ path: series, signal });
@@ -94,7 +105,7 @@ async function isThere(context: Context, now: Alias, { target, commit = "" }: Ta
   if (meant?.isInStore === false) {
     if (meant.readyOn.length > 0) return true;
     const why = "it was overwritten in its store, and no worker has all of its bytes any more";
-    throw new HeadpondError("not-found", `${versionText(now.path, meant)} of ${series} cannot be had: ${why}`);
+    throw new HeadpondError("not-found", `${versionText(now.path, meant)} of ${series} is not available: ${why}`);
   }
   const plan = await context.client().planLoad(target, { to: `worker=${missing.join("|")}`, signal });
   const [workers, time] = [missing.length === 1 ? "a worker" : `${missing.length} workers`, plan.boundSeconds * 1000];
@@ -129,7 +140,7 @@ function asTarget(alias: Path, { path, commit }: ModelVersion): Target {
   return { target: path, ...(isOverwritten ? { commit } : {}) };
 }
 
-/** As short as it can be said beside its alias. */
+/** Returns the shortest name of a version relative to its alias. */
 export function versionText(alias: Path, { path, commit = "" }: ModelVersion): string {
   const { series } = splitAlias(alias);
   if (path === series) return `@${commit.slice(0, 12)}`;

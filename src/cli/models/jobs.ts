@@ -11,47 +11,55 @@ import { formatTime } from "../fs/list.ts";
 import { follow, jobExitCode, showJob } from "./load.ts";
 
 export function addJobs({ program, signal }: Commands): void {
-  const jobs = program.command("jobs").description("loads that run or have ended");
-  leaf(jobs, "ls", "jobs, newest first", "headpond jobs ls", { isDefault: true }).action(
+  const jobs = program.command("jobs").description("Inspect and control load jobs");
+  leaf(jobs, "ls", "List jobs, newest first", "headpond jobs ls", { isDefault: true }).action(
     action(signal, (context) => {
       const columns = jobColumns(context.output);
       return answerOfClusters(context, {
         ask: (one) => one.client().jobs({ signal }),
-        show: (list) => context.output.table(list, columns, "there are no jobs: headpond load begins one"),
+        show: (list) => context.output.table(list, columns, "there are no jobs: headpond load starts one"),
         rows: (list) => list,
         columns,
         order: (a, b) => b.createdMs - a.createdMs,
       });
     }),
   );
-  leaf(jobs, "show <id>", "one job with its workers and failures", "headpond jobs show 3 --json").action(
-    action(signal, async (context, _flags, word: string) => {
-      const job = await context.client().job(parseJobId(word), { signal });
-      context.output.result(job, () => showJob(context, job));
-      return 0;
-    }),
-  );
-  leaf(jobs, "watch <id>", "follow a job to its end", "headpond jobs watch 3").action(
-    action(signal, async (context, _flags, word: string) => {
-      const job = await follow(context, await context.client().job(parseJobId(word), { signal }));
-      context.output.result(job, () => showJob(context, job));
-      return jobExitCode(job);
-    }),
-  );
-  leaf(jobs, "cancel <id>", "stop a job; what has arrived stays", "headpond jobs cancel 3").action(
-    action(signal, async (context, _flags, word: string) => {
-      const job = await context.client().cancelJob(parseJobId(word), { signal });
-      context.output.result(job, () => context.output.line(`job ${job.id} ${job.state}`));
-      return 0;
-    }),
-  );
-  leaf(jobs, "retry <id>", "try the failed files of a job again", "headpond jobs retry 3").action(
-    action(signal, async (context, _flags, word: string) => {
-      const job = await follow(context, await context.client().retryJob(parseJobId(word), { signal }));
-      context.output.result(job, () => showJob(context, job));
-      return jobExitCode(job);
-    }),
-  );
+  leaf(jobs, "show", "Show a job's progress per worker, and its failures", "headpond jobs show 3 --json")
+    .argument("<id>", "Job id")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const job = await context.client().job(parseJobId(word), { signal });
+        context.output.result(job, () => showJob(context, job));
+        return 0;
+      }),
+    );
+  leaf(jobs, "watch", "Follow a job until it ends", "headpond jobs watch 3")
+    .argument("<id>", "Job id")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const job = await follow(context, await context.client().job(parseJobId(word), { signal }));
+        context.output.result(job, () => showJob(context, job));
+        return jobExitCode(job);
+      }),
+    );
+  leaf(jobs, "cancel", "Cancel a job; data already loaded stays cached", "headpond jobs cancel 3")
+    .argument("<id>", "Job id")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const job = await context.client().cancelJob(parseJobId(word), { signal });
+        context.output.result(job, () => context.output.line(`job ${job.id} ${job.state}`));
+        return 0;
+      }),
+    );
+  leaf(jobs, "retry", "Retry a job's failed files", "headpond jobs retry 3")
+    .argument("<id>", "Job id")
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const job = await follow(context, await context.client().retryJob(parseJobId(word), { signal }));
+        context.output.result(job, () => showJob(context, job));
+        return jobExitCode(job);
+      }),
+    );
 }
 
 function jobColumns(output: Output): readonly Column<JobStatus>[] {
@@ -81,6 +89,6 @@ function jobColumns(output: Output): readonly Column<JobStatus>[] {
 
 function parseJobId(word: string): JobId {
   if (!/^[1-9][0-9]{0,14}$/.test(word))
-    throw new HeadpondError("invalid", `${word} is no job id: see headpond jobs ls`);
+    throw new HeadpondError("invalid", `${word} is not a job id: see headpond jobs ls`);
   return Number(word) as JobId;
 }

@@ -1,7 +1,7 @@
 /**
- * `load`: brings a model onto workers and watches it arrive; `free`: lets cached bytes go. A load first shows its plan,
- * then progress against the bound, and ends with who has what. It exits 0 only when every chosen worker holds every
- * byte, checked; 5 when some of it failed, or some objects cannot be named here.
+ * `load` caches a model on workers, and `free` evicts it. A load prints its plan, its progress against the minimum load
+ * time, and the result per worker. It exits 0 only if every target worker has every byte, verified, and 5 if some files
+ * failed or some objects have no valid path.
  */
 
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
@@ -12,6 +12,7 @@ import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
+import { modelHelp } from "../core/help.ts";
 import { modelPath } from "../core/hub-path.ts";
 import { theModel, waitForDirectory, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
@@ -19,23 +20,22 @@ import { parseCount } from "../fs/list.ts";
 
 const progressIntervalMs = 200;
 const failuresShownMax = 20;
-/** The exit code of what was done in part. */
+/** Exit code for partial success. */
 const partlyDone = 5;
 
 export function addLoad({ program, signal }: Commands): void {
-  leaf(
-    program,
-    "load <path>",
-    "bring a file or tree, or a model of the Hub, onto workers",
-    "headpond load hf://org/name --to all",
-  )
-    .option("--to <places>", "all (the default), a number of workers, or e.g. zone=a")
-    .option("--plan", "only say what it would do")
-    .option("--priority <p>", "0 (least) to 9", "5")
-    .option("--pin", "keep the bytes against eviction")
-    .option("--artifacts [for]", "with what engines have compiled for it: all, or e.g. vllm-0.12,h100")
-    .option("--detach", "do not wait")
-    .option("--path", "onto this machine's worker; print the directory with the files, and nothing else")
+  leaf(program, "load", "Load a model, file or tree into worker caches", "headpond load hf://org/name --to all", {
+    details:
+      "Prints the plan, then waits until every target worker has a verified copy. The job continues if you interrupt the command. Exits with code 5 if only some files were loaded.",
+  })
+    .argument("<path>", modelHelp)
+    .option("--to <places>", "Target workers: all (default), a count, a location such as zone=a, or worker=ID")
+    .option("--plan", "Print the plan without loading")
+    .option("--priority <p>", "Priority from 0 (lowest) to 9", "5")
+    .option("--pin", "Protect the files from eviction")
+    .option("--artifacts [for]", "Also load the model's compile caches: all, or those matching e.g. vllm-0.12,h100")
+    .option("--detach", "Start the job and exit without waiting")
+    .option("--path", "Load onto this machine's worker and print only the model's local directory")
     .action(
       action(signal, async (context, flags, word: string) => {
         const path = await modelPath(context, word);
@@ -44,12 +44,12 @@ export function addLoad({ program, signal }: Commands): void {
         const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
         const client = context.client();
         if (wantsPath) {
-          // Before all versions of a model are loaded for one of them.
+          // Reject an ambiguous path before loading every version below it.
           const model = theModel(await client.models({ path, signal }), path);
-          const there = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
-          // An alias leads to one version, and not to what its store has by now.
-          if (mayHaveAlias(path) && model !== undefined && there?.directory !== undefined) {
-            const { directory, worker } = there;
+          const ready = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
+          // An alias pins one version, whatever its store has now.
+          if (mayHaveAlias(path) && model !== undefined && ready?.directory !== undefined) {
+            const { directory, worker } = ready;
             context.output.result({ worker, path: model.path, directory }, () => context.output.line(directory));
             return 0;
           }
@@ -62,7 +62,7 @@ export function addLoad({ program, signal }: Commands): void {
         const options = { ...request, pin: flags["pin"] === true, signal };
         const load = await client.load(path, options);
         const wanted = flags["artifacts"] as true | string | undefined;
-        // They are small, and an engine asks for them first.
+        // Artifacts are small, and an engine needs them first.
         const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
         const job = load.started;
         if (!context.output.json && !wantsPath) showPlan(context, load.plan);
@@ -77,7 +77,7 @@ export function addLoad({ program, signal }: Commands): void {
           const { id, path: at, state } = await follow(context, extra);
           if (state === "succeeded") continue;
           isPartly = true;
-          context.output.note(`${at} is not whole there: headpond jobs show ${id} says why`);
+          context.output.note(`${at} was not fully loaded: headpond jobs show ${id} says why`);
         }
         if (wantsPath && code === 0) {
           const workers = finished.workers.map(({ worker }) => worker);
@@ -88,33 +88,37 @@ export function addLoad({ program, signal }: Commands): void {
         }
         if (wantsPath) {
           const { state, reason = finished.failed[0]?.message ?? "headpond jobs show says why" } = finished;
-          context.output.note(`${path} is not whole there: job ${finished.id} ${state}: ${reason}`);
+          context.output.note(`${path} was not fully loaded: job ${finished.id} ${state}: ${reason}`);
           return code;
         }
         context.output.result(finished, () => showJob(context, finished));
         return code === 0 && isPartly ? partlyDone : code;
       }),
     );
-  leaf(program, "free <path>", "let the cached bytes of a file or tree go", "headpond free /models/org/old").action(
-    action(signal, async (context, _flags, word: string) => {
-      const freed = await context.client().free(await modelPath(context, word), { signal });
-      context.output.result(freed, () => {
-        context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
-        const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
-        const say = (count: number, one: string, many: string, more: string): void => {
-          if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
-        };
-        say(skippedPinned, "pinned file was", "pinned files were", "kept");
-        say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
-        const more = "open on the machines of workers, or linked there: freed when that ends";
-        say(skippedInUse, "file is", "files are", more);
-      });
-      return 0;
-    }),
-  );
+  leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
+    details: "The files stay in the under store. Pinned files and files being loaded are skipped.",
+  })
+    .argument("<path>", modelHelp)
+    .action(
+      action(signal, async (context, _flags, word: string) => {
+        const freed = await context.client().free(await modelPath(context, word), { signal });
+        context.output.result(freed, () => {
+          context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
+          const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
+          const say = (count: number, one: string, many: string, more: string): void => {
+            if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
+          };
+          say(skippedPinned, "pinned file was", "pinned files were", "kept");
+          say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
+          const more = "open on the machines of workers, or linked there: freed when that ends";
+          say(skippedInUse, "file is", "files are", more);
+        });
+        return 0;
+      }),
+    );
 }
 
-/** Watches a job to its end; shows progress to people, NDJSON nowhere: a load answers one document. */
+/** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */
 export async function follow(context: Context, job: JobStatus): Promise<JobStatus> {
   const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
   const { signal } = context;
@@ -136,19 +140,19 @@ export async function follow(context: Context, job: JobStatus): Promise<JobStatu
   if (isRunning && signal.aborted) {
     throw new HeadpondError(
       "cancelled",
-      `nobody watches any more, but job ${last.id} goes on: \`headpond jobs watch ${last.id}\` shows it, \`headpond jobs cancel ${last.id}\` stops it`,
+      `stopped watching, but job ${last.id} continues: \`headpond jobs watch ${last.id}\` shows it, \`headpond jobs cancel ${last.id}\` stops it`,
     );
   }
   if (isRunning) {
     throw new HeadpondError(
       "unavailable",
-      `job ${last.id} goes on, but the master stopped answering: headpond jobs watch ${last.id}`,
+      `job ${last.id} continues, but the master stopped answering: headpond jobs watch ${last.id}`,
     );
   }
   return last;
 }
 
-/** The items until the signal fires; an interruption is no failure of the stream. */
+/** Yields items until the signal fires, without treating the interruption as an error. */
 async function* untilInterrupted<T>(items: AsyncIterable<T>, signal: AbortSignal): AsyncGenerator<T> {
   try {
     yield* items;

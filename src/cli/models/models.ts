@@ -1,4 +1,4 @@
-/** `models [ls|show]`: which model version is READY, FILLING or absent, and where. */
+/** `models ls|show|versions`: the state (READY, FILLING or ABSENT) of model versions on workers. */
 
 import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,57 +12,56 @@ import { answerOfClusters, type Question } from "../core/many-clusters.ts";
 import { theModel } from "../core/model-directory.ts";
 
 export function addModels({ program, signal }: Commands): void {
-  const models = program.command("models").description("models and where they are ready");
-  leaf(models, "ls [path]", "models below a path, one row a worker", "headpond models ls /models", {
-    isDefault: true,
-  }).action(
-    action(signal, (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
-      return answerOfClusters(context, {
-        ask: (one) => one.client().models({ ...path, signal }),
-        show: (list) => showModels(context, list),
-        ...picture(context),
-      });
-    }),
-  );
-  leaf(models, "show <path>", "one model", "headpond models show org/name").action(
-    action(signal, (context, _flags, word: string) => {
-      const path = namedModel(context, word);
-      return answerOfClusters(context, {
-        ask: async (one) => {
-          const model = theModel(await one.client().models({ path, signal }), path);
-          if (model !== undefined) return model;
-          throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
-        },
-        show: (model) => showModels(context, [model]),
-        ...picture(context),
-        rows: (model) => regionsOf([model]),
-      });
-    }),
-  );
-  leaf(
-    models,
-    "versions [model]",
-    "versions that policies and aliases care for, and where they are ready",
-    "headpond models versions acme/chat",
-  ).action(
-    action(signal, async (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
-      const versions = await context.client().policies.versions({ ...path, signal });
-      context.output.result(versions, () => showVersions(context, versions));
-      return 0;
-    }),
-  );
+  const models = program.command("models").description("Show models and the workers that cache them");
+  leaf(models, "ls", "List models, with one row per worker", "headpond models ls /models", { isDefault: true })
+    .argument("[path]", "List only the models at or below this path or name")
+    .action(
+      action(signal, (context, _flags, word: string | undefined) => {
+        const path = word === undefined ? {} : { path: namedModel(context, word) };
+        return answerOfClusters(context, {
+          ask: (one) => one.client().models({ ...path, signal }),
+          show: (list) => showModels(context, list),
+          ...picture(context),
+        });
+      }),
+    );
+  leaf(models, "show", "Show one model's state on each worker", "headpond models show org/name")
+    .argument("<path>", "Path or name of the model")
+    .action(
+      action(signal, (context, _flags, word: string) => {
+        const path = namedModel(context, word);
+        return answerOfClusters(context, {
+          ask: async (one) => {
+            const model = theModel(await one.client().models({ path, signal }), path);
+            if (model !== undefined) return model;
+            throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
+          },
+          show: (model) => showModels(context, [model]),
+          ...picture(context),
+          rows: (model) => regionsOf([model]),
+        });
+      }),
+    );
+  leaf(models, "versions", "List the versions that policies and aliases manage", "headpond models versions acme/chat")
+    .argument("[model]", "List only the versions of this model")
+    .action(
+      action(signal, async (context, _flags, word: string | undefined) => {
+        const path = word === undefined ? {} : { path: namedModel(context, word) };
+        const versions = await context.client().policies.versions({ ...path, signal });
+        context.output.result(versions, () => showVersions(context, versions));
+        return 0;
+      }),
+    );
 }
 
-/** A model in one region of a cluster: many workers are one row. */
+/** One table row: a model on all workers of one region. */
 type ModelInRegion = {
   readonly model: ModelStatus;
   readonly region: string;
   readonly places: ModelStatus["places"];
 };
 
-/** Which model is READY where, over all clusters: the same model stands side by side. */
+/** The table for several clusters, sorted so that the rows of one model are adjacent. */
 function picture({
   output,
 }: Context): Pick<Question<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
@@ -90,7 +89,7 @@ function regionsOf(models: readonly ModelStatus[]): readonly ModelInRegion[] {
   });
 }
 
-/** Of the worker that has most of it: from there the others of the region take it. */
+/** The best state in a region, since its other workers can fetch from that one. */
 function bestState(places: ModelStatus["places"]): string {
   return (["READY", "FILLING"] as const).find((state) => places.some((place) => place.state === state)) ?? "ABSENT";
 }

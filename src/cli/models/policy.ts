@@ -1,4 +1,4 @@
-/** `policy`: what becomes of models that are published, without a person or a script. What a policy would do is shown before it does it. */
+/** `policy`: rules that load, alias and retire published model versions. `set` shows the plan before applying it. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -23,8 +23,8 @@ type Flags = Readonly<Record<string, unknown>>;
 const stepsShownMax = 50;
 
 export function addPolicy({ program, signal }: Commands): void {
-  const group = program.command("policy").description("where new versions of models are loaded, and which are kept");
-  leaf(group, "ls", "policies, and how many models each decides on", "headpond policy ls", { isDefault: true }).action(
+  const group = program.command("policy").description("Load and retire new model versions automatically");
+  leaf(group, "ls", "List policies and how many models each matches", "headpond policy ls", { isDefault: true }).action(
     action(signal, async (context) => {
       const policies = await context.client().policies.list({ signal });
       context.output.result(policies, () => showPolicies(context, policies));
@@ -33,23 +33,25 @@ export function addPolicy({ program, signal }: Commands): void {
   );
   leaf(
     group,
-    "set <name>",
-    "make or replace a policy",
+    "set",
+    "Create or replace a policy",
     "headpond policy set chat --match 'acme/*' --to region:2 --keep 2 --alias prod",
+    { details: "The policy loads each newly published version of the matching models, and can move an alias to it." },
   )
-    .requiredOption("--match <pattern...>", "models: acme/chat, acme/*, /models/acme/**")
-    .option("--to <places>", "where the newest version goes: all, 3, cloud=aws, region:2 (two in each)")
-    .option("--replicas <n>", "on so many of the workers that --to names")
-    .option("--keep <n>", "versions that stay on their workers (default: 1)")
-    .option("--no-pin", "let what was loaded be evicted, and do not load it again")
-    .option("--free [after]", "free what is not kept, so long after the newest version was ready (default: 10m)")
-    .option("--make-room", "give up the version before first where both do not fit")
-    .option("--ttl <duration>", "free a version so long after it was published")
-    .option("--priority <p>", "priority of its loads: 0 (least) to 9")
-    .option("--alias <name>", "moves to the newest version of each model when that is ready everywhere")
-    .option("--marker <file>", "a version is published when it has this file")
-    .option("--plan", "only say what it would do")
-    .option("--yes", "also if it matches everything, or frees something now")
+    .argument("<name>", "Name of the policy")
+    .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/* or /models/acme/**")
+    .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws or region:2 (two per region)")
+    .option("--replicas <n>", "Load onto this many of the workers that --to selects")
+    .option("--keep <n>", "Number of versions to keep cached (default: 1)")
+    .option("--no-pin", "Allow loaded versions to be evicted, and do not reload them")
+    .option("--free [after]", "Free versions beyond --keep this long after the newest is ready (default: 10m)")
+    .option("--make-room", "Free the previous version first if both do not fit")
+    .option("--ttl <duration>", "Free a version this long after it was published, unless an alias points to it")
+    .option("--priority <p>", "Priority of its loads, from 0 (lowest) to 9")
+    .option("--alias <name>", "Move this alias to each new version once it is ready on all its workers")
+    .option("--marker <file>", "Treat a version as published only when it contains this file")
+    .option("--plan", "Print the plan without setting the policy")
+    .option("--yes", "Confirm a policy that matches every model or frees data now")
     .action(
       action(signal, async (context, flags, name: string) => {
         const { policy, isEverything } = policyOf(context, flags);
@@ -73,7 +75,7 @@ export function addPolicy({ program, signal }: Commands): void {
           const why = isEverything ? "it matches every model" : `it frees ${formatBytes(freedBytes)}`;
           throw new HeadpondError(
             "invalid",
-            `policy ${name} was not set, because ${why}: look at the plan, then add --yes`,
+            `policy ${name} was not set, because ${why}: review the plan, then add --yes`,
           );
         }
         const stored = await client.policies.set(name, policy, { signal });
@@ -84,20 +86,22 @@ export function addPolicy({ program, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(group, "plan", "what all policies would do now: load, free, hold", "headpond policy plan").action(
+  leaf(group, "plan", "Show what all policies would do now", "headpond policy plan").action(
     action(signal, async (context) => {
       const plan = await context.client().policies.plan({}, { signal });
       context.output.result(plan, () => showPlan(context, plan));
       return 0;
     }),
   );
-  leaf(group, "rm <name>", "take a policy away; what is cached stays", "headpond policy rm chat").action(
-    action(signal, async (context, _flags, name: string) => {
-      await context.client().policies.remove(name, { signal });
-      context.output.result({ removed: name }, () => context.output.line(`removed policy ${name}`));
-      return 0;
-    }),
-  );
+  leaf(group, "rm", "Remove a policy; its models stay cached", "headpond policy rm chat")
+    .argument("<name>", "Name of the policy")
+    .action(
+      action(signal, async (context, _flags, name: string) => {
+        await context.client().policies.remove(name, { signal });
+        context.output.result({ removed: name }, () => context.output.line(`removed policy ${name}`));
+        return 0;
+      }),
+    );
 }
 
 function policyOf(context: Context, flags: Flags): { readonly policy: Policy; readonly isEverything: boolean } {
@@ -128,7 +132,7 @@ function policyOf(context: Context, flags: Flags): { readonly policy: Policy; re
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
 }
 
-/** Places may still come, or be a typing error. */
+/** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */
 export function warningOfNobody(
   to: string,
   workers: readonly Pick<WorkerStatus, "id" | "place">[],
@@ -138,7 +142,7 @@ export function warningOfNobody(
   return `--to ${to}: no worker is there, so nothing is loaded yet; there are workers in ${regions.join(", ") || "no place"}`;
 }
 
-/** The plan is that of all policies: what others free is not asked about again. */
+/** The plan covers all policies, but only this one's evictions need confirmation. */
 export function bytesFreedBy(name: string, { steps }: Pick<PolicyPlan, "steps">): number {
   const own = steps.filter(({ kind, policy }) => kind === "free" && policy === name);
   return own.reduce((sum, { bytes }) => sum + bytes, 0);

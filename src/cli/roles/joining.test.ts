@@ -15,7 +15,7 @@ test("who joins is told at once which masters are asked and until when, and in t
   };
   const seeds = ["127.0.0.1:1", "127.0.0.1:2"];
   const { signal } = new AbortController();
-  const options = { seeds, replace: undefined, learner: false, patienceMs: 300, signal };
+  const options = { seeds, replace: undefined, learner: false, timeoutMs: 300, signal };
   const startMs = Date.now();
   const prepared = new Joining(config, { ...makeRuntime(config), logger }, options).prepare();
   assert.deepEqual(notes[0]?.["masters"], seeds);

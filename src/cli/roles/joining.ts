@@ -1,7 +1,7 @@
 /**
- * `headpond master --join`: a master with an empty directory becomes a member of a running cluster, in one command. It takes the
- * cluster's id from a master that lives, formats itself, starts, is added as a learner, catches up, and votes. With `--replace` a
- * dead master goes out in the same breath. What broke off in the middle goes on when the same command is given again.
+ * `headpond master --join`: adds a master with an empty directory to a running cluster. It gets the cluster id from a
+ * live master, formats, starts, joins as a learner, catches up and becomes a voter. `--replace` also removes a dead
+ * master. An interrupted join resumes when the command is run again.
  */
 
 import { formatAddress } from "../../base/address.ts";
@@ -19,22 +19,21 @@ import { type Runtime, reachedHost } from "./serve.ts";
 export type JoinOptions = {
   /** `host:port` of masters of the cluster. */
   readonly seeds: readonly string[];
-  /** The id of a dead master that goes out when this one is level. */
+  /** A dead master to remove once this one has caught up. */
   readonly replace: MasterId | undefined;
-  /** It does not vote. */
+  /** Stay a non-voting learner. */
   readonly learner: boolean;
-  /** So long a master that answers is looked for; by default half a minute. */
-  readonly patienceMs?: number;
-  /** Ends the waiting. */
+  /** How long to wait for a seed to respond. Default: 30 s. */
+  readonly timeoutMs?: number;
   readonly signal: AbortSignal;
 };
 
-/** The masters that are asked may be about to start themselves. */
-const patienceMsDefault = 30_000;
+/** The seeds may still be starting themselves. */
+const timeoutMsDefault = 30_000;
 
 type MembersReply = Awaited<ReturnType<Membership["members"]>>;
 
-/** Where the other masters reach the journal of this one. Throws `invalid` when nothing tells. */
+/** Returns the address at which other masters reach this journal. Throws `invalid` if it is unknown. */
 export function journalAddress(config: Config): string {
   const { port } = config["journal.raft.listen"];
   return formatAddress({ host: reachedHost(config["journal.raft.listen"].host, config, "journal.raft.listen"), port });
@@ -62,7 +61,7 @@ export class Joining {
     }
   }
 
-  /** What an empty directory is formatted as. Refuses what could not be added afterwards. */
+  /** Returns the journal to format an empty directory with. Throws if this master could not be added afterwards. */
   async prepare(): Promise<NewJournal> {
     const { clusterId, members, removed = [] } = await this.#findCluster();
     const wanted = this.#config["cluster.id"];
@@ -76,14 +75,14 @@ export class Joining {
     if (own?.reachable === true) {
       throw new HeadpondError(
         "already-exists",
-        `${this.#id} is a member already, and lives at ${own.address}: give this master a master.id of its own`,
+        `${this.#id} is a member already, and is running at ${own.address}: give this master a master.id of its own`,
       );
     }
     const address = journalAddress(this.#config);
     if (own?.awaited === true && own.journalAddress !== address) {
       throw new HeadpondError(
         "already-exists",
-        `${this.#id} was added at ${own.journalAddress} and has never come, and this master is at ${address}: ` +
+        `${this.#id} was added at ${own.journalAddress} and has never joined, and this master is at ${address}: ` +
           `\`headpond cluster remove ${this.#id}\`, then start this again`,
       );
     }
@@ -107,14 +106,14 @@ export class Joining {
     if (taken !== undefined) {
       const advice =
         taken.awaited === true
-          ? `, which has never come: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then start this again`
+          ? `, which has never joined: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then start this again`
           : ": give journal.raft.listen another";
       throw new HeadpondError("invalid", `${address} is the address of ${taken.id}${advice}`);
     }
     return { type: "raft", id: this.#id, clusterId: parseClusterId(clusterId), founders: undefined };
   }
 
-  /** Of a directory that was formatted before. */
+  /** Checks that an already formatted directory belongs to the seeds' cluster. */
   async check(clusterId: ClusterId): Promise<void> {
     const reply = await this.#findCluster();
     if (reply.clusterId === clusterId) return;
@@ -124,34 +123,36 @@ export class Joining {
     );
   }
 
-  /** The keys of secrets that the others have, if there are any: without them it could not lead. */
+  /** Fetches the cluster's secret encryption keys, if any. A master cannot lead without them. */
   async takeKeys(keys: SecretKeys): Promise<void> {
     if (keys.id !== undefined) return;
     const receiver = new Receiver();
     try {
       const request = { step: "share", to: receiver.address } as const;
-      const { parcel = "" } = await this.#ask((membership, signal) => membership.secretKeys(request, { signal }));
+      const { parcel = "" } = await this.#withMembership((membership, signal) =>
+        membership.secretKeys(request, { signal }),
+      );
       await keys.replace(parseSecretKeys(receiver.unpack(parcel), "the answer"));
-      this.#runtime.logger.info("took the keys of secrets from the other masters", { keys: keys.ids });
+      this.#runtime.logger.info("received the secret encryption keys from the other masters", { keys: keys.ids });
     } catch (error) {
-      // `unsupported`: masters of a release without such keys.
+      // `unsupported`: the masters predate these keys.
       if (!isHeadpondError(error, "not-found", "unsupported")) throw error;
     }
   }
 
-  /** Once this master listens: until it is a voter, or with `learner` until it is level. */
+  /** Call once this master listens. Resolves when it is a voter or, with `learner`, has caught up. */
   async join(): Promise<void> {
     const { clock, logger } = this.#runtime;
     const { replace, learner } = this.#options;
     const note = (text: string): void => logger.info(text);
-    await this.#ask(async (membership, signal) => {
+    await this.#withMembership(async (membership, signal) => {
       const parts = { membership, clock, signal, note };
       const address = journalAddress(this.#config);
       const { members } = await membership.members({ signal });
       const replaced = members.find(({ id }) => id === replace);
-      // Two members at one address could not be told apart by who dials them.
+      // Two members at one address would be indistinguishable to their peers.
       if (replaced?.journalAddress === address) await this.#remove(membership, members, signal);
-      // A member that has moved is followed by itself.
+      // An existing member's address change is picked up automatically.
       const own = members.find(({ id }) => id === this.#id);
       if (own === undefined || own.awaited === true) await joinAsLearner(parts, this.#id, address);
       await waitUntilLevel(parts, this.#id);
@@ -177,28 +178,31 @@ export class Joining {
     const replaced = members.find(({ id }) => id === replace);
     if (replaced === undefined) {
       const known = members.map(({ id }) => id).join(", ");
-      // A second run finds it gone, and this one in its place.
+      // On a second run, the replacement has already happened.
       if (members.some(({ id }) => id === this.#id)) return;
       throw new HeadpondError("not-found", `--replace ${replace}: there is no such member, only ${known}`);
     }
     if (replaced.reachable === true) {
       throw new HeadpondError(
         "invalid",
-        `--replace ${replace}: it lives. Stop it first, or leave --replace out and take it out later: \`headpond cluster remove ${replace}\``,
+        `--replace ${replace}: it is still running. Stop it first, or omit --replace and remove it later: \`headpond cluster remove ${replace}\``,
       );
     }
   }
 
-  /** Addresses that are all dead are tried for a while: who waits is told so at once. */
+  /** Logs first, because unreachable seeds are retried for a while. */
   async #findCluster(): Promise<MembersReply> {
     const { clock, logger } = this.#runtime;
-    const { seeds: masters, patienceMs: timeoutMs = patienceMsDefault } = this.#options;
-    logger.info("asks masters for their cluster", { masters, until: new Date(clock.wallMs() + timeoutMs) });
+    const { seeds: masters, timeoutMs = timeoutMsDefault } = this.#options;
+    logger.info("contacting the masters to join their cluster", {
+      masters,
+      until: new Date(clock.wallMs() + timeoutMs),
+    });
     try {
-      return await this.#ask((membership, signal) => membership.members({ signal, timeoutMs }));
+      return await this.#withMembership((membership, signal) => membership.members({ signal, timeoutMs }));
     } catch (cause) {
       if (!isHeadpondError(cause, "unavailable", "timeout")) throw cause;
-      const advice = "see that one of them runs, and that these are the addresses of master.rpc";
+      const advice = "check that one of them runs, and that these are the addresses of master.rpc";
       throw new HeadpondError(
         cause.code,
         `--join ${masters.join(",")}: no master answers (${cause.message}): ${advice}`,
@@ -209,7 +213,7 @@ export class Joining {
     }
   }
 
-  async #ask<T>(ask: (membership: Membership, signal: AbortSignal) => Promise<T>): Promise<T> {
+  async #withMembership<T>(use: (membership: Membership, signal: AbortSignal) => Promise<T>): Promise<T> {
     const { network, clock, logger, partToken } = this.#runtime;
     const { seeds, signal } = this.#options;
     const client = connect({
@@ -221,7 +225,7 @@ export class Joining {
       ...(partToken === undefined ? {} : { token: partToken }),
     });
     try {
-      return await ask(client.membership, signal);
+      return await use(client.membership, signal);
     } finally {
       await client.close();
     }

@@ -22,7 +22,7 @@ import { clusterIn, formatMaster, isEmpty, journalDirectory, lockMaster, stateDi
 
 const journal = { type: "local", clusterId: "c1" as ClusterId } as const;
 
-test("the root of a new file system is an empty directory, one with somebody's files is not", async () => {
+test("the root of a new file system is an empty directory, one with other files is not", async () => {
   const disk = new MemoryDisk();
   const clock = new NodeClock();
   await disk.makeDirectory("/new/lost+found");

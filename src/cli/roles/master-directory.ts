@@ -1,6 +1,6 @@
 /**
- * A master's directory: `journal/` (the log and its checkpoints), `state/` (LMDB) and a lock. What makes one: `format`, the first
- * start, joining; and what must never happen: two processes on one directory, or a journal that is overwritten.
+ * A master's directory: `journal/` (log and checkpoints), `state/` (LMDB) and a lock. It is created by `format`, the
+ * first start or a join. Two processes never share a directory, and a journal is never overwritten.
  */
 
 import { randomUUID } from "node:crypto";
@@ -18,11 +18,11 @@ import type { SharedStore } from "../../journal/stores/shared-store.ts";
 
 /** Held by the process that works on the directory. */
 const lockName = "lock";
-/** A journal that is being made; it gets its name when it is whole. */
+/** A journal being formatted. It is renamed when complete. */
 const unfinishedName = "journal.unfinished";
-/** The keys of the cluster's secrets: they may lie there before the first start. */
+/** The secret encryption keys, which may be placed there before the first start. */
 const secretsName = "secrets.key";
-/** What is in no journal's way; `mkfs.ext4` leaves `lost+found` in the root of every disk. */
+/** Entries that do not make a directory non-empty. `mkfs.ext4` creates `lost+found` on every disk. */
 const ignoredNames: readonly string[] = [
   lockName,
   "lost+found",
@@ -36,14 +36,14 @@ export function journalDirectory(masterDirectory: string): string {
   return join(masterDirectory, "journal");
 }
 
-/** Where the journal is that was named by its own directory or by its master's. */
+/** Resolves a master's directory, or a journal directory, to the journal directory. */
 export async function journalNamed(disk: Disk, directory: string): Promise<string> {
   const inside = journalDirectory(directory);
-  const isThere = await disk.stat(inside).then(
+  const exists = await disk.stat(inside).then(
     () => true,
     () => false,
   );
-  return isThere ? inside : directory;
+  return exists ? inside : directory;
 }
 
 export function stateDirectory(masterDirectory: string): string {
@@ -54,24 +54,24 @@ export function secretsFile(config: Pick<Config, "master.dir" | "master.secretsF
   return config["master.secretsFile"] ?? join(config["master.dir"], secretsName);
 }
 
-/** What a new journal is the beginning of. */
+/** The journal to create. */
 export type NewJournal = { readonly clusterId: ClusterId } & (
   | { readonly type: "local" }
-  /** `founders`: by id, `host:port` of their journals; without them it waits until a leader has it as a member. */
+  /** `founders` maps the initial members to their journal addresses. Without it, the master waits to be added. */
   | { readonly type: "raft"; readonly id: MasterId; readonly founders: Readonly<Record<string, string>> | undefined }
-  /** The log is in `store`, which becomes this cluster's if it is nobody's. */
+  /** The log is in `store`, which this cluster claims if it is unused. */
   | { readonly type: "zookeeper"; readonly id: MasterId; readonly store: SharedStore }
 );
 
 /**
- * Before anything in the directory is opened or made: a second process would write into the state of the first one, and
- * two that find it empty would both format it.
+ * Call before touching the directory. Otherwise a second process could write to the first one's state, or both could
+ * format it.
  */
 export async function lockMaster(disk: Disk, directory: string): Promise<DiskLock> {
   await disk.makeDirectory(directory);
   const lock = await disk.lock(join(directory, lockName));
   if (lock !== undefined) {
-    // A move that an earlier process made may have left names to put in order.
+    // Finish the renames of a migration that an earlier process left incomplete.
     await settleMoves(disk, directory);
     return lock;
   }
@@ -81,14 +81,14 @@ export async function lockMaster(disk: Disk, directory: string): Promise<DiskLoc
   );
 }
 
-/** Of a locked directory. */
+/** The directory must be locked. */
 export async function isEmpty(disk: Disk, directory: string): Promise<boolean> {
   return (await namesIn(disk, directory)).length === 0;
 }
 
 /**
- * Whose a locked directory is that is not empty. Throws `corrupt` when only the journal is gone: who is told to format would begin an
- * empty log where there was one.
+ * Returns the cluster of a locked, non-empty directory. Throws `corrupt` if only the journal is missing, because advice
+ * to format would replace a lost log with an empty one.
  */
 export async function clusterIn(disk: Disk, directory: string): Promise<ClusterId> {
   const journal = journalDirectory(directory);

@@ -1,11 +1,11 @@
-/** What one master asks the others of themselves, for status: their journal has no traffic of its own. */
+/** Queries other masters for their status, for shared journals, which have no peer traffic. */
 
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { Network } from "../../io/network.ts";
 import type { Runtime } from "./serve.ts";
 
 const askTimeoutMs = 1000;
-/** Connections that are kept; one more and all are made anew. */
+/** Maximum cached connections. Beyond it, all are closed and reopened on demand. */
 const clientsMax = 32;
 
 export class MasterQuestions {
@@ -19,7 +19,7 @@ export class MasterQuestions {
     this.#partToken = partToken;
   }
 
-  /** How far the state of the master at `rpc` is, and what its wall clock shows. Rejects when it does not answer. */
+  /** Returns the applied index and wall clock of the master at `rpc`. Rejects if it does not respond. */
   async about(rpc: string): Promise<{ readonly appliedIndex: number; readonly wallMs: number }> {
     const client = this.#client(rpc);
     const options = { timeoutMs: askTimeoutMs };
@@ -40,7 +40,7 @@ export class MasterQuestions {
   #client(rpc: string): HeadpondClient {
     const present = this.#clients.get(rpc);
     if (present !== undefined) return present;
-    if (this.#isClosed) throw new Error("nobody is asked any more");
+    if (this.#isClosed) throw new Error("the connections to other masters are closed");
     if (this.#clients.size >= clientsMax) {
       for (const client of this.#clients.values()) client.close().catch(() => {});
       this.#clients.clear();

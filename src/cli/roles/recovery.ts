@@ -1,6 +1,6 @@
 /**
- * The way back for those who have lost every administrator's token: whoever can write into the directory of the leading master may everything anyway. A file there has the
- * hash of a token that this master takes for a few minutes.
+ * Recovery after all administrator tokens are lost. A file in the leader's directory holds the hash of a token that it
+ * accepts for a few minutes. Write access to that directory already implies full control.
  */
 
 import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
@@ -10,7 +10,7 @@ import type { RecoveryToken } from "../../master/auth/access.ts";
 export const recoveryName = "recovery.json";
 export const recoveryMs = 5 * 60_000;
 
-/** Undefined: there is none, or it cannot be understood. */
+/** Returns undefined if the file is missing or malformed. */
 export function readRecovery(directory: string): RecoveryToken | undefined {
   try {
     const { hash, untilMs } = JSON.parse(readFileSync(join(directory, recoveryName), "utf8")) as RecoveryToken;

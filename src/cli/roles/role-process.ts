@@ -1,6 +1,6 @@
 /**
- * A role of Headpond (or any server) as a process of its own on loopback: started, awaited until it says that it is ready,
- * stopped by pid. The quickstart, the tests and the benchmarks all start their clusters with it.
+ * Runs a Headpond role, or any server, as a child process on loopback: starts it, waits for its ready line and stops it
+ * by pid. Used by the quickstart, the tests and the benchmarks.
  */
 
 import { type ChildProcess, spawn } from "node:child_process";
@@ -12,13 +12,13 @@ import { createInterface } from "node:readline";
 import type { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
 
-/** The command of this checkout. `npm test` names one that it has built, for that starts in half of the time (`scripts/build.mjs`). */
+/** This checkout's command. `npm test` substitutes a built one, which starts twice as fast (`scripts/build.mjs`). */
 export const headpondBin =
   process.env["HEADPOND_PROGRAM"] ?? fileURLToPath(new URL("../../../bin/headpond", import.meta.url));
 
 const readyTimeoutMsDefault = 60_000;
 const stopTimeoutMs = 15_000;
-const keptLogBytes = 20_000;
+const logTailBytes = 20_000;
 
 /** The first line that a role prints with `--json`: it is ready, and where it listens. */
 export type ReadyLine = {
@@ -44,7 +44,7 @@ export class ServerProcess {
     this.name = name;
     this.child = spawn(command, args, { stdio: [standardInput ? "pipe" : "ignore", "pipe", "pipe"], env: environment });
     this.child.stderr?.on("data", (chunk: Buffer) => {
-      this.#log = (this.#log + chunk.toString()).slice(-keptLogBytes);
+      this.#log = (this.#log + chunk.toString()).slice(-logTailBytes);
     });
     this.child.on("error", () => {});
   }
@@ -54,7 +54,7 @@ export class ServerProcess {
     return this.child.pid;
   }
 
-  /** The end of what it wrote to stderr. */
+  /** The tail of its stderr. */
   get log(): string {
     return this.#log;
   }
@@ -91,13 +91,13 @@ export type StartedRole = { readonly process: ServerProcess; readonly ready: Rea
 export type StartOptions = {
   readonly readyTimeoutMs?: number;
   readonly environment?: NodeJS.ProcessEnv;
-  /** A command that replaces itself by the one behind it: `ip netns exec NAME`, `taskset -c 0`. */
+  /** A wrapper that execs the command: `ip netns exec NAME`, `taskset -c 0`. */
   readonly prefix?: readonly string[];
-  /** Is told of the process before it is ready: for those who end it before. */
+  /** Receives the process before it is ready, for callers that stop it early. */
   readonly onSpawn?: (process: ServerProcess) => void;
 };
 
-/** Runs `headpond ARGS --json` and waits for its ready line; rejects with the end of its log if it ends before. */
+/** Runs `headpond ARGS --json` and waits for its ready line. Rejects with the log's tail if it exits first. */
 export async function startRole(
   name: string,
   args: readonly string[],
@@ -105,7 +105,7 @@ export async function startRole(
 ): Promise<StartedRole> {
   const { readyTimeoutMs = readyTimeoutMsDefault, prefix = [] } = options;
   const [command, ...words] = [...prefix, process.execPath, headpondBin, ...args, "--json"];
-  // What is started here for a while shall not fetch anything that it was not told to.
+  // Temporary clusters do not contact the Hub unless configured to.
   const environment = { HEADPOND_HUB_ENDPOINT: "off", ...(options.environment ?? process.env) };
   const running = new ServerProcess(name, command, words, environment);
   options.onSpawn?.(running);
@@ -119,7 +119,7 @@ export async function startRole(
       clearTimeout(timer);
       try {
         const document = JSON.parse(line) as ReadyLine;
-        // Else it is the error with which the role is about to end.
+        // Any other document is the error with which the role exits.
         if (document.event === "ready") done(document);
         else fail(new Error(`${name} did not start: ${line}`));
       } catch (error) {
@@ -149,26 +149,26 @@ export async function startConfiguredRole(
 }
 
 /*
- * Free ports, for servers that are about to start. They lie below those that the kernel gives to outgoing connections: a server that is
- * down for a moment finds its port free again, and whoever tries to reach it meanwhile does not by chance connect to himself.
+ * Port ranges for servers that are about to start. They lie below the ephemeral range, so a restarted server finds its
+ * port free, and a client that retries meanwhile cannot connect to itself.
  */
 const singlePorts = { first: 10_000, end: 20_000, step: 1 };
 const portBlocks = { first: 20_000, end: 32_000, step: 100 };
 const reserved = new Set<number>();
 
-/** `count` ports, which nobody else gets from here as long as this process lives. */
+/** Returns `count` free ports, reserved for the lifetime of this process. */
 export async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
-  for (const port of inTurn(singlePorts)) {
+  for (const port of candidatePorts(singlePorts)) {
     if (ports.length === count) return ports;
     if ((await reserve(port)) && (await isFree(port))) ports.push(port);
   }
   throw new Error(`no ${count} ports are free`);
 }
 
-/** The first of `count` neighbouring ports, a multiple of 100; as `freePorts`. */
+/** Like `freePorts`, but returns the first of `count` consecutive ports, a multiple of 100. */
 export async function freePortBlock(count: number): Promise<number> {
-  for (const base of inTurn(portBlocks)) {
+  for (const base of candidatePorts(portBlocks)) {
     if (!(await reserve(base))) continue;
     const ports = Array.from({ length: count }, (_, i) => base + i);
     if ((await Promise.all(ports.map(isFree))).every(Boolean)) return base;
@@ -176,13 +176,13 @@ export async function freePortBlock(count: number): Promise<number> {
   throw new Error(`no ${count} neighbouring ports are free`);
 }
 
-/** Beginning elsewhere in each process: somebody may still ask for the servers of the one before. */
-function* inTurn({ first, end, step }: { first: number; end: number; step: number }): Generator<number> {
+/** Starts at a per-process offset, because clients may still be retrying a previous process's ports. */
+function* candidatePorts({ first, end, step }: { first: number; end: number; step: number }): Generator<number> {
   const count = (end - first) / step;
   for (let i = 0; i < count; i++) yield first + ((process.pid * 40 + i) % count) * step;
 }
 
-/** Against other processes on Linux only: by a name that the kernel frees when this process ends. */
+/** On Linux, also excludes other processes, with an abstract socket that the kernel frees on exit. */
 async function reserve(port: number): Promise<boolean> {
   if (reserved.has(port)) return false;
   reserved.add(port);

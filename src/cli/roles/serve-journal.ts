@@ -1,6 +1,6 @@
 /**
- * The journal of a master: which one is in force, by what the directory remembers and the configuration says; how each type is opened; and
- * how another one is prepared that it moves to while it runs (docs/migration.md).
+ * Opens a master's journal. Chooses the type from the directory and the configuration, and prepares the target of an
+ * online migration (docs/migration.md).
  */
 
 import { randomBytes, randomUUID } from "node:crypto";
@@ -33,11 +33,11 @@ import { journalDirectory } from "./master-directory.ts";
 import { knownHost, type Runtime, reachedHost } from "./serve.ts";
 import { electionPreparation, openConfiguredStore, openSharedJournal } from "./serve-shared-journal.ts";
 
-/** Part of the election timeout for which a quorum's answer is a lease. */
+/** The leader lease as a fraction of the election timeout. */
 const leaseShare = 0.9;
-/** So long a refusal by another master is believed to be why there is no leader; it is repeated when it lasts. */
+/** How long a peer's rejection is reported as the reason for having no leader. A lasting one is repeated. */
 const refusalMs = 60_000;
-/** A tick is a third of a heartbeat, and not shorter than timers are exact. */
+/** A tick is a third of a heartbeat, but no shorter than the timer resolution. */
 const tickMsMin = 5;
 
 export type JournalParts = {
@@ -47,11 +47,14 @@ export type JournalParts = {
   readonly metrics: Metrics;
   readonly clusterId: ClusterId;
   readonly namespace: Namespace;
-  /** Of the master's own doors, once they are known. */
+  /** The master's listen addresses, once they are known. */
   readonly addresses: () => { readonly rpc: string; readonly http: string } | undefined;
 };
 
-/** Of the directory of a locked master. Not started. Throws `invalid` when directory and configuration do not go together. */
+/**
+ * Creates the journal of a locked directory without starting it. Throws `invalid` if the directory and the
+ * configuration disagree.
+ */
 export async function makeMovingJournal(parts: JournalParts): Promise<MovingJournal<CommandResult>> {
   const { config, runtime, logger, namespace } = parts;
   const { disk, clock, onFatal } = runtime;
@@ -103,7 +106,7 @@ function sectionOf(type: JournalType): string {
   return type === "local" ? "nothing else" : `journal.${type}`;
 }
 
-/** What a journal of any type is made from. */
+/** The dependencies of every journal type. */
 type OpenedParts = JournalParts &
   Pick<JournalPlace, "directory" | "succession"> & { readonly machine: StateMachine<CommandResult> };
 
@@ -184,7 +187,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
   });
   const alarm = (): string | undefined => {
     if (journal.diverged !== undefined) return journal.diverged;
-    // Who has a leader was refused by somebody who is behind, or is no member himself.
+    // If there is a leader, the rejection came from a peer that is behind or not a member.
     if (refusal === undefined || journal.role === "leader" || journal.leaderAddress !== undefined) return undefined;
     if (clock.monotonicMs() - refusal.atMs > refusalMs) return undefined;
     return refusal.reason;
@@ -226,7 +229,7 @@ function raftLimits(config: Config): NonNullable<RaftJournalOptions<CommandResul
   };
 }
 
-/** Where the log of the journal is made that this master moves to. */
+/** Opens the target log of a migration. */
 async function openTarget(
   parts: JournalParts,
   plan: PreparedFile,
@@ -235,7 +238,7 @@ async function openTarget(
 ): Promise<MoveTarget> {
   const { config, runtime, logger, clusterId } = parts;
   const { disk, clock } = runtime;
-  // What is wrong with the settings shows before anything is decided.
+  // Validate the settings before anything is committed.
   const wanted = withSettings(config, { ...plan.settings, "journal.type": plan.to });
   const id = config["master.id"];
   if (plan.to !== "local") reachedHost(wanted["master.rpc"].host, wanted, "master.rpc");

@@ -1,6 +1,6 @@
 /**
- * A master wired to the real world: lock, directory, state, journal, then the master itself. `master-directory.ts` says what is in its
- * directory, `founding.ts` when a start makes an empty one the beginning of a new cluster.
+ * Starts a master: lock, directory, state, journal, then the master itself. See `master-directory.ts` for the directory
+ * and `founding.ts` for when an empty one bootstraps a cluster.
  */
 
 import { join } from "node:path";
@@ -49,7 +49,7 @@ import { openConfiguredStore, sharedJournalToFormat, verifyConfiguredStore } fro
 
 export type ServeMasterOptions = {
   readonly join?: JoinOptions | undefined;
-  /** False: when it stops, the others stop too, and a leader looks for no successor. */
+  /** False if all masters stop together, so the leader does not transfer leadership. */
   readonly handsOver?: boolean;
 };
 
@@ -77,12 +77,12 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     closers.push(() => namespace.close());
     const outside = new HttpClient({ clock });
     closers.push(() => outside.close());
-    // Whoever may make webhooks names where this machine goes.
+    // Guarded, because users who create webhooks choose where this machine connects.
     const receivers = new HttpClient({ clock, guard: given.storeGuard });
     closers.push(() => receivers.close());
     const trusted = config["access.issuers"];
     const issuers = trusted.length === 0 ? undefined : new TokenIssuers({ issuers: trusted, http: outside, clock });
-    // The journal tells the others where this master's doors are, as soon as there are any.
+    // The journal announces this master's addresses as soon as it listens.
     const made: { master?: Master } = {};
     const journal = await makeMovingJournal({
       config,
@@ -145,7 +145,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const warnings = warning === undefined ? [] : [warning];
     return { masters: [rpc], endpoints: { rpc, http: `http://${http}` }, workers: [], directory, warnings, close };
   } catch (error) {
-    // What stays open keeps the process alive, and nobody would start it again.
+    // Open resources would keep the process alive, so that it would not be restarted.
     await close().catch((second: unknown) =>
       logger.warn("a master that failed to start was not closed", { error: second }),
     );
@@ -153,7 +153,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
   }
 }
 
-/** The cluster that the directory belongs to, which is locked; an empty one is formatted if that can do no harm. */
+/** Returns the cluster of the locked directory, formatting it first if it is empty and that is safe. */
 async function openOrFormat(
   config: Config,
   runtime: Runtime,
@@ -208,7 +208,7 @@ async function openNamespace(config: Config, { disk, clock }: Runtime): Promise<
   return new Namespace({ store, limits: { cachedRowsBytesMax: config["master.inodeCache"] } });
 }
 
-/** Reads the whole journal, wherever it is now. */
+/** Verifies the whole journal at its current location. */
 function verifyPlace(
   config: Config,
   runtime: Runtime,
@@ -219,22 +219,22 @@ function verifyPlace(
   return verifyConfiguredStore(inForce, runtime, join(directory, "verified"));
 }
 
-/** Damage in the journal is named by the journal; what to do about it depends on what there is beside it. */
+/** Adds recovery advice, which depends on the journal type, to a journal corruption error. */
 function withAdvice(error: unknown, config: Config): unknown {
   const directory = config["master.dir"];
   const journal = journalDirectory(directory);
   if (!isHeadpondError(error, "corrupt") || !String(error.details?.["file"] ?? "").startsWith(journal)) return error;
-  // An older copy of a member has forgotten what it promised to the others: with it, what was acknowledged may be lost.
+  // An older copy of a Raft member has forgotten its votes and acknowledgements, and could lose committed data.
   const advice =
     config["journal.type"] === "raft"
       ? `start a master with a new master.id on an empty directory, with --join HOST:PORT --replace ${config["master.id"]}; ` +
         'if there is no other master, "headpond journal restore" makes a new cluster out of a backup'
-      : `put a good copy of ${directory} in its place, or begin anew in an empty directory`;
+      : `replace ${directory} with a good copy, or start over in an empty directory`;
   const message = `${error.message}. Nothing was changed: "headpond journal verify --dir ${journal}" lists all damage; ${advice}`;
   return new HeadpondError("corrupt", message, { cause: error, details: error.details ?? {} });
 }
 
-/** A single master may be reached by whatever its clients have found; it may have company later. */
+/** A single master needs no advertised host: clients use the address that they connected to. */
 function advertised(config: Config): { readonly advertisedHost?: string } {
   const { host } = config["master.rpc"];
   const isAlone = config["journal.type"] === "local" && config["master.advertise"] === undefined;
@@ -242,7 +242,7 @@ function advertised(config: Config): { readonly advertisedHost?: string } {
   return { advertisedHost: reachedHost(host, config, "master.rpc") };
 }
 
-/** A wildcard says nothing to those who read the ready line. */
+/** Replaces wildcard hosts, which are useless in the ready line. */
 function reached(master: Master): { readonly rpc: string; readonly http: string } {
   const at = (address: string): string => {
     const { host, port } = parseAddressSetting(address);

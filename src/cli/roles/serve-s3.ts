@@ -1,4 +1,4 @@
-/** The S3 gateway of a worker, wired to the real world: its access keys, the parts of uploads, the way to other workers. */
+/** Starts a worker's S3 gateway with its access keys, multipart staging store and relay client. */
 
 import { readFileSync } from "node:fs";
 import { isLoopback } from "../../base/address.ts";
@@ -61,10 +61,10 @@ export async function openS3(
   return { handle, close };
 }
 
-/** Where only this machine can ask: enough for clients that want to have a key. */
+/** Default key on loopback, for clients that insist on having one. */
 const keysOfLoopback = { headpond: "headpond" };
 
-/** Throws `invalid`, without a word of the file. */
+/** Throws `invalid`, without quoting the file. */
 function readS3Keys(config: Config): S3Keys {
   const file = config["gateways.s3KeysFile"];
   const secrets = { ...config["gateways.s3Keys"], ...(file === undefined ? {} : readKeysFile(file)) };

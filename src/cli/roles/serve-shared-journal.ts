@@ -1,4 +1,4 @@
-/** A master's journal over shared storage with ZooKeeper, by its configuration: the store, the election, and what a directory must be for it. */
+/** Builds a master's shared-storage journal and its ZooKeeper election from the configuration. */
 
 import { randomBytes, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -33,28 +33,29 @@ import type { NewJournal } from "./master-directory.ts";
 import { MasterQuestions } from "./master-questions.ts";
 import type { Runtime } from "./serve.ts";
 
-/** The next in line takes so much of a session's time of silence for a hint. */
+/** The next candidate suspects the leader after this fraction of the session timeout without a response. */
 const silenceShare = 2 / 3;
 const pingsPerSession = 10;
 const incarnationFile = "incarnation.json";
-const preparePatienceMs = 10_000;
+const prepareTimeoutMs = 10_000;
 
-/** Whoever opens it closes it. */
+/** The caller closes the store. */
 export function openConfiguredStore(
   config: Config,
   { clock, privateDisk, logger }: Pick<Runtime, "clock" | "privateDisk" | "logger">,
   metrics: Metrics,
 ): Promise<SharedStore> {
   const uri = config["journal.zookeeper.store"];
-  if (uri === undefined) throw new HeadpondError("invalid", "journal.zookeeper.store: say where the log is");
+  if (uri === undefined)
+    throw new HeadpondError("invalid", "journal.zookeeper.store: set it to the URI of the log's store");
   const environment = process.env;
   const dependencies = { disk: privateDisk, clock, logger, metrics, environment };
   return openSharedStore(uri, config["journal.zookeeper.storeOptions"], dependencies);
 }
 
 /**
- * What a master's directory is formatted as: for the cluster whose log is in the store, or, if `founds`, for a new one. An empty store may
- * be one that is not mounted, so a start founds nothing.
+ * Returns the journal to format a directory with: that of the store's cluster or, with `founds`, a new one. An empty
+ * store may just be unmounted, so a normal start never bootstraps.
  */
 export async function sharedJournalToFormat(
   config: Config,
@@ -67,7 +68,7 @@ export async function sharedJournalToFormat(
   if (present === undefined && !options.founds) {
     throw new HeadpondError(
       "not-found",
-      `${store.uri} holds no journal, and a start founds none: is it mounted, is it the right place? To found a cluster, once: \`headpond format\` for ` +
+      `${store.uri} holds no journal, and a start does not create one: check that it is mounted and correct. To bootstrap a cluster, run once: \`headpond format\` for ` +
         "its first master; the others need no format",
     );
   }
@@ -78,7 +79,7 @@ export async function sharedJournalToFormat(
   return { type: "zookeeper", id: config["master.id"] as MasterId, clusterId, store };
 }
 
-/** Reads the whole log in the store, and what its checkpoints name. `scratch`: a directory for that, which is removed again. */
+/** Verifies the store's log and checkpoints. `scratch` is a temporary directory, removed afterwards. */
 export async function verifyConfiguredStore(
   config: Config,
   runtime: Runtime,
@@ -101,11 +102,11 @@ export type SharedJournalParts<Result> = {
   readonly metrics: Metrics;
   readonly random: Random;
   readonly clusterId: ClusterId;
-  /** Of the journal's local part. */
+  /** The journal's local directory. */
   readonly directory: string;
   readonly machine: StateMachine<Result>;
   readonly addresses: () => { readonly rpc: string; readonly http: string } | undefined;
-  /** It goes on where another journal has just ended. */
+  /** The journal continues from another one that has just ended. */
   readonly isLevel: boolean;
 };
 
@@ -168,7 +169,7 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
   return { journal, alarm: () => journal.diverged ?? election.view.problem, release };
 }
 
-/** What a move to such a journal asks of ZooKeeper before it begins. */
+/** Returns the ZooKeeper setup step of a migration to this journal. */
 export function electionPreparation(
   config: Config,
   runtime: Pick<Runtime, "network" | "clock">,
@@ -177,7 +178,7 @@ export function electionPreparation(
 ): (signal: AbortSignal) => Promise<void> {
   const connect = zookeeperBy(config, runtime, logger, new Random(randomBytes(4).readUInt32LE()));
   const root = config["journal.zookeeper.root"];
-  const options = { connect, clock: runtime.clock, root, acl: aclOf(config), clusterId, patienceMs: preparePatienceMs };
+  const options = { connect, clock: runtime.clock, root, acl: aclOf(config), clusterId, patienceMs: prepareTimeoutMs };
   return (signal) => prepareElection(options, signal);
 }
 
@@ -185,7 +186,7 @@ function aclOf(config: Config): readonly Acl[] {
   return config["journal.zookeeper.auth"] === "none" ? openAcl : creatorAcl;
 }
 
-/** Begins sessions with the ensemble as the configuration says. Throws `invalid` when the password cannot be read. */
+/** Returns a factory of ZooKeeper sessions. Throws `invalid` if the password cannot be read. */
 export function zookeeperBy(
   config: Config,
   { network, clock }: Pick<Runtime, "network" | "clock">,
@@ -212,7 +213,7 @@ export function zookeeperBy(
   }
 }
 
-/** ZooKeeper is no part of the cluster, and has settings of its own. */
+/** ZooKeeper is outside the cluster and has its own TLS settings. */
 function zookeeperNetwork(config: Config, network: Network): Network {
   if (config["journal.zookeeper.tls"] === "off") return network.tls === undefined ? network : new TcpNetwork();
   return new TlsNetwork({
@@ -235,7 +236,7 @@ function readSetting(config: Config, key: FileSetting): string | undefined {
   }
 }
 
-/** Drawn once for a directory: tells a process that works on it now from one that did before. */
+/** Returns a random id, created once per directory, that links this process to earlier ones on it. */
 async function incarnationOf(disk: Disk, directory: string): Promise<string> {
   const value = await readCheckedJson(disk, `${directory}/${incarnationFile}`);
   if (typeof value?.["incarnation"] === "string") return value["incarnation"];

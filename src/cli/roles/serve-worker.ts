@@ -1,4 +1,4 @@
-/** A worker with its gateways, wired to the real world. */
+/** Starts a worker and its gateways. */
 
 import { randomBytes } from "node:crypto";
 import { totalmem } from "node:os";
@@ -34,7 +34,7 @@ import { modelCatalogue } from "./shown-models.ts";
 import { closeThreads, openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
-/** Each lane checks a block that is read back, up to so many: the thread pool has others to serve, too. */
+/** One block read per receive thread, up to this limit, since the thread pool has other users. */
 const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
@@ -44,7 +44,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
   const threads = await openThreads(config["worker.threads"], logger);
-  // The doors' client reads by the worker, which has to be there first.
+  // The gateways' client reads through the worker, so the worker must start first.
   const known: { callers?: GatewayCallers } = {};
   const admits = async (request: HttpRequest): Promise<void> => {
     const { own } = shownTokens(request.headers);
@@ -52,15 +52,15 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     try {
       (await callers?.find(own === undefined ? {} : { token: own }))?.requireMember();
     } catch (error) {
-      // As with bytes: until a master has been heard, nobody knows that access is limited.
-      const isUnheard =
+      // As for data reads: until a master has responded, access control is not known to be on.
+      const isUnknown =
         callers?.haveBeenLimited === false && isHeadpondError(error, "unavailable", "timeout", "not-leader");
-      if (!isUnheard) throw error;
+      if (!isUnknown) throw error;
     }
   };
   const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, admits }).catch(
     async (error: unknown) => {
-      // Its threads would keep the process.
+      // Its threads would keep the process alive.
       await closeThreads(threads);
       throw error;
     },
@@ -101,7 +101,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
     }
-    // The masters may have heard of the worker before its gateways had their ports.
+    // The worker may have registered before its gateways had ports.
     worker.announce();
     worker.showModels(modelCatalogue(client, worker.id));
   } catch (error) {
@@ -142,7 +142,8 @@ async function startWorker(
   const { partToken: token } = runtime;
   const self = { software: version, role: "worker", name: id ?? "worker", ...(token === undefined ? {} : { token }) };
   const running: { worker?: Worker } = {};
-  // A master of another cluster does not even get to know of the worker. Who answers before the worker is there is judged by its welcome.
+  // Do not register with a master of another cluster. One that responds before the worker exists is checked at
+  // registration.
   const refuses = ({ clusterId }: PeerInfo): string | undefined =>
     clusterId === undefined ? undefined : running.worker?.cache.refusal(clusterId);
   const connectMaster = (text: string): RpcMaster =>
@@ -182,7 +183,7 @@ async function startWorker(
   return worker;
 }
 
-/** Those that the configuration has an address for. Whoever takes them closes them, also when the next one cannot listen. */
+/** Opens the configured gateways. The caller closes those yielded, even if a later one fails to listen. */
 async function* openGateways(
   config: Config,
   runtime: Runtime,
@@ -236,7 +237,7 @@ async function* openGateways(
   if (filesAt !== undefined) yield await open("files", filesAt, new FilesGateway({ callers, clock, sender }).handle);
 }
 
-/** As soon as a master has said whether callers are known. */
+/** Warns of an exposed worker, once a master has reported whether access control is on. */
 function warnIfOpen(config: Config, { network, logger }: Runtime, callers: GatewayCallers): void {
   const runtime = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
   const isReachable = runtime.some((key) => config[key] !== undefined && !isLoopback(config[key]));
@@ -244,18 +245,18 @@ function warnIfOpen(config: Config, { network, logger }: Runtime, callers: Gatew
   if (!isReachable || isTlsRequired) return;
   Promise.resolve(callers.find({})).then(
     ({ isLimited }) => logger.warn(exposureWarning({ isReachable, isTlsRequired, isAccessOn: isLimited }) ?? ""),
-    // Masters that are away say it themselves when they start.
+    // Unreachable masters log the same warning when they start.
     () => {},
   );
 }
 
 function writeBehindBytes(): number {
-  // A container may have less than the machine.
+  // A container may have less memory than the machine.
   const memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
   return Math.min(memoryBytes / 16, 1024 * MiB);
 }
 
-/** What the configuration says about reads at once and their memory, as the worker's limits. */
+/** Converts the concurrency and buffer settings to worker limits. */
 function limitsOf(
   config: Config,
   { threadCount }: WorkerThreads,

@@ -1,4 +1,6 @@
-/** What a worker asks the masters for when it shows READY models as files: which they are, what they consist of, and what `main` means. */
+/**
+ * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and `main`.
+ */
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -8,9 +10,9 @@ import { commitPattern } from "../../gateway/hub/named-commits.ts";
 import type { ModelCatalogue } from "../../worker/files/model-files.ts";
 
 const modelsMax = 10_000;
-/** Masters that do not answer are asked again soon. */
+/** Short, because a failed query is retried soon. */
 const timeoutMs = 10_000;
-/** A commit, and what may stand behind it. */
+/** Enough for a commit id and trailing whitespace. */
 const refBytesMax = 128;
 
 export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelCatalogue {
@@ -22,7 +24,7 @@ export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelC
     },
     aliases: async () => {
       const aliases = await client.aliases.list({ historyMax: 0, timeoutMs }).catch((error: unknown) => {
-        // Masters of a release that has none.
+        // The masters predate aliases.
         if (isHeadpondError(error, "unsupported")) return [];
         throw error;
       });

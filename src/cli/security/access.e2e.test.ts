@@ -130,5 +130,5 @@ test("permissions are turned on while the cluster runs, and hold for commands an
   await ok("access off", found);
   await ok("fs ls /models", "hp_nobody_x");
   const again = await run("access on --name again");
-  assert.match(again.stderr, /tokens and keys and \d+ grants are from before/);
+  assert.match(again.stderr, /tokens and keys and \d+ grants already existed/);
 });

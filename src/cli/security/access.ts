@@ -1,4 +1,4 @@
-/** `access`: whether permissions are on, who has been given what, and changes of it. */
+/** `access`: turns access control on and off, and manages grants. */
 
 import { createHash, randomBytes } from "node:crypto";
 import type { Command } from "commander";
@@ -6,19 +6,17 @@ import { type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
-import { keepToken, keptTokensFile } from "../core/saved-tokens.ts";
+import { savedTokensFile, saveToken } from "../core/saved-tokens.ts";
 import { recoveryMs, removeRecovery, writeRecovery } from "../roles/recovery.ts";
 import { drawToken } from "./new-tokens.ts";
 
 export function addAccess({ program, signal }: Commands): void {
-  const access = program.command("access").description("who may do what: off until `access on`");
-  leaf(access, "ls", "who has been given what, as far as you may know", "headpond access ls", {
-    isDefault: true,
-  }).action(
+  const access = program.command("access").description("Manage access control, which is off until `access on`");
+  leaf(access, "ls", "List the grants that you may see", "headpond access ls", { isDefault: true }).action(
     action(signal, async (context) => {
       const { isOn, grants } = await context.client().permissions.state({ signal });
       context.output.result({ isOn, grants }, () => {
-        if (!isOn) context.output.line("access is off: everybody who reaches the cluster may do everything");
+        if (!isOn) context.output.line("access is off: any client that reaches the cluster has full access");
         if (grants.length === 0) return;
         context.output.table(grants, [
           { title: "WHO", value: ({ to }) => to },
@@ -32,40 +30,40 @@ export function addAccess({ program, signal }: Commands): void {
   addSwitch(access, signal);
   leaf(
     access,
-    "grant <who> <right> <path>",
-    `let somebody ${rights.join(", ")} what is at and below a path; each right has those before it`,
+    "grant",
+    "Grant a permission on a path and everything below it",
     "headpond access grant group:research read /models",
-  ).action(
-    action(signal, async (context, _flags, who: string, given: string, at: string) => {
-      const grant = { to: who, right: parseRight(given), path: parsePath(at) };
-      await context.client().permissions.change({ grant: [grant] }, { signal });
-      context.output.result(grant, () => context.output.line(`${who} may ${grant.right} ${grant.path}`));
-      return 0;
-    }),
-  );
-  leaf(
-    access,
-    "revoke <who> <path>",
-    "take back what somebody has been given on this path",
-    "headpond access revoke group:research /models",
-  ).action(
-    action(signal, async (context, _flags, who: string, at: string) => {
-      const revoked = { to: who, path: parsePath(at) };
-      await context.client().permissions.change({ revoke: [revoked] }, { signal });
-      context.output.result({ revoked }, () => context.output.line(`${who} has nothing on ${revoked.path} any more`));
-      return 0;
-    }),
-  );
+  )
+    .argument("<who>", "User name, group:NAME or everyone")
+    .argument("<right>", `One of ${rights.join(", ")}; each includes those before it`)
+    .argument("<path>", "Path to grant it on")
+    .action(
+      action(signal, async (context, _flags, who: string, given: string, at: string) => {
+        const grant = { to: who, right: parseRight(given), path: parsePath(at) };
+        await context.client().permissions.change({ grant: [grant] }, { signal });
+        context.output.result(grant, () => context.output.line(`${who} may ${grant.right} ${grant.path}`));
+        return 0;
+      }),
+    );
+  leaf(access, "revoke", "Revoke a grant", "headpond access revoke group:research /models")
+    .argument("<who>", "User name, group:NAME or everyone")
+    .argument("<path>", "Path of the grant")
+    .action(
+      action(signal, async (context, _flags, who: string, at: string) => {
+        const revoked = { to: who, path: parsePath(at) };
+        await context.client().permissions.change({ revoke: [revoked] }, { signal });
+        context.output.result({ revoked }, () => context.output.line(`${who} has nothing on ${revoked.path} any more`));
+        return 0;
+      }),
+    );
 }
 
 function addSwitch(access: Command, signal: AbortSignal): void {
-  leaf(
-    access,
-    "on",
-    "from now on nobody may do anything that he was not allowed to; makes the first administrator",
-    "headpond access on",
-  )
-    .option("--name <name>", "what the administrator is called", "admin")
+  leaf(access, "on", "Turn access control on and create the first administrator", "headpond access on", {
+    details:
+      "From then on, every request needs a grant. Prints the administrator's token once, and saves it as `headpond login` does.",
+  })
+    .option("--name <name>", "Name of the administrator", "admin")
     .action(
       action(signal, async (context, flags) => {
         const name = String(flags["name"]);
@@ -79,22 +77,22 @@ function addSwitch(access: Command, signal: AbortSignal): void {
           { isOn: true, addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
           { signal },
         );
-        const unkept = whyNotKept(context.masters(), secret);
-        const keptIn = unkept === undefined ? { keptIn: keptTokensFile() } : {};
+        const saveError = trySaveToken(context.masters(), secret);
+        const keptIn = saveError === undefined ? { keptIn: savedTokensFile() } : {};
         context.output.result({ isOn: true, name, token: secret, ...keptIn }, () => {
           context.output.line(secret);
           const [tokens, grants] = [before.credentials.length, before.grants.length];
-          // Anybody could make them while access was off.
+          // Any client could have created these while access control was off.
           if (tokens + grants > 0) {
             context.output.note(
-              `${tokens} tokens and keys and ${grants} grants are from before, and count from now on: look through them (headpond tokens, headpond access)`,
+              `${tokens} tokens and keys and ${grants} grants already existed and apply from now on: review them (headpond tokens, headpond access)`,
             );
           }
           context.output.note(
             `access is on. This is the token of ${name}, who may do everything: it is shown once, keep it in a safe place.\n` +
-              (unkept === undefined
-                ? `Commands of this user use it from now on (${keptTokensFile()}, headpond logout).\n`
-                : `It could not be kept for later commands (${unkept}): set HEADPOND_TOKEN to it.\n`) +
+              (saveError === undefined
+                ? `Commands of this user use it from now on (${savedTokensFile()}, headpond logout).\n`
+                : `It could not be saved for later commands (${saveError}): set HEADPOND_TOKEN to it.\n`) +
               "next: headpond tokens add ALICE; headpond access grant ALICE read /models",
           );
         });
@@ -102,21 +100,23 @@ function addSwitch(access: Command, signal: AbortSignal): void {
       }),
     );
   addRecover(access, signal);
-  leaf(access, "off", "let everybody do everything again", "headpond access off").action(
+  leaf(access, "off", "Turn access control off", "headpond access off", {
+    details: "Any client that reaches the cluster then has full access.",
+  }).action(
     action(signal, async (context) => {
       await context.client().permissions.change({ isOn: false }, { signal });
       context.output.result({ isOn: false }, () =>
-        context.output.line("access is off: everybody who reaches the cluster may do everything"),
+        context.output.line("access is off: any client that reaches the cluster has full access"),
       );
       return 0;
     }),
   );
 }
 
-/** The token is to be shown in any case: nobody else has one. */
-function whyNotKept(masters: readonly string[], token: string): string | undefined {
+/** Saves the token and returns the error, if any. It must not throw: this is the only administrator token. */
+function trySaveToken(masters: readonly string[], token: string): string | undefined {
   try {
-    keepToken(masters, token);
+    saveToken(masters, token);
     return undefined;
   } catch (error) {
     return (error as Error).message;
@@ -127,11 +127,12 @@ function addRecover(access: Command, signal: AbortSignal): void {
   leaf(
     access,
     "recover",
-    "a new administrator when all tokens are lost: on the machine of the leading master, as its user",
+    "Create an administrator after all tokens are lost",
     "headpond access recover --dir /var/lib/headpond/master",
+    { details: "Run it on the leader's machine, as the user that runs the master." },
   )
-    .requiredOption("--dir <directory>", "master.dir of the leading master")
-    .option("--name <name>", "what the administrator is called", "admin")
+    .requiredOption("--dir <directory>", "master.dir of the leader")
+    .option("--name <name>", "Name of the administrator", "admin")
     .action(
       action(signal, async (context, flags) => {
         const [directory, name] = [String(flags["dir"]), String(flags["name"])];
@@ -151,7 +152,7 @@ function addRecover(access: Command, signal: AbortSignal): void {
         }
         context.output.result({ name, token: secret }, () => {
           context.output.line(secret);
-          context.output.note(`of ${name}, who may do everything; it is shown once`);
+          context.output.note(`administrator token of ${name}; it is shown once`);
         });
         return 0;
       }),
@@ -161,6 +162,7 @@ function addRecover(access: Command, signal: AbortSignal): void {
 /** Throws `invalid`. */
 export function parseRight(text: string): Right {
   const right = rights.find((known) => known === text);
-  if (right === undefined) throw new HeadpondError("invalid", `${text} is no right: ${rights.join(", ")}`);
+  if (right === undefined)
+    throw new HeadpondError("invalid", `${text} is not a permission: use one of ${rights.join(", ")}`);
   return right;
 }

@@ -1,4 +1,4 @@
-/** `audit`: who did what, as all masters have recorded it; with `--dir`, as the files of one process on this machine have it, a worker's gateways for instance. */
+/** `audit`: searches the audit logs of all masters or, with `--dir`, of one local process such as a worker. */
 
 import { type AuditQuery, isRefusal, type RecordedEntry } from "../../base/auth/audit.ts";
 import { parseDurationMs } from "../../base/units.ts";
@@ -10,13 +10,16 @@ import type { Context } from "../core/context.ts";
 import { parseCount } from "../fs/list.ts";
 
 export function addAudit({ program, signal }: Commands): void {
-  leaf(program, "audit [path]", "who did what, and who was refused", "headpond audit /models/acme --since 24h")
-    .option("--caller <name>", "only what this one did")
-    .option("--action <name>", "only this: remove, mount, open, PUT ...")
-    .option("--refused", "only what was not allowed")
-    .option("--since <duration>", "not longer ago, e.g. 2h")
-    .option("--limit <n>", "the newest, at most so many", "100")
-    .option("--dir <directory>", "instead of the masters': files of a worker or master on this machine")
+  leaf(program, "audit", "Search the audit log", "headpond audit /models/acme --since 24h", {
+    details: "Merges the logs of all masters. Gateway requests are logged by each worker: use --dir on its machine.",
+  })
+    .argument("[path]", "Show only requests for this path")
+    .option("--caller <name>", "Show only requests by this caller")
+    .option("--action <name>", "Show only this action, e.g. remove, mount, open or PUT")
+    .option("--refused", "Show only denied requests")
+    .option("--since <duration>", "Show only entries newer than this, e.g. 2h")
+    .option("--limit <n>", "Maximum number of entries; the newest are shown", "100")
+    .option("--dir <directory>", "Read this local audit directory of a worker or master instead")
     .action(
       action(signal, async (context, flags, path: string | undefined) => {
         const { caller, action: method, since, dir } = flags as Readonly<Record<string, string | undefined>>;
@@ -48,13 +51,14 @@ export function addAudit({ program, signal }: Commands): void {
     );
 }
 
-/** Each master has what it was asked itself. */
+/** Each master logs only the requests that it served. */
 async function askAll(context: Context, query: AuditQuery, limit: number): Promise<RecordedEntry[]> {
   const { signal, timeoutMs } = context;
   const { masters } = await askMasters(context);
-  const away = masters.filter(({ reachable }) => reachable === false).map(({ id }) => id);
-  if (away.length > 0) context.output.note(`${away.join(", ")} cannot be asked: what only they have is missing`);
-  const answers = await Promise.all(
+  const unreachable = masters.filter(({ reachable }) => reachable === false).map(({ id }) => id);
+  if (unreachable.length > 0)
+    context.output.note(`${unreachable.join(", ")} cannot be reached: their entries are missing`);
+  const results = await Promise.all(
     masters
       .filter(({ reachable }) => reachable !== false)
       .map(async ({ address }) => {
@@ -66,7 +70,7 @@ async function askAll(context: Context, query: AuditQuery, limit: number): Promi
         }
       }),
   );
-  return answers
+  return results
     .flat()
     .sort((a, b) => (a.time < b.time ? -1 : a.time > b.time ? 1 : 0))
     .slice(-limit);

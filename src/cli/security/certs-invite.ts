@@ -1,6 +1,6 @@
 /**
- * `certs invite`: makes a token for one new machine and waits until it has come for its certificate. It runs where the authority's key is, which so
- * never gets near the cluster.
+ * `certs invite`: creates a token for one new machine and waits to issue its certificate. It runs where the CA key is,
+ * so that key never has to be on the cluster.
  */
 
 import type { Command } from "commander";
@@ -17,15 +17,19 @@ const certificateDays = 365;
 export function addInvite(certs: Command, signal: AbortSignal): void {
   leaf(
     certs,
-    "invite [names...]",
-    "make a token by which one new machine gets its certificate, and wait for it",
+    "invite",
+    "Issue a certificate to a new machine over the network",
     "headpond certs invite gpu-17.internal --masters h1:7070",
+    {
+      details:
+        "Prints a single-use token and waits until the machine presents it with `headpond worker --join` or `headpond master --join`. Run it where the CA key is.",
+    },
   )
-    .option("--dir <directory>", "where the authority is", "certs")
-    .option("--listen <address>", "where the new machine asks", "0.0.0.0:7079")
-    .option("--advertise <host>", "the host by which it reaches this machine")
-    .option("--for <duration>", "how long the token is good", "10m")
-    .addHelpText("after", "\nWithout names the certificate is for those that the new machine says it has.\n")
+    .argument("[names...]", "Host names and IP addresses for the certificate (default: those that the machine reports)")
+    .option("--dir <directory>", "Directory of the CA", "certs")
+    .option("--listen <address>", "Address on which to wait for the new machine", "0.0.0.0:7079")
+    .option("--advertise <host>", "Host name by which the new machine reaches this one")
+    .option("--for <duration>", "Lifetime of the token", "10m")
     .action(action(signal, async (context, flags, names: readonly string[]) => invite(context, flags, names)));
 }
 
@@ -60,7 +64,7 @@ async function invite(
     },
   });
   const late = clock.sleep(goodForMs, signal).then(() => {
-    throw new HeadpondError("timeout", `nobody came within ${formatDuration(goodForMs)}: the token is void`);
+    throw new HeadpondError("timeout", `no machine joined within ${formatDuration(goodForMs)}: the token has expired`);
   });
   try {
     output.item({ token: invitation.token }, () => {
@@ -76,7 +80,7 @@ async function invite(
   }
 }
 
-/** None, if nobody has said where they are: the default is this machine, which the new one is not. */
+/** Returns no masters unless they were configured, because the default (localhost) is wrong for the new machine. */
 function knownMasters(context: Context): readonly string[] {
   const isNamed =
     (context.flags.masters ?? context.flags.cluster) !== undefined || process.env["HEADPOND_MASTERS"] !== undefined;

@@ -1,6 +1,6 @@
 /**
- * `certs`: an authority and certificates for a cluster whose people have none. Keys are written so that only their owner reads them, and a
- * certificate that is issued again takes the place of the former one, which a running part notices by itself.
+ * `certs`: a CA and certificates for clusters without their own PKI. Keys are readable only by their owner. Reissuing a
+ * certificate replaces its files, and running nodes reload them automatically.
  */
 
 import { randomBytes, type X509Certificate } from "node:crypto";
@@ -22,10 +22,13 @@ const daysMax = 36_500;
 const cluster = { isCluster: true };
 
 export function addCerts({ program, signal }: Commands): void {
-  const certs = program.command("certs").description("the cluster's own authority and its certificates");
-  leaf(certs, "init", "make an authority", "headpond certs init --dir certs", cluster)
-    .option("--dir <directory>", "where its files are", directoryDefault)
-    .option("--days <count>", "how long it is good", String(authorityDays))
+  const certs = program.command("certs").description("Create a CA and issue TLS certificates for the cluster");
+  leaf(certs, "init", "Create a certificate authority (CA)", "headpond certs init --dir certs", {
+    ...cluster,
+    details: "Writes ca.pem and ca.key. Keep ca.key off the cluster.",
+  })
+    .option("--dir <directory>", "Directory for the CA files", directoryDefault)
+    .option("--days <count>", "Validity in days", String(authorityDays))
     .action(
       action(signal, async (context, flags) => {
         const directory = String(flags["dir"]);
@@ -35,7 +38,7 @@ export function addCerts({ program, signal }: Commands): void {
           if (existsSync(path)) {
             throw new HeadpondError(
               "already-exists",
-              `${path} is there: what it has issued is worth nothing without it. Choose another --dir for a new authority`,
+              `${path} already exists, and the certificates that it issued depend on it. Choose another --dir for a new CA`,
             );
           }
         }
@@ -48,7 +51,10 @@ export function addCerts({ program, signal }: Commands): void {
         context.output.result({ ca, key, name }, () => {
           context.output.facts([
             [ca, "its certificate, for every machine of the cluster"],
-            [key, "its key: whoever has it lets himself in. Keep it off the cluster, and a copy in a safe place"],
+            [
+              key,
+              "its key, which can issue access to the cluster. Keep it off the cluster, and a copy in a safe place",
+            ],
           ]);
           context.output.line(`next, for each machine: headpond certs issue NAME --dir ${directory}`);
         });
@@ -57,24 +63,27 @@ export function addCerts({ program, signal }: Commands): void {
     );
   leaf(
     certs,
-    "issue [names...]",
-    "issue a certificate for the names and addresses of a machine; without any for those of this one",
+    "issue",
+    "Issue a certificate for a machine or a client",
     "headpond certs issue gpu-17.internal 10.0.0.17",
-    cluster,
+    {
+      ...cluster,
+      details:
+        "Replaces an existing certificate of that name. Running masters and workers reload it without a restart.",
+    },
   )
-    .option("--dir <directory>", "where the authority is, and the files go", directoryDefault)
-    .option("--client", "for people and programs: who has it cannot pass for a master or worker")
-    .option("--days <count>", "how long it is good", String(certificateDays))
+    .argument("[names...]", "Host names and IP addresses (default: those of this machine)")
+    .option("--dir <directory>", "Directory of the CA, and for the new files", directoryDefault)
+    .option("--client", "Issue a client certificate, which cannot act as a master or worker")
+    .option("--days <count>", "Validity in days", String(certificateDays))
     .action(action(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given)));
   addInvite(certs, signal);
-  leaf(
-    certs,
-    "ls [files...]",
-    "certificates and until when they are good: those in --dir and in the configuration, or in these files",
-    "headpond certs ls",
-    cluster,
-  )
-    .option("--dir <directory>", "where to look", directoryDefault)
+  leaf(certs, "ls", "List certificates and their expiry dates", "headpond certs ls", {
+    ...cluster,
+    details: "Exits with code 1 if one has expired.",
+  })
+    .argument("[files...]", "Certificate files (default: those in --dir and in the configuration)")
+    .option("--dir <directory>", "Directory to list", directoryDefault)
     .action(
       action(signal, async (context, flags, files: readonly string[]) => {
         const nowMs = context.clock.wallMs();
@@ -105,7 +114,8 @@ async function issueFiles(
   const directory = String(flags["dir"]);
   const days = parseDays(flags["days"]);
   const use = flags["client"] === true ? "client" : "part";
-  if (use === "client" && given.length === 0) throw new HeadpondError("invalid", "--client needs a name: whose is it?");
+  if (use === "client" && given.length === 0)
+    throw new HeadpondError("invalid", "--client needs a name: that of the user or program");
   const wanted = given.length > 0 ? given : namesOfThisMachine();
   const names = use === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
   const [first = ""] = names;

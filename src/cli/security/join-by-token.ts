@@ -1,6 +1,7 @@
 /**
- * `--join TOKEN`: the machine gets its certificate from whoever made the token (`headpond certs invite`), and keeps it where the configuration says, else in `tls`
- * beside the role's own directory. Given again it finds the files, and needs the token no more: it may stand in a service's file.
+ * `--join TOKEN`: obtains this machine's certificate from `headpond certs invite`, and saves it at the configured paths
+ * or in `tls` beside the role's directory. Later starts find the files and do not redeem the token, so it can stay in a
+ * service file.
  */
 
 import { existsSync, mkdirSync } from "node:fs";
@@ -11,12 +12,12 @@ import { replaceFile, writePair } from "../core/certificate-files.ts";
 import { namesOfThisMachine } from "../core/machine-names.ts";
 
 export type Joined = {
-  /** With the certificate, and with the masters that the token names if the configuration names none. */
+  /** Includes the certificate, and the token's masters if the configuration names none. */
   readonly config: Config;
   readonly masters: readonly string[];
 };
 
-/** Throws what the inviter says, and `invalid` for a damaged token. */
+/** Throws the inviter's error, or `invalid` for a damaged token. */
 export async function joinByToken(loaded: LoadedConfig, role: "master" | "worker", word: string): Promise<Joined> {
   const { config, sources } = loaded;
   const token = readToken(word);

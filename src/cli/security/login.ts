@@ -1,35 +1,37 @@
 /**
- * `login`, `logout`: the token that later commands show to the masters. It is typed or piped, never an argument, which everybody on the machine could read. `HEADPOND_TOKEN`
- * comes before it.
+ * `login` and `logout`: save and remove the token for later commands. The token is typed or piped, never passed as an
+ * argument, which other local users could read. `HEADPOND_TOKEN` takes precedence.
  */
 
 import type { Identification } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { forgetToken, keepToken, keptTokensFile } from "../core/saved-tokens.ts";
+import { forgetToken, savedTokensFile, saveToken } from "../core/saved-tokens.ts";
 
-/** As long as a token can be. */
 const tokenCharactersMax = 16_384;
 const [interrupt, backspace, escape] = ["\u0003", "\u007f", "\u001b"];
 
 export function addLogin({ program, signal }: Commands): void {
-  leaf(program, "login", "keep a token for later commands", "headpond login < token.txt").action(
+  leaf(program, "login", "Save a token for later commands", "headpond login < token.txt", {
+    details:
+      "Reads the token from standard input or a prompt. HEADPOND_TOKEN and HEADPOND_TOKEN_FILE take precedence over the saved token.",
+  }).action(
     action(signal, async (context) => {
       const masters = context.masters();
       const token = (await readToken(context)).trim();
       const client = context.connect({ masters, timeoutMs: context.timeoutMs, token });
-      let who: Identification;
+      let identity: Identification;
       try {
-        who = await client.identify({}, { signal });
+        identity = await client.identify({}, { signal });
       } finally {
         await client.close();
       }
-      const { isOn, caller, grants } = who;
-      keepToken(masters, token);
-      context.output.result({ name: caller.name, isOn, grants, file: keptTokensFile() }, () => {
+      const { isOn, caller, grants } = identity;
+      saveToken(masters, token);
+      context.output.result({ name: caller.name, isOn, grants, file: savedTokensFile() }, () => {
         if (!isOn) {
-          context.output.line("kept; access is off in this cluster, so nobody has looked at it yet");
+          context.output.line("token saved; access is off in this cluster, so it was not checked");
           return;
         }
         context.output.line(`logged in as ${caller.name}`);
@@ -39,14 +41,16 @@ export function addLogin({ program, signal }: Commands): void {
       return 0;
     }),
   );
-  leaf(program, "logout", "forget the token that login has kept", "headpond logout").action(
+  leaf(program, "logout", "Remove the saved token", "headpond logout", {
+    details: "The token stays valid until it expires or `headpond tokens rm` revokes it.",
+  }).action(
     action(signal, async (context) => {
       const wasThere = forgetToken(context.masters());
       context.output.result({ wasThere }, () => {
         context.output.line(
           wasThere
-            ? "forgotten here; it stays good until it expires or is taken back"
-            : "no token was kept for these masters",
+            ? "token removed from this machine; it stays valid until it expires or is revoked"
+            : "no token was saved for these masters",
         );
       });
       return 0;

@@ -1,5 +1,6 @@
 /**
- * Tokens and keys as they are drawn here. The secret of a token never leaves this machine but to be shown to a master by its owner: to make it known, its hash is enough.
+ * Generates tokens and S3 keys locally. Only a token's hash is registered, so its secret leaves this machine only when
+ * its owner authenticates.
  */
 
 import { createHash, randomBytes, randomInt } from "node:crypto";
@@ -8,21 +9,21 @@ import type { NewCredential } from "../../client/connect.ts";
 const idLetters = "abcdefghijkmnpqrstuvwxyz23456789";
 const idLength = 10;
 const secretBytes = 32;
-/** As those of Amazon, which some clients check: 20 capitals and digits, and 40 characters. */
+/** The format of AWS keys, which some clients check: a 20-character id and a 40-character secret. */
 const keyIdLetters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 const keyIdLength = 18;
 const keySecretBytes = 30;
 
 export type Drawn = { readonly secret: string; readonly credential: Pick<NewCredential, "id" | "hash" | "secret"> };
 
-/** `secret`: the whole token, as its owner shows it. */
+/** `secret` is the complete token that its owner presents. */
 export function drawToken(): Drawn {
   const id = draw(idLetters, idLength);
   const secret = randomBytes(secretBytes).toString("base64url");
   return { secret: `hp_${id}_${secret}`, credential: { id, hash: createHash("sha256").update(secret).digest("hex") } };
 }
 
-/** For the S3 door: clients sign with the secret, so the masters have to know it. */
+/** S3 clients sign with the secret, so the masters must store it rather than a hash. */
 export function drawKey(): Drawn {
   const id = `HP${draw(keyIdLetters, keyIdLength)}`;
   const secret = randomBytes(keySecretBytes).toString("base64url");

@@ -1,6 +1,7 @@
 /**
- * `secrets ls|rotate|share|seal`: the keys by which masters seal the secrets of mounts (docs/security.md). The commands ask one master after the other for its step. They hold
- * nothing that is not in the masters, keys pass through them packed, and whatever broke off in the middle goes on when it is run again.
+ * `secrets ls|rotate|share|seal`: manages the keys that encrypt mount secrets (docs/security.md). The commands send
+ * each master its step in turn. All state is in the masters and keys pass through only wrapped, so an interrupted
+ * command can be run again.
  */
 
 import type { Command } from "commander";
@@ -11,7 +12,7 @@ import { askMasters } from "../core/ask-masters.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 
-type Keeper = {
+type KeyHolder = {
   readonly id: string;
   readonly isLeader: boolean;
   readonly client: HeadpondClient;
@@ -19,30 +20,28 @@ type Keeper = {
 };
 
 export function addSecrets({ program, signal }: Commands): void {
-  const secrets = program.command("secrets").description("how masters keep the secrets of under stores");
+  const secrets = program.command("secrets").description("Manage the encryption of under store secrets");
   addList(secrets, signal);
-  leaf(
-    secrets,
-    "rotate",
-    "a new key for all masters, and all secrets of mounts sealed by it; nothing is stopped",
-    "headpond secrets rotate",
-  )
-    .option("--forget", "forget the older keys: nobody opens the secrets in older backups any more")
+  leaf(secrets, "rotate", "Create a new encryption key and re-encrypt all secrets with it", "headpond secrets rotate", {
+    details:
+      "The cluster keeps serving, but all masters must be reachable. Keep a copy of secrets.key apart from your backups.",
+  })
+    .option("--forget", "Delete the older keys; secrets in older backups can then no longer be decrypted")
     .action(
       action(signal, async (context, flags) =>
-        withKeepers(context, async (leader, others) => {
+        withKeyHolders(context, async (leader, others) => {
           const { made: id = "" } = await leader.client.membership.secretKeys({ step: "make" }, { signal });
           await share(leader, others, signal);
-          // All know it before the first one seals by it.
+          // Every master must have the key before any encrypts with it.
           for (const { client } of [...others, leader])
             await client.membership.secretKeys({ step: "use", id }, { signal });
           return seal(context, leader, others, flags["forget"] === true);
         }),
       ),
     );
-  leaf(secrets, "share", "give the leader's keys to the masters that lack them", "headpond secrets share").action(
+  leaf(secrets, "share", "Copy the leader's encryption keys to the other masters", "headpond secrets share").action(
     action(signal, async (context) =>
-      withKeepers(context, async (leader, others) => {
+      withKeyHolders(context, async (leader, others) => {
         const [id] = leader.report.ids;
         if (id === undefined) throw new HeadpondError("not-found", "the leader has no keys: `headpond secrets rotate`");
         await share(leader, others, signal);
@@ -51,23 +50,30 @@ export function addSecrets({ program, signal }: Commands): void {
       }),
     ),
   );
-  leaf(secrets, "seal", "seal all secrets of mounts by the key that the masters have", "headpond secrets seal").action(
-    action(signal, async (context) => withKeepers(context, (leader, others) => seal(context, leader, others, false))),
-  );
-}
-
-function addList(secrets: Command, signal: AbortSignal): void {
-  leaf(secrets, "ls", "which master has which keys, and what is sealed", "headpond secrets ls", {
-    isDefault: true,
-  }).action(
+  leaf(secrets, "seal", "Encrypt all secrets with the current key", "headpond secrets seal").action(
     action(signal, async (context) =>
-      withKeepers(context, async (leader, others) => show(context, [leader, ...others])),
+      withKeyHolders(context, (leader, others) => seal(context, leader, others, false)),
     ),
   );
 }
 
-/** Also makes a checkpoint everywhere: a backup then holds nothing of what the secrets were before. */
-async function seal(context: Context, leader: Keeper, others: readonly Keeper[], forgets: boolean): Promise<number> {
+function addList(secrets: Command, signal: AbortSignal): void {
+  leaf(secrets, "ls", "Show each master's keys and which secrets are encrypted", "headpond secrets ls", {
+    isDefault: true,
+  }).action(
+    action(signal, async (context) =>
+      withKeyHolders(context, async (leader, others) => show(context, [leader, ...others])),
+    ),
+  );
+}
+
+/** Also checkpoints every master, so that later backups contain no earlier form of the secrets. */
+async function seal(
+  context: Context,
+  leader: KeyHolder,
+  others: readonly KeyHolder[],
+  forgets: boolean,
+): Promise<number> {
   const { signal, output } = context;
   const all = [leader, ...others];
   const { ids } = await leader.client.membership.secretKeys({ step: "seal" }, { signal });
@@ -77,17 +83,17 @@ async function seal(context: Context, leader: Keeper, others: readonly Keeper[],
   const shown = await reportsOf(all, signal);
   const { sealed } = shown[0]?.report ?? leader.report;
   if (context.flags.json !== true) {
-    output.line(`the secrets of ${sealed} mounts are sealed by the key ${id}, which all masters have`);
+    output.line(`the secrets of ${sealed} mounts are encrypted with key ${id}, which all masters have`);
     output.line("keep a copy of secrets.key in a safe place, apart from backups: without it they are lost");
   }
   return show(context, shown);
 }
 
-function show(context: Context, keepers: readonly Pick<Keeper, "id" | "isLeader" | "report">[]): number {
-  const leader = keepers.find(({ isLeader }) => isLeader)?.report;
+function show(context: Context, holders: readonly Pick<KeyHolder, "id" | "isLeader" | "report">[]): number {
+  const leader = holders.find(({ isLeader }) => isLeader)?.report;
   const { sealed = 0, sealedByOthers = 0, plain = 0, accessKeys = 0, accessKeysByOthers = 0 } = leader ?? {};
   const { hooks = 0, hooksByOthers = 0 } = leader ?? {};
-  const masters = keepers.map(({ id, report }) => ({ id, keys: report.ids, state: stateOf(report, leader) }));
+  const masters = holders.map(({ id, report }) => ({ id, keys: report.ids, state: stateOf(report, leader) }));
   const access = { sealed: accessKeys - accessKeysByOthers, sealedByOthers: accessKeysByOthers };
   const webhooks = { sealed: hooks - hooksByOthers, sealedByOthers: hooksByOthers };
   context.output.result({ masters, mounts: { sealed, sealedByOthers, plain }, accessKeys: access, webhooks }, () => {
@@ -108,7 +114,7 @@ function show(context: Context, keepers: readonly Pick<Keeper, "id" | "isLeader"
   return masters.every(({ state }) => state === "ok" || state === "no key") ? 0 : 1;
 }
 
-/** `other`: it could not open what the leader seals, or seals by another key. */
+/** `missing`: the master lacks the leader's key. `other`: it encrypts with a different key. */
 function stateOf(
   { ids }: SecretKeysReport,
   leader: SecretKeysReport | undefined,
@@ -119,7 +125,7 @@ function stateOf(
   return ids.includes(wanted) ? "other" : "missing";
 }
 
-async function share(leader: Keeper, others: readonly Keeper[], signal: AbortSignal): Promise<void> {
+async function share(leader: KeyHolder, others: readonly KeyHolder[], signal: AbortSignal): Promise<void> {
   for (const { client, report } of others) {
     const { parcel = "" } = await leader.client.membership.secretKeys(
       { step: "share", to: report.address },
@@ -129,27 +135,27 @@ async function share(leader: Keeper, others: readonly Keeper[], signal: AbortSig
   }
 }
 
-function reportsOf(keepers: readonly Keeper[], signal: AbortSignal): Promise<Keeper[]> {
+function reportsOf(holders: readonly KeyHolder[], signal: AbortSignal): Promise<KeyHolder[]> {
   return Promise.all(
-    keepers.map(async (keeper) => ({
-      ...keeper,
-      report: await keeper.client.membership.secretKeys({ step: "report" }, { signal }),
+    holders.map(async (holder) => ({
+      ...holder,
+      report: await holder.client.membership.secretKeys({ step: "report" }, { signal }),
     })),
   );
 }
 
-/** All masters have to answer: one that slept through a change of keys could not lead. */
-async function withKeepers(
+/** Requires all masters, because one that missed a key change could not lead. */
+async function withKeyHolders(
   context: Context,
-  work: (leader: Keeper, others: readonly Keeper[]) => Promise<number>,
+  work: (leader: KeyHolder, others: readonly KeyHolder[]) => Promise<number>,
 ): Promise<number> {
   const { signal, timeoutMs } = context;
   const { masters } = await askMasters(context);
-  const away = masters.find(({ reachable }) => reachable === false);
-  if (away !== undefined) {
+  const unreachable = masters.find(({ reachable }) => reachable === false);
+  if (unreachable !== undefined) {
     throw new HeadpondError(
       "unavailable",
-      `master ${away.id} does not answer: start it, or remove it from the cluster`,
+      `master ${unreachable.id} does not answer: start it, or remove it from the cluster`,
     );
   }
   const clients = masters.map(({ id, address, role }) => ({
@@ -158,7 +164,7 @@ async function withKeepers(
     client: context.connect({ masters: [address], follow: false, timeoutMs }),
   }));
   try {
-    const keepers = await Promise.all(
+    const holders = await Promise.all(
       clients.map(async (each) => ({
         ...each,
         report: await each.client.membership.secretKeys({ step: "report" }, { signal }).catch((error: unknown) => {
@@ -167,11 +173,11 @@ async function withKeepers(
         }),
       })),
     );
-    const leader = keepers.find(({ isLeader }) => isLeader);
+    const leader = holders.find(({ isLeader }) => isLeader);
     if (leader === undefined) throw new HeadpondError("unavailable", "no master leads now: try again in a moment");
     return await work(
       leader,
-      keepers.filter((keeper) => keeper !== leader),
+      holders.filter((holder) => holder !== leader),
     );
   } finally {
     await Promise.all(clients.map(({ client }) => client.close()));

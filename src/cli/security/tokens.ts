@@ -1,4 +1,4 @@
-/** `tokens`: what people and programs prove by who they are. */
+/** `tokens`: manages the tokens and S3 keys that authenticate users and programs. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
@@ -9,10 +9,8 @@ import { parseRight } from "./access.ts";
 import { drawKey, drawToken } from "./new-tokens.ts";
 
 export function addTokens({ program, signal }: Commands): void {
-  const tokens = program
-    .command("tokens")
-    .description("tokens and S3 keys: how people and programs prove who they are");
-  leaf(tokens, "ls", "your tokens and keys; an administrator sees all", "headpond tokens ls", {
+  const tokens = program.command("tokens").description("Manage access tokens and S3 keys");
+  leaf(tokens, "ls", "List your tokens and keys; administrators see all", "headpond tokens ls", {
     isDefault: true,
   }).action(
     action(signal, async (context) => {
@@ -34,17 +32,15 @@ export function addTokens({ program, signal }: Commands): void {
       return 0;
     }),
   );
-  leaf(
-    tokens,
-    "add <name>",
-    "make a token for somebody, who is then to be given something: `headpond access grant`",
-    "headpond tokens add ci --for 90d --only read:/models",
-  )
-    .option("--group <group...>", "groups that its owner is in")
-    .option("--for <duration>", "how long it is good (default: until it is taken back)")
-    .option("--only <right:path...>", "good for this only, whatever its owner may")
-    .option("--s3", "an access key for the S3 door")
-    .option("--part", "for a master or worker of a cluster without certificates (access.tokenFile)")
+  leaf(tokens, "add", "Create a token or an S3 access key", "headpond tokens add ci --for 90d --only read:/models", {
+    details: "The secret is shown only once. Give its owner permissions with `headpond access grant`.",
+  })
+    .argument("<name>", "Name of the user or program that owns it")
+    .option("--group <group...>", "Groups that the owner belongs to")
+    .option("--for <duration>", "Lifetime, e.g. 90d (default: until it is revoked)")
+    .option("--only <right:path...>", "Limit the token to these permissions, whatever its owner has")
+    .option("--s3", "Create an access key for the S3 gateway")
+    .option("--part", "Create a token for a master or worker in a cluster without certificates (access.tokenFile)")
     .action(
       action(signal, async (context, flags, name: string) => {
         const isKey = flags["s3"] === true;
@@ -77,26 +73,23 @@ export function addTokens({ program, signal }: Commands): void {
                 ["AWS_SECRET_ACCESS_KEY", secret],
               ]);
             } else context.output.line(secret);
-            context.output.note(`of ${name}; it is shown once`);
+            context.output.note(`for ${name}; it is shown once`);
           },
         );
         return 0;
       }),
     );
-  leaf(
-    tokens,
-    "rm <ids...>",
-    "take tokens and keys back: they are good for nothing at once",
-    "headpond tokens rm k3x9w2mfa7",
-  ).action(
-    action(signal, async (context, _flags, ids: readonly string[]) => {
-      // Whoever has a whole token at hand may paste it.
-      const removed = ids.map((text) => /^hp_([^_]+)_/.exec(text)?.[1] ?? text);
-      await context.client().permissions.change({ removeCredentials: removed }, { signal });
-      context.output.result({ removed }, () => context.output.line(`taken back: ${removed.join(", ")}`));
-      return 0;
-    }),
-  );
+  leaf(tokens, "rm", "Revoke tokens and keys", "headpond tokens rm k3x9w2mfa7")
+    .argument("<ids...>", "Ids from `tokens ls`, or complete tokens")
+    .action(
+      action(signal, async (context, _flags, ids: readonly string[]) => {
+        // Accept a complete token in place of its id.
+        const removed = ids.map((text) => /^hp_([^_]+)_/.exec(text)?.[1] ?? text);
+        await context.client().permissions.change({ removeCredentials: removed }, { signal });
+        context.output.result({ removed }, () => context.output.line(`revoked: ${removed.join(", ")}`));
+        return 0;
+      }),
+    );
 }
 
 function parseLimit(text: string): { right: ReturnType<typeof parseRight>; path: ReturnType<typeof parsePath> } {
