@@ -1,9 +1,11 @@
 /** Generates the command reference from the command tree, with the same texts as `--help`. */
 
-import type { Command, Option } from "commander";
 import { commandGroups, commonOptions } from "../../cli/core/help.ts";
 import { buildProgram } from "../../cli/program.ts";
 import { code, prose, table } from "./markdown.ts";
+
+type Command = Awaited<ReturnType<typeof buildProgram>>;
+type Option = Command["options"][number];
 
 export async function cliReference(): Promise<string> {
   const program = await buildProgram(new AbortController().signal);

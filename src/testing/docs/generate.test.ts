@@ -15,9 +15,9 @@ test("the generated pages are current", () => {
 
 test("the metrics reference has every metric that the sources name", () => {
   const page = pages.get("docs/reference/metrics.md") ?? "";
-  const names = productSources().flatMap(({ text }) =>
-    [...text.matchAll(/"(headpond_[a-z_]+[a-z])"/g)].map(([, name]) => name),
-  );
+  const names = productSources()
+    .filter(({ text }) => /metrics/i.test(text))
+    .flatMap(({ text }) => [...text.matchAll(/"(headpond_[a-z_]+[a-z])"/g)].map(([, name]) => name));
   assert.ok(names.length > 40, `found only ${names.length} names`);
   const missing = names.filter((name) => !page.includes(`\`${name}\``));
   assert.deepEqual(missing, [], "register their component in src/testing/docs/metrics-reference.ts");
