@@ -1,23 +1,25 @@
 /**
- * Keeps under stores away from addresses that only this machine should ask. Clouds give a machine its credentials at link-local addresses to whoever asks from it, so
- * somebody who may name a store, or a server that a store redirects to, could have this process fetch them. What counts is the address that is connected to: a name is
- * looked up once, and judged by all that it stands for.
- *
- * Leaves out: other private addresses, where many stores are.
+ * Blocks under store connections to link-local and cloud metadata addresses. Those services hand out the machine's
+ * credentials, so a user who can create a mount, or a server that redirects, could otherwise make this process fetch
+ * them. The check applies to the address actually dialled: a name is resolved once, and rejected if any of its
+ * addresses is blocked. Other private addresses are allowed, because many stores have one.
  */
 
 import dns from "node:dns";
 import net from "node:net";
 import { HeadpondError } from "../base/errors.ts";
 
-/** As `dns.lookup` with `all`. */
+/** Like `dns.lookup` with `all`. */
 export type Resolve = (
   host: string,
   options: dns.LookupAllOptions,
   callback: (error: NodeJS.ErrnoException | null, addresses: dns.LookupAddress[]) => void,
 ) => void;
 
-/** Link-local (RFC 3927, RFC 4291), also within IPv6 (RFC 4291 2.5.5, RFC 6052, RFC 3056), and metadata services that are elsewhere. */
+/**
+ * Link-local (RFC 3927, RFC 4291), also embedded in IPv6 (RFC 4291 2.5.5, RFC 6052, RFC 3056), and other metadata
+ * addresses.
+ */
 const closed = new net.BlockList();
 closed.addSubnet("169.254.0.0", 16, "ipv4");
 closed.addSubnet("fe80::", 10, "ipv6");
@@ -40,19 +42,19 @@ export class AddressGuard {
   readonly #isClosed: (address: string) => boolean;
   readonly #resolve: Resolve;
 
-  /** Others in tests: what is closed, and how names are looked up. */
+  /** Tests can replace the block list and the resolver. */
   constructor(options: { readonly isClosed?: (address: string) => boolean; readonly resolve?: Resolve } = {}) {
     this.#isClosed = options.isClosed ?? isOfThisMachineOnly;
     this.#resolve = options.resolve ?? ((host, how, callback) => dns.lookup(host, how, callback));
   }
 
-  /** Before a connection: throws `denied` for an address that is closed. Names are judged by `lookup`. */
+  /** Throws `denied` for a blocked IP address. Host names are checked by `lookup`. */
   check(host: string): void {
     const bare = host.replace(/^\[|\]$/g, "");
     if (net.isIP(bare) !== 0 && this.#isClosed(bare)) throw refusal(bare);
   }
 
-  /** For `net.connect`: fails with `denied` when one of the addresses is closed. */
+  /** For `net.connect`: fails with `denied` if any resolved address is blocked. */
   readonly lookup: net.LookupFunction = (host, options, callback) => {
     this.#resolve(host, { ...options, all: true }, (error, addresses) => {
       const found = error === null ? addresses.find(({ address }) => this.#isClosed(address)) : undefined;
@@ -72,6 +74,6 @@ function notFound(host: string): Error {
 function refusal(what: string): HeadpondError {
   return new HeadpondError(
     "denied",
-    `${what} is link-local or a cloud's metadata service, where no under store is looked for; if it is one, set cluster.linkLocalStores: allowed`,
+    `${what} is link-local or a cloud's metadata service, which under stores may not use; if this really is a store, set cluster.linkLocalStores: allowed`,
   );
 }

@@ -1,7 +1,7 @@
 /**
- * The audit on disk: a line of JSON for each entry, in `audit.jsonl`; when that is full it becomes `audit.1.jsonl`, and the oldest file goes. Lines are written a moment
- * later, many at once, so whoever records does not wait: what was recorded last is lost when the machine dies. When the disk cannot keep up, entries are counted and left
- * out, and a line says how many.
+ * The audit log: one JSON line per entry in `audit.jsonl`, which rotates to `audit.1.jsonl` and so on. Lines are
+ * written asynchronously in batches, so a machine crash loses the latest ones. If the disk cannot keep up, entries are
+ * dropped and a line records how many.
  */
 
 import {
@@ -12,19 +12,21 @@ import {
   matches,
   type RecordedEntry,
 } from "../base/auth/audit.ts";
+import { BoundedMap } from "../base/bounded-map.ts";
 import { errnoOf } from "../base/errors.ts";
+import { Mutex } from "../base/mutex.ts";
 import { MiB } from "../base/units.ts";
 import type { Clock, Timer } from "./clock.ts";
 import { type Disk, type DiskFile, unlinkIfThere } from "./disk/disk.ts";
 import type { Logger } from "./logger.ts";
 
 export type AuditLimits = {
-  /** Of all files together. */
+  /** Total size of all files. */
   readonly sizeBytes: number;
-  /** Lines that wait for the disk. */
+  /** Limit on lines waiting to be written. */
   readonly queuedBytesMax: number;
   readonly delayMs: number;
-  /** The same read is recorded once in this time, as far as so many reads are remembered. */
+  /** Identical reads are recorded once per this interval; up to `readsMax` reads are tracked. */
   readonly repeatMs: number;
   readonly readsMax: number;
   readonly textMax: number;
@@ -40,7 +42,7 @@ export const auditLimits: AuditLimits = {
 };
 
 export type AuditLogOptions = {
-  /** One whose files are for their owner only. */
+  /** Must create files that only their owner can read. */
   readonly disk: Disk;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -56,20 +58,21 @@ const readBytes = MiB;
 export class AuditLog implements Audit {
   readonly #options: AuditLogOptions;
   readonly #limits: AuditLimits;
-  /** When each read was recorded, the oldest first. */
-  readonly #reads = new Map<string, number>();
+  /** When each read was last recorded. */
+  readonly #reads: BoundedMap<string, number>;
   #lines: string[] = [];
   #queuedBytes = 0;
   #missing = 0;
-  /** Of the last entry: many come in one millisecond. */
+  /** The last timestamp, cached because many entries share a millisecond. */
   #time = { ms: 0, text: "" };
   #timer: Timer | undefined;
-  #writing = Promise.resolve();
+  readonly #writes = new Mutex();
   #file: OpenFile | undefined;
 
   constructor(options: AuditLogOptions) {
     this.#options = options;
     this.#limits = { ...auditLimits, ...options.limits };
+    this.#reads = new BoundedMap({ entriesMax: this.#limits.readsMax });
   }
 
   record({ isRead = false, ...entry }: AuditEntry): void {
@@ -89,13 +92,12 @@ export class AuditLog implements Audit {
     });
   }
 
-  /** Resolves when all that was recorded is in the file. */
+  /** Resolves when all recorded entries have been written. */
   flush(): Promise<void> {
-    this.#writing = this.#writing.then(() => this.#write());
-    return this.#writing;
+    return this.#writes.run(() => this.#write());
   }
 
-  /** The newest `limit` of those that match, the oldest first. */
+  /** The newest `limit` matching entries, oldest first. */
   async search(query: AuditQuery, limit: number): Promise<RecordedEntry[]> {
     await this.flush();
     return searchAudit(this.#options.disk, this.#options.directory, query, limit);
@@ -108,7 +110,7 @@ export class AuditLog implements Audit {
     this.#file = undefined;
   }
 
-  /** As `JSON.stringify` of a `RecordedEntry`, without an object and a date for each: every change of a file passes here. */
+  /** Serializes a `RecordedEntry` by hand to avoid allocations: every file change passes through here. */
   #lineOf({ caller, from, door, action, target, outcome }: AuditEntry): string {
     const nowMs = Math.floor(this.#options.clock.wallMs());
     if (nowMs !== this.#time.ms) this.#time = { ms: nowMs, text: new Date(nowMs).toISOString() };
@@ -121,15 +123,12 @@ export class AuditLog implements Audit {
   }
 
   #isRepeated({ caller, from, action, target, outcome }: AuditEntry): boolean {
-    const { repeatMs, readsMax } = this.#limits;
+    const { repeatMs } = this.#limits;
     const nowMs = this.#options.clock.monotonicMs();
-    // Each connection has another port.
+    // Ignore the client port, which differs per connection.
     const key = `${action} ${outcome} ${from.slice(0, from.lastIndexOf(":"))} ${caller}\n${target}`;
     if (nowMs - (this.#reads.get(key) ?? Number.NEGATIVE_INFINITY) < repeatMs) return true;
-    this.#reads.delete(key);
     this.#reads.set(key, nowMs);
-    const [oldest] = this.#reads.keys();
-    if (this.#reads.size > readsMax && oldest !== undefined) this.#reads.delete(oldest);
     return false;
   }
 
@@ -149,7 +148,7 @@ export class AuditLog implements Audit {
       file.sizeBytes += bytes.length;
     } catch (error) {
       this.#missing += missing + lines.length;
-      logger.error("the audit cannot be written: entries are lost", { directory, entries: lines.length, error });
+      logger.error("the audit log cannot be written: entries are lost", { directory, entries: lines.length, error });
     }
   }
 
@@ -160,7 +159,7 @@ export class AuditLog implements Audit {
       await disk.makeDirectory(directory);
       const handle = await disk.open(path, "open-or-create");
       const { sizeBytes } = await handle.stat();
-      // A crash may have cut the last line: the next one must not go on with it.
+      // A crash may have truncated the last line, so start a new one.
       if (sizeBytes > 0) await handle.write(Buffer.from("\n"), sizeBytes);
       this.#file = { handle, sizeBytes: sizeBytes === 0 ? 0 : sizeBytes + 1 };
     }
@@ -180,7 +179,7 @@ export class AuditLog implements Audit {
   }
 }
 
-/** As `AuditLog.search`, of the files of a process that need not run. Nothing is found where there is no such directory. */
+/** Like `AuditLog.search`, without a running process. A missing directory gives no entries. */
 export async function searchAudit(
   disk: Disk,
   directory: string,
@@ -209,7 +208,7 @@ function pathOf(directory: string, age: number): string {
   return `${directory}/audit${age === 0 ? "" : `.${age}`}.jsonl`;
 }
 
-/** Undefined: the count of what is missing, or a line that a crash has cut. */
+/** Undefined for a dropped-entries marker or a line truncated by a crash. */
 function parse(line: string): RecordedEntry | undefined {
   try {
     const entry = JSON.parse(line) as RecordedEntry;

@@ -1,15 +1,15 @@
-/** Time, behind a door, so that simulations own it. */
+/** The clock interface, which lets simulations control time. */
 
 export interface Clock {
-  /** Wall clock, ms since 1970: for people and for stamps, never for measuring; it may jump. */
+  /** Wall clock, ms since 1970. For display and timestamps only, because it may jump. */
   wallMs(): number;
   /** Monotonic clock, ms since an arbitrary start, with fractions. */
   monotonicMs(): number;
   /** Resolves after `durationMs`; rejects with the signal's reason when aborted. */
   sleep(durationMs: number, signal?: AbortSignal): Promise<void>;
-  /** Resolves when everything else that is ready has had its turn: a long task calls it between slices. */
+  /** Yields to other ready work. A long task calls it between slices. */
   nextTurn(): Promise<void>;
-  /** Calls back once, after `durationMs`; `clear` revokes it. Never keeps the process alive. */
+  /** Calls back once after `durationMs`, unless cleared. Never keeps the process alive. */
   timer(durationMs: number, callback: () => void): Timer;
 }
 
@@ -17,7 +17,7 @@ export interface Timer {
   clear(): void;
 }
 
-/** A `sleep` out of a timer: resolves when it calls back, and revokes it when the signal fires first. */
+/** Implements `sleep` with a timer, which is cleared if the signal fires first. */
 export function sleepBy(start: (callback: () => void) => Timer, signal: AbortSignal | undefined): Promise<void> {
   return new Promise((resolve, reject) => {
     if (signal?.aborted) {

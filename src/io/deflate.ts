@@ -1,4 +1,4 @@
-/** Bytes made smaller for the way to many receivers: worth it for what is made once and sent thousands of times. Raw deflate (RFC 1951). */
+/** Raw deflate (RFC 1951), for data that is built once and sent to thousands of receivers. */
 
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { HeadpondError } from "../base/errors.ts";
@@ -7,7 +7,7 @@ export function deflate(bytes: Uint8Array): Uint8Array {
   return deflateRawSync(bytes, { level: 3 });
 }
 
-/** Throws `invalid` when they are damaged, or become more than `bytesMax`. */
+/** Throws `invalid` if the input is corrupt or inflates to more than `bytesMax`. */
 export function inflate(bytes: Uint8Array, bytesMax: number): Uint8Array {
   try {
     return inflateRawSync(bytes, { maxOutputLength: bytesMax });

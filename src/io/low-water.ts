@@ -1,19 +1,19 @@
 /**
- * Fewer wake-ups for bytes that arrive in small pieces: while a receiver knows that at least so many more will come, the kernel says
- * "readable" only when a good part of them is there (`SO_RCVLOWAT`). On a line of packets this is a tenth of the processor time.
+ * Reduces wake-ups on sockets that receive small packets. While more bytes are certain to arrive, `SO_RCVLOWAT` delays
+ * "readable" until a good part of them has. That saves about a tenth of the CPU time on a packet link.
  *
- * A mark never holds bytes back for long: whoever sends slowly is noticed by a sweep, which takes the mark away until the next bytes
- * have come. An end of the stream, or an error, wakes at once whatever the mark says. Where the system calls are missing nothing is set.
+ * A periodic sweep clears the mark for a slow sender, so bytes are never held back for long. End of stream and errors
+ * always wake the reader. Does nothing if the system calls are unavailable.
  */
 
 import type net from "node:net";
 import type { SystemCalls } from "./system/system-calls.ts";
 
-/** Waited for at most: a wake-up is worth little more, and what is behind waits in the kernel's buffer meanwhile. */
+/** Highest mark. A higher one saves little and fills the kernel's buffer. */
 const markBytesMax = 256 * 1024;
-/** Below, bytes are taken as they come, unless the end is near. */
+/** Lowest mark, unless fewer bytes remain. */
 const markBytesMin = 32 * 1024;
-/** Bytes wait below a mark for this long at least, and for twice as long at most. */
+/** Bytes below the mark are delivered after one to two of these intervals. */
 const sweepEveryMs = 20;
 
 export class LowWater {
@@ -25,12 +25,12 @@ export class LowWater {
     this.#calls = calls;
   }
 
-  /** Of a socket that reads into memory of ours; undefined if it is not the kernel's TCP. */
+  /** Creates the mark for a socket. */
   mark(socket: net.Socket): LowWaterMark {
     return new LowWaterMark(socket, this.#calls, {
       enter: (mark) => {
         this.#marked.add(mark);
-        // Real time, whatever clock the owner has: the bytes come in it.
+        // Uses real time even under a simulated clock, because the socket does.
         this.#sweeping ??= setInterval(() => this.#sweep(), sweepEveryMs).unref();
       },
       leave: (mark) => this.#marked.delete(mark),
@@ -63,15 +63,15 @@ export class LowWaterMark {
     this.#marked = marked;
   }
 
-  /** After bytes have come: `certainBytes` more will, without any answer of ours between them; 0: that is not known. */
+  /** Call after each read. `certainBytes` more will arrive without any action from this side; 0 if unknown. */
   expect(certainBytes: number): void {
     this.#cameSinceSweep = true;
-    // Half of what is left each time: who passes the bytes on has little left to pass on when the last ones come.
+    // Wait for half of the remainder, so that a forwarding reader has little backlog at the end.
     const bytes = Math.min(Math.max(certainBytes >> 1, markBytesMin), certainBytes, markBytesMax);
     this.#set(Math.max(1, bytes));
   }
 
-  /** From the sweep: bytes that wait below the mark for others are given now. */
+  /** Clears the mark if nothing was read since the previous sweep. */
   sweep(): void {
     if (!this.#cameSinceSweep) this.#set(1);
     this.#cameSinceSweep = false;
@@ -80,7 +80,7 @@ export class LowWaterMark {
   #set(bytes: number): void {
     if (bytes === this.#bytes) return;
     const descriptor = descriptorOf(this.#socket);
-    // Its number may be another socket's by now.
+    // The socket is closed, and its descriptor may have been reused.
     if (descriptor === undefined) return this.#marked.leave(this);
     if (this.#calls.setReceiveLowWater(descriptor, bytes) < 0) return undefined;
     this.#bytes = bytes;
@@ -90,7 +90,7 @@ export class LowWaterMark {
   }
 }
 
-/** Node keeps it in a property without a promise: whatever else is found there counts as none. */
+/** The descriptor of an open plain-text socket, from an undocumented property of Node. */
 export function descriptorOf(socket: net.Socket | net.Server): number | undefined {
   const inside = socket as { readonly destroyed?: boolean; readonly encrypted?: boolean; _handle?: unknown };
   if (inside.destroyed === true || inside.encrypted === true) return undefined;

@@ -1,6 +1,6 @@
 /**
- * Counters, gauges and histograms in Prometheus text. Names are `headpond_<part>_<what>_<unit>[_total]`. Each process
- * has one registry, made where it is wired together and passed on by constructor.
+ * Prometheus counters, gauges and histograms, named `headpond_<part>_<what>_<unit>[_total]`. Each process creates one
+ * registry and passes it to its components.
  */
 
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
@@ -19,21 +19,21 @@ export class Metrics {
     this.#replaces = replaces;
   }
 
-  /** Of the process itself: processor time, memory, open files, collected garbage, and for how long its event loop stood still. */
+  /** Adds process metrics: CPU time, memory, open files, garbage collection and event loop lag. */
   addProcess(): void {
     collectDefaultMetrics({ register: this.#registry, prefix: "headpond_" });
   }
 
-  /** The same registry for a part that takes the place of another of its kind: what has a name already is replaced. */
+  /** A view of the same registry that replaces existing metrics, for a component that succeeds another. */
   replacing(): Metrics {
     return new Metrics(this.#registry, true);
   }
 
-  /** A value that only grows. `add` with labels as declared. */
+  /** Registers a counter and returns the function that increments it. */
   counter(name: string, help: string, labelNames: readonly string[] = []): (amount?: number, labels?: Labels) => void {
     assert(name.endsWith("_total"), `${name} is a counter: its name ends with _total`);
     this.#make(name);
-    // Some count every piece of every body: those without labels are handed on only when somebody asks.
+    // Some counters are incremented per chunk, so unlabelled increments are accumulated until the scrape.
     let waiting = 0;
     const counter = new Counter({
       name,
@@ -51,7 +51,7 @@ export class Metrics {
     };
   }
 
-  /** As `counter`, of something that is counted elsewhere: `read` is called at each scrape. */
+  /** A counter that is maintained elsewhere; `read` is called at each scrape. */
   total(name: string, help: string, read: () => number): void {
     this.totalVector(name, help, [], () => [{ labels: {}, value: read() }]);
   }
@@ -71,7 +71,7 @@ export class Metrics {
     });
   }
 
-  /** A value that goes up and down, read when somebody asks: `read` is called at each scrape. */
+  /** A gauge; `read` is called at each scrape. */
   gauge(name: string, help: string, read: () => number): void {
     assert(!name.endsWith("_total"), `${name} is named as a counter`);
     this.#make(name);

@@ -1,21 +1,21 @@
-/** Byte streams between processes, behind a door: TCP (`tcp-network.ts`) or memory (`memory/memory-network.ts`, for tests and simulations). */
+/** The byte stream interface, implemented by `tcp-network.ts` and, for tests, `memory/memory-network.ts`. */
 
 import type { MutualTls } from "./tls/mutual-tls.ts";
 
 export type Address = { readonly host: string; readonly port: number };
 
-/** Who is at the other end, as an authority that we trust vouches for. */
+/** The peer's identity, from a certificate issued by a trusted CA. */
 export type PeerCertificate = {
   /** Its common name. */
   readonly name: string;
-  /** It may also be shown by servers: that of a master or worker, not of a person or program. */
+  /** Whether it is valid for servers, and so belongs to a master or worker rather than a client. */
   readonly isPart: boolean;
 };
 
-/** One established stream. Callbacks are set once, before the first byte can arrive (same turn as the connection is handed over). */
+/** An established stream. Set the callbacks once, in the tick in which the connection is handed over. */
 export interface Connection {
   readonly remote: string;
-  /** Of one that came in; absent: the other end has shown none. */
+  /** For an incoming connection whose client presented a certificate. */
   readonly certificate?: PeerCertificate | undefined;
   /** `chunk` is only valid during the call. */
   onData: (chunk: Uint8Array) => void;
@@ -25,10 +25,10 @@ export interface Connection {
   onDrain: () => void;
   /** Queues `bytes` (owned by the connection until `pendingBytes` is 0). False: stop until `onDrain`. */
   write(bytes: Uint8Array): boolean;
-  /** Stops and resumes the arrival of data: back-pressure to the peer. */
+  /** Pausing applies backpressure to the peer. */
   pause(): void;
   resume(): void;
-  /** Bytes queued and not yet handed to the kernel. 0: no buffer that was given to `write` is in use any more. */
+  /** Bytes not yet passed to the kernel. At 0, all buffers given to `write` may be reused. */
   readonly pendingBytes: number;
   /** Sends what is queued, then ends. */
   end(): void;
@@ -42,9 +42,9 @@ export interface Listener {
   close(): Promise<void>;
 }
 
-/** How connections are made: over TCP, unless a test brings its own. */
+/** Creates connections and listeners. */
 export interface Network {
-  /** How the parts of the cluster speak TLS, if they do: for those that make their own connections, as clients and servers of HTTP do. */
+  /** The cluster's TLS settings, if TLS is on, for HTTP clients and servers, which manage their own sockets. */
   readonly tls?: MutualTls | undefined;
   /** Rejects with Node's `code` (`ECONNREFUSED`, ...), or when the signal fires. */
   connect(address: Address, signal?: AbortSignal): Promise<Connection>;

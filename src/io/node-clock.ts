@@ -1,11 +1,11 @@
 /**
- * The real clock. A `timer` never keeps the process alive, because a heartbeat or a lease is no reason to live; a
- * `sleep` does, because somebody waits for it: a loop that should not hold the process up aborts its sleep on close.
+ * The real clock. A `timer` does not keep the process alive, so heartbeats and leases never delay an exit. A `sleep`
+ * does; a background loop must abort its sleep on close.
  */
 
 import { type Clock, sleepBy, type Timer } from "./clock.ts";
 
-/** Node's timers fire at once beyond this; longer waits are made of several. */
+/** Node's timers fire immediately beyond this delay, so longer waits are chained. */
 const timeoutMaxMs = 2 ** 31 - 1;
 
 export class NodeClock implements Clock {

@@ -1,8 +1,7 @@
 /**
- * Logs as JSON lines on stderr, by pino. Lines are written before the call returns, so that the last words of a dying
- * process are there. The level can be changed while it runs, for all children at once. Values of fields whose names
- * sound secret are replaced: the last line of defence, not a licence. (Name the key of an object `objectKey`: a field
- * called `key` is taken for a secret.)
+ * Logs JSON lines to stderr with pino. Writes are synchronous, so a crashing process's last lines are not lost. The
+ * level can be changed at run time for all child loggers. As a last defence, fields with secret-sounding names are
+ * masked; that includes `key`, so log an object's key as `objectKey`.
  */
 
 import pino, { type Logger as Pino } from "pino";
@@ -19,7 +18,7 @@ export type PinoLoggerOptions = {
   readonly level?: LogLevel;
   /** Fields of every line, e.g. `{ role: "worker", id: "w1" }`. */
   readonly fields?: LogFields;
-  /** Where lines go instead of stderr. */
+  /** Replaces stderr as the destination. */
   readonly write?: (line: string) => void;
 };
 
@@ -42,7 +41,7 @@ export function createLogger(options: PinoLoggerOptions = {}): LeveledLogger {
 
 class PinoLogger implements LeveledLogger {
   readonly #sink: Pino;
-  /** Shared with all children: pino's own levels would be copied at their birth. */
+  /** Shared with all children; pino would copy its own level when a child is created. */
   readonly #threshold: { value: number };
 
   constructor(sink: Pino, threshold: { value: number }) {
@@ -92,7 +91,7 @@ function readable(fields: LogFields): Record<string, unknown> {
   return readableValue(fields, 0) as Record<string, unknown>;
 }
 
-/** What JSON can say: secrets replaced, errors spelt out, bigints as text, depth bounded (so cycles end, too). */
+/** Makes a value safe for JSON: masks secrets, expands errors, converts bigints, and limits depth and cycles. */
 function readableValue(value: unknown, depth: number): unknown {
   if (typeof value === "bigint") return String(value);
   if (typeof value !== "object" || value === null) return value;

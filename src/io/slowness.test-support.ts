@@ -1,6 +1,6 @@
-/** How busy the machine is that the tests run on. */
+/** Measures the load on the test machine. */
 
 import { availableParallelism, loadavg } from "node:os";
 
-/** So many times as long as usual everything takes now: who gets no turn must not count as dead, or as stuck. */
+/** A factor for timeouts, so that a process starved of CPU is not mistaken for dead or stuck. */
 export const slowness = Math.min(8, Math.max(1, (loadavg()[0] ?? 0) / availableParallelism() / 2));

@@ -1,4 +1,4 @@
-/** One TCP (or TLS, or unix) socket as a `Connection`. Gathering small writes is the caller's business: Nagle is off. */
+/** A TCP, TLS or unix socket as a `Connection`. Nagle's algorithm is off, so callers should batch small writes. */
 
 import type net from "node:net";
 import { formatAddress, isLoopback } from "../base/address.ts";
@@ -7,10 +7,7 @@ import type { Connection, PeerCertificate } from "./network.ts";
 import { handshakeOf } from "./tls/handshake.ts";
 import { refusalIn } from "./tls/reasons.ts";
 
-/**
- * Silence after which the kernel begins to probe the peer; it gives up about ten seconds later. So a peer that vanished
- * without a word is noticed in half a minute even if nobody waits for it.
- */
+/** Idle time before keep-alive probes start. They fail about 10 s later, so a dead peer is noticed within 30 s. */
 export const keepAliveDelayMs = 15_000;
 
 export type Refused = (refusal: HeadpondError) => HeadpondError;
@@ -25,7 +22,7 @@ export class TcpConnection implements Connection {
   #closed = false;
   #error: Error | undefined;
 
-  /** `refused`: of one that was dialled. The other side may say at its door that it does not let us in; what this makes of it is the error. */
+  /** For an outgoing connection, `refused` maps a rejection by the peer's TLS listener to the closing error. */
   constructor(socket: net.Socket, { refused }: { readonly refused?: Refused } = {}) {
     this.#socket = socket;
     this.#refused = refused;
@@ -36,7 +33,7 @@ export class TcpConnection implements Connection {
     socket.on("error", (error) => {
       this.#error ??= error;
     });
-    // A peer that has ended its half gets no more from us than what is queued.
+    // After the peer's half-close, only already queued data is sent.
     socket.on("end", () => this.#close());
     socket.on("close", () => this.#close());
   }
@@ -49,7 +46,7 @@ export class TcpConnection implements Connection {
     return this.#onData ?? (() => {});
   }
 
-  /** The socket starts to flow when the first consumer is there, so no byte is lost before. */
+  /** The socket starts flowing when the first consumer is set, so no bytes are lost. */
   set onData(consumer: (chunk: Uint8Array) => void) {
     const starts = this.#onData === undefined;
     this.#onData = consumer;
@@ -76,7 +73,7 @@ export class TcpConnection implements Connection {
   }
 
   write(bytes: Uint8Array): boolean {
-    // After the end there is nobody to write to, and `onClose` has said so or will.
+    // The connection has ended, which `onClose` reports.
     if (!this.#socket.writable) return false;
     return this.#socket.write(bytes);
   }
@@ -105,7 +102,7 @@ export class TcpConnection implements Connection {
   }
 }
 
-/** Whether the peer has come by the loopback interface's own addresses. */
+/** Whether the peer's address is a loopback address. */
 export function isFromLoopback(socket: net.Socket): boolean {
   const host = socket.remoteAddress?.replace(/^::ffff:/i, "");
   return host !== undefined && isLoopback({ host, port: 0 });

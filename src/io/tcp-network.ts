@@ -1,6 +1,6 @@
 /**
- * The real network: TCP over node:net, with TLS between the parts of a cluster where it is turned on. A peer that vanished is noticed by keep-alive probes; one that is there but does
- * not answer is the business of whoever waits for an answer.
+ * The real network: TCP on node:net, with TLS between cluster nodes if enabled. Keep-alive probes detect dead peers;
+ * detecting an unresponsive one is left to the caller.
  */
 
 import net from "node:net";
@@ -13,9 +13,9 @@ import type { MutualTls } from "./tls/mutual-tls.ts";
 import { TlsListener } from "./tls/tls-listener.ts";
 
 export type TcpLimits = {
-  /** Open connections of one listener; more are closed at once. */
+  /** Open connections per listener; more are closed immediately. */
   readonly connectionsMax: number;
-  /** Bytes queued on one connection before `write` answers false. */
+  /** Bytes queued on one connection before `write` returns false. */
   readonly writeBufferBytes: number;
 };
 
@@ -27,7 +27,7 @@ export class TcpNetwork implements Network {
   readonly tls: MutualTls | undefined;
   readonly guard: AddressGuard | undefined;
 
-  /** `guard`: where it must not connect to. `reusePort`: several threads or processes listen on one port, and the kernel deals connections out (Linux). */
+  /** `guard` restricts outgoing addresses. With `reusePort`, Linux balances connections over several listeners. */
   constructor(
     options: {
       readonly limits?: Partial<TcpLimits>;
@@ -49,7 +49,7 @@ export class TcpNetwork implements Network {
       return Promise.reject(error as Error);
     }
     const lookup = this.guard === undefined ? {} : { lookup: this.guard.lookup };
-    // Node hands `highWaterMark` on to the stream, though its types do not say so.
+    // Node passes `highWaterMark` to the stream, although its types omit it.
     const options = { host: address.host, port: address.port, highWaterMark: this.#limits.writeBufferBytes, ...lookup };
     const dial = (secure: tls.ConnectionOptions | undefined): Promise<Connection> => {
       if (secure === undefined) {
@@ -64,16 +64,17 @@ export class TcpNetwork implements Network {
 
   async listen(address: Address, onConnection: (connection: Connection) => void): Promise<Listener> {
     const onSocket = (socket: net.Socket): void => onConnection(new TcpConnection(socket));
-    const door = this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket });
+    const tlsListener =
+      this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket });
     const server = net.createServer({ highWaterMark: this.#limits.writeBufferBytes }, (socket) => {
-      if (door === undefined) onSocket(socket);
-      else door.receive(socket);
+      if (tlsListener === undefined) onSocket(socket);
+      else tlsListener.receive(socket);
     });
     server.maxConnections = this.#limits.connectionsMax;
     await listenOn(server, { ...address, reusePort: this.#reusePort });
     const close = async (): Promise<void> => {
       server.close();
-      door?.close();
+      tlsListener?.close();
     };
     return { address: boundAddress(server), close };
   }
@@ -81,7 +82,7 @@ export class TcpNetwork implements Network {
 
 const stateAfter = { connect: "open", secureConnect: "secure" };
 
-/** The connection, once `event` says that it can be used. Rejects with Node's `code`, or when the signal fires. */
+/** Resolves with the connection once `event` fires. Rejects with Node's `code`, or when the signal fires. */
 export function established(
   dial: () => net.Socket,
   {

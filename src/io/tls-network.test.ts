@@ -1,4 +1,4 @@
-/** The TLS door, with both sides here: who is let in and who is not. */
+/** TlsNetwork with both sides in this process: which peers it accepts and rejects. */
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -80,7 +80,7 @@ test("who is asked for a certificate needs one of the right authority", { skip }
   await listener.close();
 });
 
-test("somebody who speaks no TLS is told by an error, and an attempt ends with its signal", { skip }, async () => {
+test("a peer without TLS causes an error, and an attempt ends with its signal", { skip }, async () => {
   const open = new Set<Connection>();
   const plain = await new TcpNetwork().listen({ host: "127.0.0.1", port: 0 }, (connection) => {
     open.add(connection);

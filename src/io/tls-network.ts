@@ -1,6 +1,6 @@
 /**
- * TCP with TLS, as a door like the plain one: who connects checks the other side's certificate, always, and shows its own if it has one; who listens
- * may ask for one. Keys and certificates come as PEM. Leaves out renewal while it runs: a new certificate is for new connections of a new network.
+ * A `Network` over TLS. Clients always verify the server's certificate and present their own if they have one; servers
+ * may require one. Keys and certificates are PEM. To use a renewed certificate, create a new network.
  */
 
 import net from "node:net";
@@ -11,14 +11,14 @@ import { TcpConnection } from "./tcp-connection.ts";
 import { boundAddress, established, listenOn } from "./tcp-network.ts";
 
 export type TlsNetworkOptions = {
-  /** Certificates that the other side's must come from; those of the system, if absent. */
+  /** The CAs that peers' certificates must come from; the system's if absent. */
   readonly ca?: string | undefined;
-  /** Own certificate, with its chain, and key: who listens needs them. */
+  /** This side's certificate chain and key. Required for listening. */
   readonly certificate?: string | undefined;
   readonly key?: string | undefined;
-  /** What the certificate must be for, where it is not the host that is connected to. */
+  /** The name to verify in the server's certificate, if it differs from the host. */
   readonly serverName?: string | undefined;
-  /** Who connects must show a certificate that comes from `ca`. */
+  /** Require clients to present a certificate from `ca`. */
   readonly asksForCertificates?: boolean;
 };
 
@@ -37,7 +37,7 @@ export class TlsNetwork implements Network {
       ...(ca === undefined ? {} : { ca }),
       ...(certificate === undefined ? {} : { cert: certificate }),
       ...(key === undefined ? {} : { key }),
-      // An address cannot be a name on the wire; it is checked all the same.
+      // SNI does not allow an IP address, but it is still verified.
       ...(net.isIP(serverName) === 0 ? { servername: serverName } : {}),
       checkServerIdentity: (_name, seen) => tls.checkServerIdentity(serverName, seen),
       minVersion: "TLSv1.2",
@@ -56,7 +56,7 @@ export class TlsNetwork implements Network {
       minVersion: "TLSv1.2",
     });
     server.on("secureConnection", (socket) => onConnection(new TcpConnection(socket)));
-    // Who is refused costs a connection.
+    // A failed handshake affects only its connection.
     server.on("tlsClientError", () => {});
     await listenOn(server, address);
     return { address: boundAddress(server), close: async () => void server.close() };

@@ -1,21 +1,21 @@
 /**
- * What is lost when a connection is broken off while its peer sends: bytes that the kernel has taken and nobody has read, and those that are on their way
- * and come until the peer hears of the end. Whoever pays for bytes counts these, too.
+ * Estimates the bytes wasted by aborting a download: those unread in the kernel and those still in flight. Both count
+ * as egress.
  */
 
 import type net from "node:net";
 import type { SystemCalls } from "./system/system-calls.ts";
 
-/** A peer that has sent nothing for so long has nothing on its way. */
+/** A peer that has been idle this long has nothing in flight. */
 const quietMsMax = 1000;
 
 /**
- * Asked before the socket is destroyed. `leftBytes`: no more than these come. Where the system does not tell, it is all of them: rather too many than too few.
- * What is on its way is taken to be as much as has come within one round trip at most.
+ * Call before destroying the socket. The result is at most `leftBytes`, and equals it if the system gives no data.
+ * Bytes in flight are estimated as the most that arrived in one round trip.
  */
 export function unreadBytes(socket: net.Socket, calls: SystemCalls | undefined, leftBytes: number): number {
   if (socket.destroyed || leftBytes === 0) return 0;
-  // Node keeps it in a property without a promise; one that is encrypted has the number of the socket below.
+  // An undocumented property of Node. A TLS socket reports the descriptor of its TCP socket.
   const inside = socket as net.Socket & { _handle?: { readonly fd?: unknown } | null };
   const descriptor = inside._handle?.fd;
   if (typeof descriptor !== "number" || descriptor <= 2) return leftBytes;

@@ -77,7 +77,7 @@ test("lanes that die, again and again, take some requests with them, and neither
       assert.equal(code, 0, stderr);
       for (const { process } of cluster.workers) {
         assert.equal(process.hasExited, false);
-        const deaths = process.log.match(/"planted".*a thread that receives bytes has failed/g);
+        const deaths = process.log.match(/"planted".*a receive thread has failed/g);
         assert.ok((deaths?.length ?? 0) > 1, process.log);
       }
       await assertWhole(cluster);

@@ -219,7 +219,7 @@ for (const { what, code, complaints } of threadFaults) {
         assert.ok(Buffer.from(await readModel({ masters: cluster.masterAddress, tls })).equals(weights));
       }
       const logs = cluster.workers.map(({ process }) => process.log).join("\n");
-      assert.equal(Math.min(1, logs.split("a thread that speaks TLS has failed").length - 1), complaints, logs);
+      assert.equal(Math.min(1, logs.split("a TLS thread has failed").length - 1), complaints, logs);
       assert.ok(cluster.workers.every(({ process }) => !process.hasExited));
       if (complaints > 0) return;
       await (await client.open(modelFile)).read({ position: 0, length: 10 });

@@ -42,7 +42,7 @@ test("a new key seals from now on, and the old one still opens until it is gone"
   assert.throws(() => keys.open(before, "it"), { code: "unsupported", message: new RegExp(secretKeyId(old)) });
 });
 
-test("without a key whoever needs one is told how to make it", () => {
+test("without a key, the error says how to create one", () => {
   const keys = new SecretKeys();
   assert.equal(keys.id, undefined);
   assert.throws(() => keys.seal("a", "it"), { code: "unsupported", message: /headpond secrets rotate/ });

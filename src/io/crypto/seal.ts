@@ -1,10 +1,11 @@
 /**
- * Secrets sealed for the journal, by keys that the journal does not hold: they are in a file of each master, the same on all. The first key of the file seals; the
- * others open what was sealed before. AES-256-GCM; each use has a key of its own, derived by HKDF (RFC 5869), so that no key does two things. The nonce is a keyed digest of what
- * is sealed, as in RFC 5297: the same secret of the same thing gives the same text, by which a retried change is known as a retry.
+ * Encrypts ("seals") secrets for the journal. The keys are not in the journal but in a file that is identical on all
+ * masters. Its first key encrypts; the others decrypt older secrets. The cipher is AES-256-GCM, with a subkey per
+ * purpose derived by HKDF (RFC 5869). The nonce is a keyed hash of context and plaintext, as in RFC 5297: encryption is
+ * deterministic, so a retried change is recognized as a retry.
  *
- * A key is `hpk_` and 32 random bytes in base64url, so that scanners for leaked secrets know it. What it is called, in messages and in sealed texts, is derived from it
- * and tells nothing about it. Without a file there is no key, and whoever asks for one is told how to make it.
+ * A key is `hpk_` plus 32 random bytes in base64url, a form that secret scanners can detect. Its id, used in messages
+ * and ciphertexts, is derived from it and reveals nothing. Without the file there is no key.
  */
 
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto";
@@ -12,7 +13,7 @@ import { sealedPrefix } from "../../base/auth/sealed.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { type Disk, readFully, replaceFile } from "../disk/disk.ts";
 
-/** One key as its file has it. */
+/** One key, as written in the key file. */
 export type SecretKey = string & { readonly __brand: "SecretKey" };
 
 const keyPrefix = "hpk_";
@@ -20,19 +21,19 @@ const keyPattern = /^hpk_[A-Za-z0-9_-]{43}$/;
 const keyBytes = 32;
 const nonceBytes = 12;
 const tagBytes = 16;
-/** Keys of a file, those that only open included. */
+/** Keys per file, including those used only for decryption. */
 const keysMax = 16;
 const fileBytesMax = 64 * 1024;
 const fileHeader = `# Keys of Headpond's masters, the same on all of them: the first seals the secrets in the journal, the others open older ones.
 # Keep a copy in a safe place, apart from backups of the journal: without it the secrets in them are lost.
 `;
-const cure = "`headpond secrets rotate` makes one for all masters";
+const remedy = "`headpond secrets rotate` makes one for all masters";
 
 export function newSecretKey(): SecretKey {
   return `${keyPrefix}${randomBytes(keyBytes).toString("base64url")}` as SecretKey;
 }
 
-/** What a key is called: 12 hexadecimal digits. */
+/** The id of a key: 12 hexadecimal digits. */
 export function secretKeyId(key: SecretKey): string {
   return Buffer.from(deriveFrom(key, "id", 6)).toString("hex");
 }
@@ -41,23 +42,23 @@ export class SecretKeys {
   readonly #save: (keys: readonly SecretKey[]) => Promise<void>;
   #byId: ReadonlyMap<string, SecretKey>;
 
-  /** The first one seals. `save`: where they are kept. */
+  /** The first key encrypts. `save` persists a new list. */
   constructor(keys: readonly SecretKey[] = [], save: (keys: readonly SecretKey[]) => Promise<void> = async () => {}) {
     this.#byId = byId(keys);
     this.#save = save;
   }
 
-  /** Those of a file, which need not be there yet; the disk should be one whose files are for their owner only. */
+  /** Loads a key file, which may not exist yet. `disk` should create files that only their owner can read. */
   static async of(disk: Disk, path: string): Promise<SecretKeys> {
     return new SecretKeys(await readSecretKeys(disk, path), (keys) => writeSecretKeys(disk, path, keys));
   }
 
-  /** Of the key that seals; undefined: there is none, and secrets stay as they are. */
+  /** Id of the encryption key. Undefined if there is none, and secrets are stored unencrypted. */
   get id(): string | undefined {
     return this.ids[0];
   }
 
-  /** Of all keys that open, the one that seals first. */
+  /** Ids of all keys, the encryption key first. */
   get ids(): readonly string[] {
     return [...this.#byId.keys()];
   }
@@ -66,7 +67,7 @@ export class SecretKeys {
     return [...this.#byId.values()];
   }
 
-  /** From now on these, as soon as they are saved; whoever holds this object has them then. Throws `overloaded` for too many. */
+  /** Saves the keys and then switches to them. Throws `overloaded` if there are too many. */
   async replace(keys: readonly SecretKey[]): Promise<void> {
     if (keys.length > keysMax) {
       throw new HeadpondError("overloaded", `there are ${keysMax} keys already: forget the old ones first`);
@@ -75,7 +76,7 @@ export class SecretKeys {
     this.#byId = byId(keys);
   }
 
-  /** `context` says what the text is; only who names the same opens it, so that nobody can put it in another's place. Throws `unsupported` without a key. */
+  /** Encrypts `text`, bound to `context` so that ciphertexts cannot be swapped. Throws `unsupported` without a key. */
   seal(text: string, context: string): string {
     const { id, key } = this.#first();
     const digest = createHmac("sha256", deriveFrom(key, "nonce"))
@@ -88,7 +89,7 @@ export class SecretKeys {
     return `${sealedPrefix}${id}:${sealed.toString("base64url")}`;
   }
 
-  /** Throws `unsupported` when the key is not here, `corrupt` when the text was changed or is of another context; neither names the text. */
+  /** Throws `unsupported` for an unknown key, and `corrupt` for a modified ciphertext or a wrong context. */
   open(sealed: string, context: string): string {
     const [, id = "", body = ""] = /^sealed:1:([0-9a-f]{12}):([A-Za-z0-9_-]+)$/.exec(sealed) ?? [];
     const key = this.#byId.get(id);
@@ -120,12 +121,12 @@ export class SecretKeys {
 
   #first(): { readonly id: string; readonly key: SecretKey } {
     const [first] = this.#byId;
-    if (first === undefined) throw new HeadpondError("unsupported", `there is no key for secrets: ${cure}`);
+    if (first === undefined) throw new HeadpondError("unsupported", `there is no key for secrets: ${remedy}`);
     return { id: first[0], key: first[1] };
   }
 }
 
-/** Empty if there is no such file. Throws `invalid`, without a word of the file, for one that is no list of keys. */
+/** Empty if the file does not exist. Throws `invalid` for a malformed file, without quoting it. */
 async function readSecretKeys(disk: Disk, path: string): Promise<readonly SecretKey[]> {
   const buffer = new Uint8Array(fileBytesMax);
   let length: number;
@@ -143,7 +144,7 @@ async function readSecretKeys(disk: Disk, path: string): Promise<readonly Secret
   return parseSecretKeys(Buffer.from(buffer.subarray(0, length)).toString(), path);
 }
 
-/** Atomically. Throws `read-only` with the cure where the file comes from elsewhere. */
+/** Replaces the file atomically. Throws `read-only`, with the remedy, if it cannot be written. */
 async function writeSecretKeys(disk: Disk, path: string, keys: readonly SecretKey[]): Promise<void> {
   try {
     await replaceFile(disk, path, Buffer.from(`${fileHeader}${keys.join("\n")}\n`));

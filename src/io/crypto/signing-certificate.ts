@@ -1,4 +1,4 @@
-/** A certificate by which somebody signs texts, e.g. the messages of Amazon SNS. Whether it is his, is known by where it came from. */
+/** A certificate for verifying signed messages, such as Amazon SNS's. The caller must get it from a trusted source. */
 
 import { verify, X509Certificate } from "node:crypto";
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,7 +11,7 @@ export class SigningCertificate {
     try {
       this.#certificate = new X509Certificate(pem);
     } catch (error) {
-      throw new HeadpondError("invalid", "this is no certificate", { cause: error });
+      throw new HeadpondError("invalid", "not a valid certificate", { cause: error });
     }
   }
 

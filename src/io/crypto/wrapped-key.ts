@@ -1,6 +1,7 @@
 /**
- * Something secret for one receiver, through hands that must not read it: the receiver tells a public key, which is good for as long as its process lives, and whoever has
- * the secret packs it for that key. X25519 (RFC 7748), HKDF (RFC 5869), AES-256-GCM. Says nothing of who packed it, nor of who asked: whoever packs must know that.
+ * Encrypts a secret for one receiver, so that intermediaries cannot read it. The receiver publishes a public key that
+ * is valid for the life of its process. Uses X25519 (RFC 7748), HKDF (RFC 5869) and AES-256-GCM. Authenticates neither
+ * side: the sender must verify the receiver by other means.
  */
 
 import {
@@ -15,11 +16,11 @@ import {
 import { HeadpondError } from "../../base/errors.ts";
 
 const cipherName = "aes-256-gcm";
-/** Each key of a parcel seals one text only. */
+/** A constant nonce is safe because each derived key encrypts only one message. */
 const nonce = Buffer.alloc(12);
 const tagBytes = 16;
 
-/** `to`: what the receiver tells as its `address`. Throws `invalid` if it is none. */
+/** Encrypts for the `Receiver` whose `address` is `to`. Throws `invalid` for a malformed address. */
 export function pack(text: string, to: string): string {
   const { privateKey, publicKey } = generateKeyPairSync("x25519");
   const from = exported(publicKey);
@@ -38,7 +39,7 @@ export class Receiver {
     this.address = exported(publicKey);
   }
 
-  /** Throws `invalid` for a parcel that is not for this receiver. */
+  /** Throws `invalid` if the message was not encrypted for this receiver. */
   unpack(parcel: string): string {
     const [from = "", body = ""] = parcel.split(".");
     try {
@@ -65,7 +66,7 @@ function sharedKey(own: KeyObject, other: string, from: string, to: string): Uin
     const publicKey = createPublicKey({ format: "jwk", key: { kty: "OKP", crv: "X25519", x: other } });
     secret = diffieHellman({ privateKey: own, publicKey });
   } catch (error) {
-    throw new HeadpondError("invalid", "this is no address of a receiver", { cause: error });
+    throw new HeadpondError("invalid", "not a valid receiver public key", { cause: error });
   }
   return new Uint8Array(hkdfSync("sha256", secret, "", `headpond parcel ${from} ${to}`, 32));
 }

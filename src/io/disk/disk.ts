@@ -1,7 +1,7 @@
 /**
- * Files, behind a door: the real disk (`node-disk.ts`), a crashable one in memory (`memory/memory-disk.ts`) and a faulty
- * decorator (`memory/faulty-disk.ts`) implement it. Errors carry Node's `code` (`ENOENT`, `ENOSPC`, `EIO`, ...) unchanged:
- * each user of a disk knows best what they mean to it.
+ * The file system interface, implemented by the real disk (`node-disk.ts`), a crashable in-memory one
+ * (`memory/memory-disk.ts`) and a fault injector (`memory/faulty-disk.ts`). Errors keep Node's `code` (`ENOENT`,
+ * `ENOSPC`, `EIO`, ...) for the caller to interpret.
  */
 
 import { errnoOf } from "../../base/errors.ts";
@@ -13,13 +13,13 @@ export type OpenMode =
   | "write"
   /** Read and write; must not exist (`EEXIST`). */
   | "create"
-  /** Read and write; made if absent. */
+  /** Read and write; created if absent. */
   | "open-or-create";
 
 export type OpenOptions = {
-  /** O_DIRECT: buffers, positions and lengths must be multiples of 4096, buffers from `alignedBuffer`. Falls back silently where unsupported. */
+  /** O_DIRECT, where supported. Needs `alignedBuffer` buffers, and positions and lengths that are multiples of 4096. */
   readonly direct?: boolean;
-  /** `punch` is wanted, where the system has it. */
+  /** Enables `punch`, where supported. */
   readonly punches?: boolean;
 };
 
@@ -32,7 +32,7 @@ export type FileStat = {
 
 export interface DiskFile {
   readonly path: string;
-  /** The kernel's number for it, for calls that take one; absent where the kernel knows nothing of the file. */
+  /** The file descriptor; absent for simulated files. */
   readonly descriptor?: number;
   /** Reads up to `buffer.length` bytes at `position`; returns how many (0 at the end). */
   read(buffer: Uint8Array, position: number): Promise<number>;
@@ -42,27 +42,27 @@ export interface DiskFile {
   writeSync(buffer: Uint8Array, position: number): void;
   /** As `read`, on the calling thread: for small reads that are expected in the page cache. */
   readSync(buffer: Uint8Array, position: number): number;
-  /** fdatasync: what was written before the call is durable when it resolves. After a rejection nothing is known: crash. */
+  /** fdatasync: earlier writes are durable when it resolves. After a rejection their state is unknown: crash. */
   datasync(): Promise<void>;
   truncate(sizeBytes: number): Promise<void>;
-  /** Absent where files have no times that can be set. */
+  /** Absent if the file system cannot set times. */
   setModified?(modifiedMs: number): Promise<void>;
   stat(): Promise<FileStat>;
-  /** As `stat`, on the calling thread: the kernel has it in memory. Absent where it has to be waited for. */
+  /** Like `stat`, on the calling thread. Absent if that could block. */
   statSync?(): FileStat;
   /**
-   * Gives the room of whole pages (4096 bytes) in the middle of the file back; they read as zeros. At once, also after a crash, for all that is known:
-   * whoever says what is there says so durably before. False: not here.
+   * Deallocates whole pages (4096 bytes), which then read as zeros. The hole may become durable at once, so first
+   * update durably any index that refers to the data. Returns false if unsupported.
    */
   punch?(position: number, lengthBytes: number): boolean;
   close(): Promise<void>;
 }
 
-/** The beginning of a file as it was at one time, if `before` and `after` are alike. */
+/** The start of a file. It is a consistent snapshot if `before` equals `after`. */
 export type SmallRead = {
   readonly realPath: string;
   readonly before: FileStat;
-  /** Empty when it is no file. */
+  /** Empty unless the path is a regular file. */
   readonly bytes: Uint8Array;
   readonly after: FileStat;
 };
@@ -70,7 +70,7 @@ export type SmallRead = {
 export type DiskSpace = {
   readonly freeBytes: number;
   readonly totalBytes: number;
-  /** Tells file systems apart; absent: there is only one. */
+  /** Identifies the file system; absent if there is only one. */
   readonly device?: number;
 };
 
@@ -78,12 +78,9 @@ export interface Disk {
   open(path: string, mode: OpenMode, options?: OpenOptions): Promise<DiskFile>;
   /** Throws `ENOENT`. Follows symbolic links. */
   stat(path: string): Promise<FileStat>;
-  /**
-   * As `stat`, of a name that is no symbolic link; undefined: it is one. Where a disk has it, whoever looks at many names need not resolve
-   * each.
-   */
+  /** Like `stat`, but returns undefined for a symbolic link. Saves resolving every name of a large listing. */
   statUnlinked?(path: string): Promise<FileStat | undefined>;
-  /** `path` with every symbolic link resolved, so that a user can see where it really leads. Throws `ENOENT`. */
+  /** `path` with all symbolic links resolved. Throws `ENOENT`. */
   realPath(path: string): Promise<string>;
   /** Names in a directory, unsorted. */
   list(path: string): Promise<readonly string[]>;
@@ -102,8 +99,8 @@ export interface Disk {
   /** Of the file system that holds `path`. */
   space(path: string): Promise<DiskSpace>;
   /**
-   * Makes what reads the beginnings of many files at once: of each what was read, or why not. A file system that hangs holds up its own reader
-   * only. Absent: there is no such way here.
+   * Creates a batch reader for the starts of many files, with a result or an error per file. A hung file system blocks
+   * only its own reader. Absent if unsupported.
    */
   makeReader?(): (paths: readonly string[], bytesMax: number) => Promise<readonly (SmallRead | Error)[]>;
   /** An exclusive lock that the kernel drops when the process dies; `undefined` if another process holds it. */
@@ -114,13 +111,13 @@ export interface DiskLock {
   release(): Promise<void>;
 }
 
-/** Whether the file system, or a quota on it, has no room: the one failure that ends by itself. */
+/** Whether the file system or its quota is full: the only disk error that can clear by itself. */
 export function isFullDisk(error: unknown): boolean {
   const errno = errnoOf(error);
   return errno === "ENOSPC" || errno === "EDQUOT";
 }
 
-/** Fills `buffer` from `position` on, as far as the file goes; returns how many bytes those are. */
+/** Fills `buffer` from `position`, stopping at the end of the file. Returns the number of bytes read. */
 export async function readFully(file: Pick<DiskFile, "read">, buffer: Uint8Array, position: number): Promise<number> {
   let done = 0;
   while (done < buffer.length) {
@@ -131,7 +128,7 @@ export async function readFully(file: Pick<DiskFile, "read">, buffer: Uint8Array
   return done;
 }
 
-/** Makes `path` a file of these bytes: atomically, and durable when it resolves. */
+/** Atomically and durably replaces the contents of `path`. */
 export async function replaceFile(disk: Disk, path: string, bytes: Uint8Array): Promise<void> {
   const file = await disk.open(`${path}.new`, "open-or-create");
   try {

@@ -1,15 +1,13 @@
 /**
- * An exclusive lock on a file that the kernel drops when its holder dies, however it dies. Node has no flock(2), so two
- * things that the kernel owns are held together:
+ * An exclusive file lock that the kernel releases when the holder dies. Node has no flock(2), so it combines two locks.
  *
- * - an abstract unix socket named after the file's device and inode (Linux): needs nothing installed, but reaches only
- *   as far as one network namespace, so two containers over one volume do not see each other by it;
- * - a flock(2), taken by the command `flock` on a descriptor that it inherits from us: such a lock belongs to the open
- *   file, not to the process that asked for it, so it stays here when the command ends. Reaches as far as the file
- *   system's own locks do, but needs util-linux or busybox.
+ * An abstract unix socket named after the file's device and inode (Linux) needs nothing installed, but covers only one
+ * network namespace, not two containers that share a volume. A flock(2), taken by the `flock` command on an inherited
+ * descriptor, belongs to the open file and so outlives that command. It reaches as far as the file system's locks do,
+ * but needs util-linux or busybox.
  *
- * What it does not do: where the command `flock` is missing it does not see holders in other network namespaces, and
- * where neither exists (no Linux, no `flock`) it throws `unsupported` rather than pretend.
+ * Without the command, holders in other network namespaces go unnoticed. With neither mechanism it throws
+ * `unsupported`.
  */
 
 import { type SpawnSyncReturns, spawnSync } from "node:child_process";
@@ -18,9 +16,9 @@ import net from "node:net";
 import { HeadpondError } from "../../base/errors.ts";
 import type { DiskLock } from "./disk.ts";
 
-/** `flock -n` answers at once; a file system that hangs must not hang the start for ever. */
+/** `flock -n` returns at once, unless the file system hangs. */
 const flockTimeoutMs = 5000;
-/** The answer of `flock -n` when somebody else holds the lock. */
+/** Exit status of `flock -n` if another process holds the lock. */
 const flockHeldStatus = 1;
 
 export async function takeFileLock(path: string, mode: number): Promise<DiskLock | undefined> {
@@ -61,7 +59,7 @@ export async function takeFileLock(path: string, mode: number): Promise<DiskLock
   };
 }
 
-/** `undefined`: somebody else has the name. */
+/** Undefined if another process has bound the name. */
 function holdName(name: string): Promise<net.Server | undefined> {
   return new Promise((resolve, reject) => {
     const server = net.createServer((socket) => socket.destroy());

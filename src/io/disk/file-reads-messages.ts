@@ -1,12 +1,12 @@
-/** What goes to the thread that reads files, and what comes back: few objects, however many files there are. */
+/** Messages to and from the file reader thread, packed into few objects regardless of the number of files. */
 
 export type ReadsRequest = { readonly paths: readonly string[]; readonly bytesMax: number };
 
-/** `numbers`: for each file `numbersPerFile`: where its bytes end in `bytes`, then size, time and inode before and after. */
+/** `numbers` has `numbersPerFile` per file: its end offset in `bytes`, then size, mtime and inode before and after. */
 export type ReadsReply = {
   readonly bytes: Uint8Array;
   readonly numbers: Float64Array;
-  /** Of those that are elsewhere than their path says, or are no files. */
+  /** Entries whose real path differs from the requested one, or that are not regular files. */
   readonly odd: readonly {
     readonly at: number;
     readonly realPath: string;

@@ -1,6 +1,6 @@
 /**
- * The thread behind `Disk.makeReader`: the beginnings of files, each with what the system said of it before and after. Of many files there are few
- * objects in a message: each costs both threads more than the bytes of a small file.
+ * The thread behind `Disk.makeReader`: reads the starts of files, with a `stat` before and after each. Replies are
+ * packed, because posting an object costs more than the bytes of a small file.
  */
 
 import fs from "node:fs";
@@ -12,8 +12,8 @@ import { toFileStat } from "./file-stat.ts";
 
 const { O_RDONLY, O_NOFOLLOW, O_NONBLOCK } = fs.constants;
 
-/** Room for most groups of small files; it grows. */
-let room = new Uint8Array(1024 * 1024);
+/** Large enough for most batches; grows on demand. */
+let scratch = new Uint8Array(1024 * 1024);
 
 function readAll({ paths, bytesMax }: ReadsRequest): ReadsReply {
   const numbers = new Float64Array(paths.length * numbersPerFile);
@@ -28,9 +28,9 @@ function readAll({ paths, bytesMax }: ReadsRequest): ReadsReply {
       if (before.kind !== "file" || realPath !== path) odd.push({ at, realPath, kind: before.kind });
       if (before.kind === "file") {
         const to = end + Math.min(before.sizeBytes, bytesMax);
-        if (to > room.length) room = grown(to);
+        if (to > scratch.length) scratch = grown(to);
         for (let count = 1, from = end; count > 0 && end < to; end += count) {
-          count = fs.readSync(descriptor, room, end, to - end, end - from);
+          count = fs.readSync(descriptor, scratch, end, to - end, end - from);
         }
       }
       const after = before.kind === "file" ? toFileStat(fs.fstatSync(descriptor)) : before;
@@ -49,10 +49,10 @@ function readAll({ paths, bytesMax }: ReadsRequest): ReadsReply {
       failed.push({ at, message: (error as Error).message, code: (error as NodeJS.ErrnoException).code });
     }
   }
-  return { bytes: room.slice(0, end), numbers, odd, failed };
+  return { bytes: scratch.slice(0, end), numbers, odd, failed };
 }
 
-/** A pipe is opened without waiting for its writer. Most files are no links: then only their directory is resolved, once. */
+/** Does not block on a FIFO. Unless the file itself is a link, only its directory is resolved, once per batch. */
 function open(path: string, directories: Map<string, string>): readonly [realPath: string, descriptor: number] {
   const directory = dirname(path);
   let real = directories.get(directory);
@@ -74,7 +74,7 @@ function numbersOf({ sizeBytes, modifiedMs, inode }: ReturnType<typeof toFileSta
 
 function grown(bytes: number): Uint8Array<ArrayBuffer> {
   const larger = new Uint8Array(bytes * 2);
-  larger.set(room);
+  larger.set(scratch);
   return larger;
 }
 

@@ -1,4 +1,4 @@
-/** The beginnings of many files at once, read by a thread of its own: a call for each costs the caller more than the thread. */
+/** Reads the starts of many files in one batch on a separate thread, which is cheaper than a call per file. */
 
 import { Worker } from "node:worker_threads";
 import type { FileStat, SmallRead } from "./disk.ts";
@@ -8,10 +8,10 @@ type Asked = { readonly paths: readonly string[]; readonly done: PromiseWithReso
 
 export class FileReads {
   #thread: Worker | undefined;
-  /** Answered in this order. */
+  /** Pending requests; replies arrive in this order. */
   readonly #asked: Asked[] = [];
 
-  /** For each path what was read, or why not; errors keep Node's code. Rejects when the thread died. */
+  /** Returns a result or an error (with Node's code) per path. Rejects if the thread dies. */
   read(paths: readonly string[], bytesMax: number): Promise<readonly (SmallRead | Error)[]> {
     const done = Promise.withResolvers<readonly (SmallRead | Error)[]>();
     this.#thread ??= this.#begin();
@@ -22,7 +22,7 @@ export class FileReads {
   }
 
   #begin(): Worker {
-    // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
+    // The thread's entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     const thread = new Worker(new URL(`./file-reads-thread${suffix}`, import.meta.url));
     thread.on("message", (reply: ReadsReply) => {
@@ -35,7 +35,7 @@ export class FileReads {
     return thread;
   }
 
-  /** What comes next begins another one. */
+  /** The next read starts a new thread. */
   #fail(thread: Worker, error: Error): void {
     if (this.#thread !== thread) return;
     this.#thread = undefined;

@@ -1,4 +1,4 @@
-/** What Node says of a file, in our words. */
+/** Converts Node's file stats to `FileStat`. */
 
 import type fs from "node:fs";
 import type { FileStat } from "./disk.ts";

@@ -1,6 +1,6 @@
 /**
- * Names by which other programs open files of ours: hard links and symbolic links, whether a file has more names than we gave it, and whether
- * anybody has it open. Beside `Disk`, because only real file systems have these.
+ * Hard and symbolic links through which other programs open cached files, plus link counts and open-file detection.
+ * Separate from `Disk` because only real file systems have these.
  */
 
 import fs from "node:fs";
@@ -11,20 +11,20 @@ export type NamedFile = {
   readonly kind: "file" | "directory" | "link" | "other";
   readonly sizeBytes: number;
   readonly inode: number;
-  /** How many names it has. */
+  /** The hard link count. */
   readonly names: number;
 };
 
 export interface Links {
-  /** Throws `EXDEV` between file systems, `EMLINK` when the file has as many names as it can have. */
+  /** Throws `EXDEV` across file systems, and `EMLINK` at the link limit. */
   link(from: string, to: string): Promise<void>;
-  /** Makes `path` a symbolic link in one step, whatever it was; `spare`: a free name in the same file system. */
+  /** Atomically replaces `path` with a symbolic link. `spare` is an unused name in the same file system. */
   point(path: string, target: string, spare: string): Promise<void>;
-  /** Where a symbolic link leads, as it is written there; undefined: there is none. */
+  /** The unresolved target of a symbolic link; undefined if `path` is not one. */
   target(path: string): Promise<string | undefined>;
-  /** Of the name itself; undefined: there is nothing. */
+  /** Like lstat(2); undefined if `path` does not exist. */
   look(path: string): Promise<NamedFile | undefined>;
-  /** Whether any process of this machine has the file open or mapped, by whatever name; undefined where the system does not tell. */
+  /** Whether any local process has the file open or mapped, under any name; undefined if unknown. */
   isOpen(path: string): Promise<boolean | undefined>;
   setModified(path: string, modifiedMs: number): Promise<void>;
 }
@@ -72,7 +72,7 @@ export class NodeLinks implements Links {
   }
 }
 
-/** `EINVAL`: it is no link. */
+/** `EINVAL` means that it is not a link. */
 function absent(error: unknown): undefined {
   const errno = errnoOf(error);
   if (errno !== "ENOENT" && errno !== "ENOTDIR" && errno !== "EINVAL") throw error;

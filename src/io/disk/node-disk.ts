@@ -1,6 +1,6 @@
 /**
- * The real disk, over node:fs. Errors are Node's own, with their `code`. Files are plain descriptors: a FileHandle
- * costs more per call and closes itself behind our back when it is collected.
+ * `Disk` on node:fs, with Node's own errors. Uses plain descriptors, because a FileHandle costs more per call and
+ * closes itself when it is garbage-collected.
  */
 
 import fs from "node:fs";
@@ -13,7 +13,7 @@ import { FileReads } from "./file-reads.ts";
 import { toFileStat } from "./file-stat.ts";
 
 const { O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_DIRECTORY } = fs.constants;
-/** Absent outside Linux, where `direct` then means nothing. */
+/** 0 outside Linux, where `direct` has no effect. */
 const directFlag: number = (fs.constants as { O_DIRECT?: number }).O_DIRECT ?? 0;
 
 const openFlags: Readonly<Record<OpenMode, number>> = {
@@ -24,7 +24,7 @@ const openFlags: Readonly<Record<OpenMode, number>> = {
 };
 
 export type NodeDiskOptions = {
-  /** What it makes is for its owner only: it may hold secrets, as all that a master keeps does. False: the process's umask decides. */
+  /** Restrict new files and directories to their owner, as for a master's data. Otherwise the umask applies. */
   readonly isPrivate?: boolean;
 };
 
@@ -51,7 +51,7 @@ export class NodeDisk implements Disk {
       return new NodeFile(path, await openDescriptor(path, flags | directFlag, made));
     } catch (error) {
       if (errnoOf(error) !== "EINVAL") throw error;
-      // tmpfs and others refuse O_DIRECT, some only after they have made the file: so the second try must not be exclusive.
+      // tmpfs and others reject O_DIRECT, some after creating the file, so the retry must not be exclusive.
       return new NodeFile(path, await openDescriptor(path, flags & ~O_EXCL, made));
     }
   }
@@ -77,7 +77,7 @@ export class NodeDisk implements Disk {
     return fs.promises.readdir(path);
   }
 
-  /** One by one: where the system makes no directories (/proc), Node's own recursion never comes back. */
+  /** Creates one level at a time: Node's recursive mkdir never returns where directories cannot be made (/proc). */
   async makeDirectory(path: string): Promise<void> {
     if ((await this.#makeOne(path)) === undefined) return;
     const parent = dirname(path);
@@ -86,7 +86,7 @@ export class NodeDisk implements Disk {
     if (missing !== undefined) throw missing;
   }
 
-  /** What a missing parent made of it; undefined: the directory is there. */
+  /** Returns the error if the parent is missing, and undefined once the directory exists. */
   async #makeOne(path: string): Promise<Error | undefined> {
     try {
       await fs.promises.mkdir(path, { mode: this.#directoryMode });
@@ -122,7 +122,7 @@ export class NodeDisk implements Disk {
     try {
       await new Promise<void>((resolve, reject) => fs.fsync(descriptor, settle(resolve, reject)));
     } finally {
-      // Nothing was written by it: nobody needs to wait for that.
+      // Nothing was written through it, so there is no need to wait.
       closeDescriptor(descriptor).catch(() => {});
     }
   }
@@ -132,7 +132,7 @@ export class NodeDisk implements Disk {
     return { freeBytes: bavail * bsize, totalBytes: blocks * bsize, device: dev };
   }
 
-  /** Makes `path` if absent, and its directory must exist; see `file-lock.ts` for how far the lock reaches. */
+  /** Creates `path` if absent; its directory must exist. See `file-lock.ts` for the lock's scope. */
   async lock(path: string): Promise<DiskLock | undefined> {
     return takeFileLock(path, this.#fileMode);
   }
@@ -163,7 +163,7 @@ class NodeFile implements DiskFile {
 
   async write(buffer: Uint8Array, position: number): Promise<void> {
     for (let written = 0; written < buffer.length; ) {
-      // A write may be short, e.g. when the disk fills up: the next one then names the reason.
+      // A write may be short, for example on a full disk; the next one then reports the error.
       written += await new Promise<number>((resolve, reject) => {
         const at = position + written;
         fs.write(this.#descriptor, buffer, written, buffer.length - written, at, (error, count) =>
@@ -211,7 +211,7 @@ class NodeFile implements DiskFile {
     return this.#calls?.punch(this.#descriptor, position, lengthBytes) === 0;
   }
 
-  /** A second close does nothing: the number may already belong to another file. */
+  /** Idempotent, because the descriptor number may have been reused by then. */
   async close(): Promise<void> {
     const descriptor = this.#descriptor;
     if (descriptor === -1) return;

@@ -1,9 +1,7 @@
 /**
- * Copies a large file so that others hardly notice: in pieces, past the page cache, at a bounded rate, made durable as it
- * goes and summed on the way.
- *
- * A copy through the page cache leaves gigabytes of dirty pages, and whoever syncs a small write of its own meanwhile waits behind
- * them. Written directly, never more than one piece is between such a write and the disk.
+ * Copies a large file with little effect on other I/O: in pieces, with direct I/O, at a limited rate, syncing and
+ * hashing as it goes. A buffered copy would leave gigabytes of dirty pages that delay every other fsync; with direct
+ * writes, a small write waits for at most one piece.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -14,10 +12,10 @@ import { alignedBuffer, directAlignmentBytes } from "../system/aligned-buffer.ts
 import { type Disk, readFully } from "./disk.ts";
 
 export type PacedCopyLimits = {
-  /** One write; a multiple of 4096. Others wait for at most so many bytes. */
+  /** Size of one write; a multiple of 4096. */
   readonly pieceBytes: number;
   readonly bytesPerSecond: number;
-  /** What may be in the disk's own cache before it is told to write it. */
+  /** Bytes written between two syncs of the disk's cache. */
   readonly unsyncedBytesMax: number;
 };
 
@@ -29,14 +27,14 @@ export const pacedCopyLimits: PacedCopyLimits = {
 
 export type PacedCopyRequest = {
   readonly from: { read(buffer: Uint8Array, position: number): Promise<number> };
-  /** Must not exist. Is removed again when the copy fails. */
+  /** Must not exist. Removed if the copy fails. */
   readonly to: string;
   readonly sizeBytes: number;
-  /** Stands in for the first bytes of `from`. */
+  /** Replaces the first bytes of `from`. */
   readonly head: Uint8Array;
-  /** What is copied, as position and length, ascending; positions are multiples of 4096. All else becomes a hole: zeros. */
+  /** The ranges to copy, ascending, at positions that are multiples of 4096. Everything else becomes a hole. */
   readonly runs: Iterable<readonly [position: number, length: number]>;
-  /** Changes what was read before it is written. */
+  /** Modifies the bytes before they are written. */
   readonly amend?: (bytes: Uint8Array, position: number) => void;
   readonly signal?: AbortSignal;
 };
@@ -55,7 +53,7 @@ export class RateLimitedCopier {
     assert(this.#limits.pieceBytes % directAlignmentBytes === 0, "pieces of a direct copy are multiples of 4096 bytes");
   }
 
-  /** Resolves when the copy is durable (its name is not: sync the directory), with the sum of what was written. */
+  /** Returns the checksum once the contents are durable. The caller must sync the directory. */
   async copy(request: PacedCopyRequest): Promise<FileSum> {
     const { to, sizeBytes, head } = request;
     const { pieceBytes } = this.#limits;
@@ -81,7 +79,7 @@ export class RateLimitedCopier {
     const { pieceBytes, bytesPerSecond, unsyncedBytesMax } = this.#limits;
     const clock = this.#clock;
     const hash = new Xxh64();
-    // Two: while one is written the next is read.
+    // Double buffering: the next piece is read while one is written.
     const buffers = [alignedBuffer(pieceBytes), alignedBuffer(pieceBytes)] as const;
     const pieces = piecesOf(runs, pieceBytes);
     const load = async (buffer: Buffer): Promise<Piece | undefined> => {
@@ -89,48 +87,48 @@ export class RateLimitedCopier {
       if (next.done === true) return undefined;
       const { value } = next;
       const bytes = buffer.subarray(0, value.length);
-      // What lies behind the end of the file becomes zeros.
+      // Zero-fill past the end of the source.
       bytes.fill(0, await readFully(from, bytes, value.position));
       if (value.position === 0) bytes.set(head);
       amend?.(bytes, value.position);
       return { bytes, position: value.position };
     };
-    let summedBytes = 0;
+    let hashedBytes = 0;
     let unsyncedBytes = 0;
     let dueMs = clock.monotonicMs();
     let next = load(buffers[0]);
     try {
-      for (let turn = 0; ; turn ^= 1) {
+      for (let current = 0; ; current ^= 1) {
         signal?.throwIfAborted();
         const piece = await next;
-        await this.#sumZeros(hash, (piece?.position ?? sizeBytes) - summedBytes);
+        await this.#hashZeros(hash, (piece?.position ?? sizeBytes) - hashedBytes);
         if (piece === undefined) break;
-        next = load(buffers[turn ^ 1] as Buffer);
+        next = load(buffers[current ^ 1] as Buffer);
         next.catch(() => {});
         const { bytes, position } = piece;
         hash.update(bytes);
-        summedBytes = position + bytes.length;
-        // Direct writes come in whole pages.
+        hashedBytes = position + bytes.length;
+        // Direct writes must cover whole pages.
         const paddedBytes = Math.ceil(bytes.length / directAlignmentBytes) * directAlignmentBytes;
-        await file.write((buffers[turn] as Buffer).subarray(0, paddedBytes).fill(0, bytes.length), position);
+        await file.write((buffers[current] as Buffer).subarray(0, paddedBytes).fill(0, bytes.length), position);
         unsyncedBytes += bytes.length;
         if (unsyncedBytes >= unsyncedBytesMax) {
           await file.datasync();
           unsyncedBytes = 0;
         }
-        // Time that the disk took beyond its share is not made up for: bursts are what hurts.
+        // Do not catch up after slow writes, because bursts are what delays other I/O.
         const nowMs = clock.monotonicMs();
         dueMs = Math.max(dueMs, nowMs - burstMs) + (bytes.length / bytesPerSecond) * 1000;
         if (dueMs - nowMs >= 1) await clock.sleep(dueMs - nowMs, signal);
       }
     } finally {
-      // Nobody may close `from` under a read.
+      // The caller must not close `from` during a read.
       await next.catch(() => {});
     }
     return { bytes: sizeBytes, xxh64: hash.hex() };
   }
 
-  async #sumZeros(hash: Xxh64, count: number): Promise<void> {
+  async #hashZeros(hash: Xxh64, count: number): Promise<void> {
     for (let left = count; left > 0; left -= zeros.length) {
       hash.update(zeros.subarray(0, Math.min(left, zeros.length)));
       await this.#clock.nextTurn();
@@ -154,5 +152,5 @@ function* piecesOf(
   }
 }
 
-/** Timers are a millisecond late or more: so much is made up for. */
+/** Allowed catch-up, since timers fire a millisecond or more late. */
 const burstMs = 5;

@@ -1,4 +1,4 @@
-/** CRC-32C (Castagnoli, reflected polynomial 0x82f63b78), eight bytes a step by the "slicing" tables of Kounavis and Berry 2005. */
+/** CRC-32C (Castagnoli, reflected polynomial 0x82f63b78) by slicing-by-8 (Kounavis and Berry, 2005). */
 
 const tables: readonly Uint32Array[] = makeTables();
 
@@ -50,7 +50,7 @@ export class Crc32c {
     this.#crc = crc;
   }
 
-  /** 8 hexadecimal digits; more may follow. */
+  /** 8 hexadecimal digits. Further updates are allowed. */
   hex(): string {
     return ((this.#crc ^ 0xffffffff) >>> 0).toString(16).padStart(8, "0");
   }

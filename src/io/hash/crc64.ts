@@ -1,11 +1,11 @@
-/** CRC-64/NVME of a stream, about 1 GB/s a core: what S3 keeps of objects that came without a checksum, also in parts. */
+/** Streaming CRC-64/NVME, about 1 GB/s per core: S3's default checksum, also for multipart uploads. */
 
 import { createCRC64 } from "hash-wasm";
 
-/** 0xad93d23594c93659 from its last bit to its first. */
+/** 0xad93d23594c93659, bit-reversed. */
 const engine = await createCRC64("9a6c9329ac4bc9b5");
 
-/** Any number may be open at once: the engine has the state of one only while it works on it. */
+/** Instances share one engine and load their state for each call, so any number may be open. */
 export class Crc64Nvme {
   #state: Uint8Array = engine.init().save();
 
@@ -13,7 +13,7 @@ export class Crc64Nvme {
     this.#state = engine.load(this.#state).update(bytes).save();
   }
 
-  /** 16 hexadecimal digits; more may follow. */
+  /** 16 hexadecimal digits. Further updates are allowed. */
   hex(): string {
     return engine.load(this.#state).digest("hex");
   }

@@ -1,4 +1,4 @@
-/** The thread behind `digest-threads.ts`: sums what it is given, in order, and gives the memory back. */
+/** The thread behind `digest-threads.ts`: hashes buffers in order and transfers them back. */
 
 import { type MessagePort, parentPort } from "node:worker_threads";
 import { present } from "../../base/assert.ts";
@@ -16,10 +16,10 @@ export type DigestRequest =
     }
   /** Answered with the digest. */
   | { readonly kind: "end"; readonly id: number }
-  /** Nobody wants it any more. */
+  /** Discards the digest. */
   | { readonly kind: "drop"; readonly id: number };
 
-/** In the order of their requests. */
+/** Replies arrive in request order. */
 export type DigestReply = Uint8Array<ArrayBuffer> | string;
 
 const digests = new Map<number, StreamingDigest>();

@@ -1,6 +1,6 @@
 /**
- * Digests of whole files, on threads of their own: a gigabyte takes half a second or a whole one, in which the caller's thread serves others. Threads are begun when
- * they are needed, and end when nobody has needed them for a while.
+ * Computes whole-file digests on separate threads, because a gigabyte takes 0.5 to 1 s of CPU time. Threads start on
+ * demand and exit when idle.
  */
 
 import { Worker } from "node:worker_threads";
@@ -24,7 +24,7 @@ export class DigestThreads {
     return this.#threads.size;
   }
 
-  /** End it with `hex` or `drop`. */
+  /** Finish the digest with `hex` or `drop`. */
   begin(algorithm: ContentDigest["algorithm"]): ThreadedDigest {
     return new ThreadedDigest(this.#leastBusy(), algorithm);
   }
@@ -43,7 +43,7 @@ export class DigestThreads {
   }
 }
 
-/** One digest that grows on a thread. Everything rejects if the thread is gone. */
+/** A streaming digest on a thread. All calls reject if the thread has exited. */
 export class ThreadedDigest {
   static #lastId = 0;
   readonly #id = ++ThreadedDigest.#lastId;
@@ -56,12 +56,12 @@ export class ThreadedDigest {
     thread.tell({ kind: "begin", id: this.#id, algorithm });
   }
 
-  /** Takes the first bytes of `piece`, whose memory goes to the thread: it is what this resolves with, for further use. */
+  /** Hashes the first `lengthBytes` of `piece`. Transfers its memory to the thread, and returns it for reuse. */
   update(piece: Uint8Array<ArrayBuffer>, lengthBytes: number): Promise<Uint8Array<ArrayBuffer>> {
     return this.#thread.ask({ kind: "update", id: this.#id, piece, lengthBytes }, [piece.buffer]);
   }
 
-  /** Of everything, lower case. */
+  /** The final digest, in lower case. */
   async hex(): Promise<string> {
     this.#isOver = true;
     try {
@@ -71,7 +71,7 @@ export class ThreadedDigest {
     }
   }
 
-  /** It is not wanted; after `hex` this does nothing. */
+  /** Discards the digest; a no-op after `hex`. */
   drop(): void {
     if (this.#isOver) return;
     this.#isOver = true;
@@ -94,7 +94,7 @@ class DigestThread {
   constructor(clock: Clock, onGone: () => void) {
     this.#clock = clock;
     this.#onGone = onGone;
-    // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
+    // The thread's entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     this.#worker = new Worker(new URL(`./digest-thread${suffix}`, import.meta.url));
     this.#worker.unref();

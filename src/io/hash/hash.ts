@@ -1,7 +1,7 @@
 /**
- * Checksums and digests. xxh64 (of blocks; WebAssembly, about 15 GB/s per core) is synchronous from the first call,
- * because its module is compiled while this file is imported. Cryptographic digests run on the calling thread at
- * 0.8 to 2 GB/s: whole files belong into a thread of their own.
+ * Checksums and digests. xxh64 (for blocks; WebAssembly, about 15 GB/s per core) is synchronous, because its module is
+ * compiled on import. Cryptographic digests run on the calling thread at 0.8 to 2 GB/s; hash whole files with
+ * `digest-threads.ts`.
  */
 
 import { createHash, createHmac, type Hash, hash, timingSafeEqual } from "node:crypto";
@@ -9,7 +9,7 @@ import { crc32 as zlibCrc32 } from "node:zlib";
 import { createXXHash64, type IHasher } from "hash-wasm";
 import { canHashInPlace, InPlaceHash } from "../system/in-place-hash.ts";
 
-/** Below, to copy the bytes costs less than what surrounds a hash in place. */
+/** Below this size, copying is cheaper than setting up an in-place hash. */
 const inPlaceBytesMin = 64 * 1024;
 const engine: IHasher = await createXXHash64();
 
@@ -29,7 +29,7 @@ export function xxh64BigInt(bytes: Uint8Array): bigint {
   return BigInt(`0x${hashWhole(bytes).digest("hex")}`);
 }
 
-/** xxh64 of a stream. Any number may be open at once: they take turns on one WebAssembly instance. */
+/** Streaming xxh64. Any number may be open; they share one WebAssembly instance. */
 export class Xxh64 {
   readonly #stream: EngineStream = { saved: undefined };
 
@@ -39,20 +39,20 @@ export class Xxh64 {
     return this;
   }
 
-  /** Of everything so far; more may follow. */
+  /** The hash so far. Further updates are allowed. */
   hex(): string {
     return Buffer.from(this.bytes()).toString("hex");
   }
 
   bytes(): Uint8Array {
     takeEngine(this.#stream);
-    // The engine forgets its state with the digest: this stream goes on from the copy.
+    // Digesting resets the engine, so save the state first.
     leaveEngine();
     return engine.digest("binary");
   }
 }
 
-/** `saved`: the state while another stream has the engine; absent before the first update. */
+/** `saved` holds the state while another stream uses the engine; absent before the first update. */
 type EngineStream = { saved: Uint8Array | undefined };
 
 /** The stream whose state is in the engine now. */
@@ -78,7 +78,7 @@ function hashWhole(bytes: Uint8Array): IHasher {
 
 export type DigestAlgorithm = "sha256" | "sha1" | "md5";
 
-/** A cryptographic digest of a stream. One answer, after which nothing can be added. */
+/** A streaming cryptographic digest. It cannot be updated after it has been read. */
 export class Digest {
   readonly algorithm: DigestAlgorithm;
   readonly #hash: Hash;
@@ -102,7 +102,7 @@ export class Digest {
   }
 }
 
-/** A digest of something small, in hexadecimal digits. */
+/** The hexadecimal digest of a small input. */
 export function digestHex(algorithm: DigestAlgorithm, bytes: Uint8Array | string): string {
   return hash(algorithm, bytes, "hex");
 }
@@ -111,7 +111,7 @@ export function hmacSha256(key: Uint8Array | string, bytes: Uint8Array | string)
   return createHmac("sha256", key).update(bytes).digest();
 }
 
-/** Compares without telling by its duration where the first difference is. */
+/** Constant-time comparison. */
 export function equalSecrets(a: string, b: string): boolean {
   return timingSafeEqual(hash("sha256", a, "buffer"), hash("sha256", b, "buffer"));
 }
@@ -122,15 +122,15 @@ export function crc32(bytes: Uint8Array | string, previous = 0): number {
 }
 
 /**
- * As `crc32`, of the bytes from `start` to `end` of a buffer with its view. For short pieces of a large buffer: the way into
- * native code costs more than 200 bytes do here (92 bytes: 112 ns against 212).
+ * Like `crc32`, for bytes `start` to `end` of a buffer. Computes short ranges in JavaScript, because a native call
+ * costs as much as 200 bytes do here (92 bytes: 112 ns against 212).
  */
 export function crc32Of(bytes: Uint8Array, view: DataView, start: number, end: number, previous: number): number {
   if (end - start > shortCrcBytes) return zlibCrc32(bytes.subarray(start, end), previous);
   const t = crcTables;
   let crc = ~previous;
   let at = start;
-  // Eight bytes a round: the tables hold what a byte does to the sum when 0 to 7 others follow it.
+  // Slicing-by-8: the tables give a byte's effect on the CRC when 0 to 7 bytes follow it.
   for (const last = end - 8; at <= last; at += 8) {
     const low = crc ^ view.getInt32(at, true);
     const high = view.getInt32(at + 4, true);

@@ -1,4 +1,7 @@
-/** The digests that under stores vouch for, of bytes as they pass. Of one core: SHA-256 some 2 GB/s, CRC-32 more, CRC-32C and CRC-64/NVME some 1 GB/s. */
+/**
+ * Streaming versions of the digests that under stores provide. Per core, SHA-256 runs at about 2 GB/s, CRC-32 faster,
+ * and CRC-32C and CRC-64/NVME at about 1 GB/s.
+ */
 
 import type { ContentDigest } from "../../base/file.ts";
 import { Crc32c } from "./crc32c.ts";
@@ -7,7 +10,7 @@ import { crc32, Digest } from "./hash.ts";
 
 export type StreamingDigest = {
   update(bytes: Uint8Array): void;
-  /** Of everything so far, lower case. */
+  /** The digest so far, in lower case. */
   hex(): string;
 };
 

@@ -1,7 +1,7 @@
 /**
- * What browsers are told with every answer of a port that people open in them. Files come from strangers: a page among the files of a model must not act as a page of this
- * server, which could change what its reader may change. In a sandbox it has an origin of its own, is no page of ours (foreign-pages.ts), and runs no script. A handler that
- * makes a page itself says what that one may.
+ * Security headers for ports that browsers open. Model files are untrusted: an HTML file among them must not act with
+ * this server's origin and the user's permissions. The sandbox gives it an opaque origin (see foreign-pages.ts) and
+ * disables scripts. A handler that generates its own page sets its own policy.
  */
 
 export const browserHeaders = {

@@ -1,7 +1,7 @@
 /**
- * One connection of the HTTP client. Bytes arrive in one buffer that the socket fills again and again (`onread`: a third
- * of the CPU of streams), or where their user wants them; a reader that stops leaves the rest of it where it is and the socket paused,
- * so nothing is copied and the peer is slowed down.
+ * One connection of the HTTP client. The socket reads into one reused buffer, or directly into the reader's destination
+ * (`onread`, a third of the CPU cost of streams). When the reader stops, unread bytes stay in place and the socket
+ * pauses, which applies backpressure without a copy.
  */
 
 import net from "node:net";
@@ -21,18 +21,18 @@ export type Origin = {
   readonly port: number;
 };
 
-/** What uses the connection now. */
+/** The current user of the connection. */
 export type ConnectionUser = {
-  /** Returns how many bytes were used up; less than all pauses the connection until `resume`. */
+  /** Returns the number of bytes consumed. Fewer than all pauses the connection until `resume`. */
   readonly onBytes: (bytes: Uint8Array) => number;
-  /** Whether the bytes last given are still in use, or no more are wanted: asked after each `onBytes`. */
+  /** Whether the last bytes are still in use, or no more are wanted. Called after each `onBytes`. */
   readonly paused: () => boolean;
   /**
-   * Where the next bytes should arrive, asked after each `onBytes`; undefined: anywhere. No larger than what comes certainly. Nothing is
-   * written there once the user is gone.
+   * The destination for the next bytes, if any; no larger than what is certain to arrive. Called after each `onBytes`.
+   * Never written after the user has released the connection.
    */
-  readonly room?: () => Uint8Array | undefined;
-  /** How many bytes will come certainly before the peer waits for anything: asked after each `onBytes`. */
+  readonly destination?: () => Uint8Array | undefined;
+  /** How many bytes the peer is certain to send without waiting. Called after each `onBytes`. */
   readonly certainBytes?: () => number;
   /** The connection has ended; nothing follows. */
   readonly onClose: (error: Error | undefined) => void;
@@ -43,27 +43,24 @@ export type ConnectOptions = {
   readonly readBufferBytes: number;
   /** For https. */
   readonly tls: tls.ConnectionOptions;
-  /** For http: how parts of the cluster are reached, if by TLS. */
+  /** For http URLs: the cluster's TLS settings, if TLS is on. */
   readonly parts?: MutualTls | undefined;
-  /** Where it must not go; absent: it may go anywhere. */
+  /** Restricts the addresses that may be dialled. */
   readonly guard?: AddressGuard | undefined;
-  /** Absent where the system has none. */
+  /** Absent if the system calls are unavailable. */
   readonly lowWater?: LowWater | undefined;
   readonly calls?: SystemCalls | undefined;
 };
 
-/**
- * Read at once while nobody has said where to: the head of a response, and what comes with it. Small, because what is behind the head
- * may have to be copied to its place.
- */
+/** Read size for a response head. Small, because body bytes that arrive with it may have to be copied. */
 const firstReadBytes = 16 * 1024;
-/** Decrypted bytes come in records of 16 KiB. In their user's place they wait for each other, until there are so many or the turn ends. */
+/** TLS delivers 16 KiB records. They are batched in the destination up to this size or the end of the tick. */
 const gatheredBytesMax = 128 * 1024;
 
-/** For what nobody wants any more. */
+/** Receives bytes that are no longer wanted. */
 const nowhere = Buffer.allocUnsafeSlow(firstReadBytes);
 
-/** What Node does with the buffer of `onread`. */
+/** Node's internal hook for replacing the `onread` buffer. */
 type BufferedSocket = net.Socket & { readonly _handle?: { useUserBuffer?(buffer: Uint8Array): void } | null };
 
 export class HttpClientConnection {
@@ -72,21 +69,21 @@ export class HttpClientConnection {
   readonly #lowWater: LowWaterMark | undefined;
   readonly #calls: SystemCalls | undefined;
   #user: ConnectionUser | undefined;
-  /** What arrived and was not used up, in order. The socket is paused while there is any. */
+  /** Received but unconsumed bytes, in order. The socket is paused while there are any. */
   #rest: Uint8Array[] = [];
   #paused = false;
-  /** TLS gives what it has decrypted already in spite of a pause: that goes here. */
+  /** Receives what TLS has already decrypted, which it delivers even while paused. */
   #spare: Uint8Array | undefined;
   readonly #isEncrypted: boolean;
-  /** Where the socket puts the next bytes; the first so many are there and not handed on yet. */
-  #room: Uint8Array = new Uint8Array(0);
+  /** The socket's current read buffer. Its first `#gatheredBytes` have arrived but are not delivered yet. */
+  #readBuffer: Uint8Array = new Uint8Array(0);
   #gatheredBytes = 0;
-  /** The room is its user's place. He leaves it when it is full, or with the connection. */
+  /** The read buffer is the user's destination, which stays valid until it is full or the connection ends. */
   #isInPlace = false;
-  #handsOnSoon = false;
+  #isDeliveryScheduled = false;
   #closed = false;
   #error: Error | undefined;
-  /** Whether a response has been read from it: only then may the peer have closed it out of boredom. */
+  /** Whether it has served a response. Only then can the peer have closed it as idle. */
   used = false;
 
   private constructor(
@@ -113,7 +110,7 @@ export class HttpClientConnection {
     return this.#dial(origin, options, { ...servername, ...options.tls });
   }
 
-  /** In plain text without `secure`. */
+  /** Uses plain text if `secure` is undefined. */
   static #dial(
     origin: Origin,
     options: ConnectOptions,
@@ -133,20 +130,20 @@ export class HttpClientConnection {
       const first = own.subarray(0, firstReadBytes);
       let isMade = false;
       const onread = {
-        // Called once while the socket is made, and after each read.
-        buffer: (): Uint8Array => (isMade ? opened.#nextRoom(own, first) : first),
+        // Called once when the socket is created, and after each read.
+        buffer: (): Uint8Array => (isMade ? opened.#nextBuffer(own, first) : first),
         callback: (count: number): boolean => opened.#gather(count),
       };
       let socket: net.Socket;
       if (secure === undefined) socket = net.connect({ ...target, onread });
       else {
-        // Loaded by the first connection that needs it: it would be a third of the start of a short command.
+        // Loaded on demand: it would be a third of a short command's start-up time.
         const { connect } = process.getBuiltinModule("node:tls");
         const encrypted = { ...target, ALPNProtocols: ["http/1.1"], onread };
         socket = connect({ ...encrypted, ...secure });
       }
       const opened = new HttpClientConnection(origin, socket, secure !== undefined, options);
-      opened.#room = first;
+      opened.#readBuffer = first;
       isMade = true;
       const onAbort = (): void => {
         socket.destroy();
@@ -182,12 +179,12 @@ export class HttpClientConnection {
     return this.#closed || this.#socket.destroyed;
   }
 
-  /** Whether something lies unread: then it belongs to nobody, and the connection is worth nothing. */
+  /** Whether unconsumed bytes remain, which makes the connection unfit for reuse. */
   get hasUnread(): boolean {
     return this.#rest.length > 0;
   }
 
-  /** Of the next `leftBytes` that the peer sends: how many will have come for nothing if the connection is destroyed now. */
+  /** How many of the peer's next `leftBytes` are transferred in vain if the connection is destroyed now. */
   lostBytes(leftBytes: number): number {
     const hereBytes = this.#rest.reduce((sum, { length }) => sum + length, this.#gatheredBytes);
     if (hereBytes >= leftBytes) return leftBytes;
@@ -199,11 +196,11 @@ export class HttpClientConnection {
     this.#user = user;
   }
 
-  /** Back to nobody: what arrives now is unasked for, and ends the connection. */
+  /** Releases the connection. Any bytes that arrive now are unsolicited and close it. */
   free(): void {
     this.#user = undefined;
     this.#paused = false;
-    // Only a socket that reads notices that the peer has closed.
+    // Only a reading socket notices that the peer has closed.
     if (!this.hasUnread && !this.closed) this.#socket.resume();
   }
 
@@ -223,7 +220,7 @@ export class HttpClientConnection {
     });
   }
 
-  /** Offers the rest again, then lets more arrive. */
+  /** Redelivers the unconsumed bytes, then resumes reading. */
   resume(): void {
     const rest = this.#rest;
     this.#rest = [];
@@ -231,7 +228,7 @@ export class HttpClientConnection {
     for (const bytes of rest) this.receive(bytes);
     if (this.#paused) return;
     if (!this.#socket.destroyed) this.#socket.resume();
-    else if (this.#closed) this.#tellClosed();
+    else if (this.#closed) this.#notifyClosed();
   }
 
   /** Idle connections do not keep the process alive. */
@@ -241,33 +238,33 @@ export class HttpClientConnection {
   }
 
   destroy(): void {
-    // Records that have come are still decrypted, into where the last one went: that has another owner by now.
+    // Pending records are still decrypted into the last buffer, which may have a new owner: redirect them.
     if (this.#isEncrypted && this.#isInPlace) (this.#socket as BufferedSocket)._handle?.useUserBuffer?.(nowhere);
     this.#socket.destroy();
   }
 
-  /** So many bytes more are in the room; false pauses the socket. */
+  /** Accounts for `count` new bytes in the read buffer. Returns false to pause the socket. */
   #gather(count: number): boolean {
     this.#gatheredBytes += count;
-    const enoughBytes = this.#isEncrypted && this.#isInPlace ? Math.min(gatheredBytesMax, this.#room.length) : 1;
-    if (this.#gatheredBytes >= enoughBytes) return this.#handOn();
-    if (this.#handsOnSoon) return true;
-    this.#handsOnSoon = true;
+    const enoughBytes = this.#isEncrypted && this.#isInPlace ? Math.min(gatheredBytesMax, this.#readBuffer.length) : 1;
+    if (this.#gatheredBytes >= enoughBytes) return this.#deliver();
+    if (this.#isDeliveryScheduled) return true;
+    this.#isDeliveryScheduled = true;
     setImmediate(() => {
-      this.#handsOnSoon = false;
-      if (this.#gatheredBytes > 0 && !this.#handOn()) this.#socket.pause();
+      this.#isDeliveryScheduled = false;
+      if (this.#gatheredBytes > 0 && !this.#deliver()) this.#socket.pause();
     });
     return true;
   }
 
-  #handOn(): boolean {
-    const bytes = this.#room.subarray(0, this.#gatheredBytes);
-    this.#room = this.#room.subarray(this.#gatheredBytes);
+  #deliver(): boolean {
+    const bytes = this.#readBuffer.subarray(0, this.#gatheredBytes);
+    this.#readBuffer = this.#readBuffer.subarray(this.#gatheredBytes);
     this.#gatheredBytes = 0;
     return this.receive(bytes);
   }
 
-  /** Takes bytes from the socket; false pauses it. */
+  /** Delivers bytes from the socket. Returns false to pause it. */
   receive(bytes: Uint8Array): boolean {
     if (this.#user === undefined) {
       this.#socket.destroy();
@@ -285,27 +282,29 @@ export class HttpClientConnection {
     return !this.#paused;
   }
 
-  #nextRoom(own: Uint8Array, first: Uint8Array): Uint8Array {
-    if (this.#gatheredBytes > 0) return this.#room.subarray(this.#gatheredBytes);
-    // One place is followed by another as a rule, and what comes before that is known has to be copied there.
+  #nextBuffer(own: Uint8Array, first: Uint8Array): Uint8Array {
+    if (this.#gatheredBytes > 0) return this.#readBuffer.subarray(this.#gatheredBytes);
+    // Another destination usually follows, and bytes read before it is known must be copied: read few.
     const beside = this.#isInPlace ? first : own;
     this.#isInPlace = false;
-    this.#room = this.#chooseRoom(beside, first);
-    return this.#room;
+    this.#readBuffer = this.#chooseBuffer(beside, first);
+    return this.#readBuffer;
   }
 
-  #chooseRoom(own: Uint8Array, first: Uint8Array): Uint8Array {
+  #chooseBuffer(own: Uint8Array, first: Uint8Array): Uint8Array {
     const user = this.#user;
     if (this.#paused && this.#isEncrypted) return (this.#spare ??= Buffer.allocUnsafeSlow(firstReadBytes));
-    // What waits unread lies in the own buffer, or where its user wants it; while it does the socket is paused.
+    // Unconsumed bytes occupy the own buffer or the destination, and the socket is paused meanwhile.
     if (user === undefined || this.hasUnread) {
       this.#lowWater?.expect(0);
       return first;
     }
-    const room = user.room?.();
-    this.#lowWater?.expect(room === undefined ? Math.min(user.certainBytes?.() ?? 0, own.length) : room.length);
-    this.#isInPlace = room !== undefined;
-    return room ?? own;
+    const destination = user.destination?.();
+    this.#lowWater?.expect(
+      destination === undefined ? Math.min(user.certainBytes?.() ?? 0, own.length) : destination.length,
+    );
+    this.#isInPlace = destination !== undefined;
+    return destination ?? own;
   }
 
   #broken(): HeadpondError {
@@ -315,19 +314,19 @@ export class HttpClientConnection {
 
   #close(): void {
     this.#closed = true;
-    if (this.#gatheredBytes > 0) this.#handOn();
-    // A reader that stopped in the middle of the last bytes gets them first.
-    if (!this.hasUnread) this.#tellClosed();
+    if (this.#gatheredBytes > 0) this.#deliver();
+    // A paused reader gets the remaining bytes before the close.
+    if (!this.hasUnread) this.#notifyClosed();
   }
 
-  #tellClosed(): void {
+  #notifyClosed(): void {
     const user = this.#user;
     this.#user = undefined;
     user?.onClose(this.#error);
   }
 }
 
-/** For whoever asks several peers, one whose certificate is wrong is as good as absent. */
+/** A peer with a bad certificate counts as unavailable, so that the caller tries other peers. */
 function asUnavailable(error: unknown): never {
   if (!isHeadpondError(error, "unauthenticated")) throw error;
   throw new HeadpondError("unavailable", error.message, { cause: error });

@@ -1,13 +1,13 @@
 /**
- * A response whose head has arrived. Its body is taken once, by `consume`, `readInto` or `bytes`, and until then the
- * peer waits. Whoever does not want the body must `destroy` the response: its connection is held until then.
+ * An HTTP response whose head has arrived. The body is read once, by `consume`, `readInto` or `bytes`; until then
+ * backpressure holds the peer. Call `destroy` on an unwanted body, or its connection stays occupied.
  */
 
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ResponseHead } from "./response-parser.ts";
 
-/** What the response needs of the exchange that it belongs to. */
+/** The response's view of its exchange. */
 export type BodySource = {
   /** The reader wants bytes now. */
   readonly resume: () => void;
@@ -16,24 +16,24 @@ export type BodySource = {
 
 export type ConsumeOptions = {
   /**
-   * Memory for the body, in order from its beginning: pieces lie there when they are handed over, straight from the socket if that can
-   * be. What is longer than it comes as without it. Nothing is written there any more once `consume` has settled or was aborted.
+   * Destination for the start of the body, filled directly from the socket where possible. Chunks are slices of it
+   * until it is full. Never written after `consume` has settled or was aborted.
    */
   readonly into?: Uint8Array;
-  /** It ends after so many bytes: the rest is left for the next reader, and the peer waits until there is one. */
+  /** Stop after this many bytes, and leave the rest for the next reader. */
   readonly lengthMax?: number;
 };
 
 type Reader = {
-  /** Returns how much it took; when it wants no more for now it has put itself out of `#reader`. */
+  /** Returns the number of bytes taken. A reader that wants no more for now has cleared `#reader`. */
   readonly take: (bytes: Uint8Array) => number;
   readonly end: () => void;
   readonly fail: (error: Error) => void;
-  /** Where it wants the next bytes. */
-  readonly room?: () => Uint8Array | undefined;
+  /** The destination for the next bytes. */
+  readonly destination?: () => Uint8Array | undefined;
 };
 
-/** Of memory of the reader's: small enough to be still in the processor's cache when the reader looks at it. */
+/** Read size into a destination: small enough to still be in the CPU cache when the reader hashes it. */
 const readAtOnceBytes = 512 * 1024;
 const nowhere = new Uint8Array(0);
 
@@ -42,13 +42,13 @@ export class HttpClientResponse {
   readonly headers: Readonly<Record<string, string>>;
   readonly #source: BodySource;
   #reader: Reader | undefined;
-  /** `undefined` while the body is coming. */
+  /** Undefined until the body has ended. */
   #outcome: { readonly error: Error | undefined } | undefined;
-  /** A consumer still works on the last piece, whose memory is the connection's. */
+  /** A consumer is still using the last chunk, whose memory belongs to the connection. */
   #busy = false;
-  /** From the exchange: called once when no consumer works on a piece any more. */
+  /** Set by the exchange. Called when the consumer has finished with a chunk. */
   onIdle: () => void = () => {};
-  /** Set by who counts bytes: told of those that came, or were about to come, and are handed to nobody, because the body was given up. */
+  /** Reports bytes that were received or in flight but not delivered, because the body was aborted. */
   onLost: ((bytes: number) => void) | undefined;
   #trailers: Readonly<Record<string, string>> = {};
 
@@ -58,7 +58,7 @@ export class HttpClientResponse {
     this.#source = source;
   }
 
-  /** Headers that followed a body in chunks; complete when the body has ended. */
+  /** Trailers of a chunked body; complete once the body has ended. */
   get trailers(): Readonly<Record<string, string>> {
     return this.#trailers;
   }
@@ -70,9 +70,9 @@ export class HttpClientResponse {
   }
 
   /**
-   * Hands over the body piece by piece. A piece is valid until `onChunk` returns, or until the promise that it returned
-   * is fulfilled; no more arrives before. Resolves at the end of the body, or of `lengthMax`; rejects if it is cut short
-   * (`unavailable`), stalls (`timeout`), is malformed (`corrupt`) or `onChunk` throws.
+   * Delivers the body in chunks. A chunk is valid until `onChunk` returns or its promise resolves; the next one waits
+   * for that. Resolves at the end of the body or at `lengthMax`. Rejects if the body is truncated (`unavailable`),
+   * stalls (`timeout`) or is malformed (`corrupt`), or if `onChunk` throws.
    */
   consume(
     onChunk: (bytes: Uint8Array) => void | Promise<void>,
@@ -120,15 +120,16 @@ export class HttpClientResponse {
         },
         end: resolve,
         fail: reject,
-        room: () => (placedBytes === into.length ? undefined : into.subarray(placedBytes)),
+        destination: () => (placedBytes === into.length ? undefined : into.subarray(placedBytes)),
       };
       this.#read(reader);
     });
   }
 
   /**
-   * Fills `target` from the body, straight from the socket if that can be; resolves with how many bytes came: fewer than asked for only at the end
-   * of the body. The rest is left for the next reader. `onBytes` is given each piece when it lies in `target`; what it throws ends the response.
+   * Fills `target`, directly from the socket where possible, and leaves the rest for the next reader. Returns the byte
+   * count, which is short only at the end of the body. `onBytes` sees each chunk in `target`; if it throws, the
+   * response is aborted.
    */
   readInto(target: Uint8Array, onBytes: (bytes: Uint8Array) => void = () => {}): Promise<number> {
     return new Promise((resolve, reject) => {
@@ -158,12 +159,12 @@ export class HttpClientResponse {
         },
         end: () => resolve(filled),
         fail: reject,
-        room: () => target.subarray(filled),
+        destination: () => target.subarray(filled),
       });
     });
   }
 
-  /** What comes next of the body, at most `target.length` bytes; resolves with how many: 0 at its end. */
+  /** Reads the next available bytes into `target`. Returns their count, or 0 at the end of the body. */
   readSome(target: Uint8Array): Promise<number> {
     return new Promise((resolve, reject) => {
       this.#read({
@@ -180,7 +181,7 @@ export class HttpClientResponse {
     });
   }
 
-  /** The whole body, if it is no longer than `bytesMax`; else throws `invalid`. `onBytes` is told of what comes, also when the rest does not. */
+  /** The whole body. Throws `invalid` beyond `bytesMax`. `onBytes` counts received bytes even if the read fails. */
   async bytes(bytesMax: number, onBytes?: (bytes: number) => void): Promise<Buffer> {
     const chunks: Buffer[] = [];
     let count = 0;
@@ -198,13 +199,13 @@ export class HttpClientResponse {
     return (await this.bytes(bytesMax)).toString("utf8");
   }
 
-  /** Gives the body up and closes its connection. Harmless after the end. */
+  /** Aborts the body and closes its connection. A no-op after the end. */
   destroy(): void {
     if (this.#outcome !== undefined) return;
-    this.#source.destroy(new HeadpondError("cancelled", "the response was given up"));
+    this.#source.destroy(new HeadpondError("cancelled", "the response was aborted"));
   }
 
-  /** From the exchange: a piece of the body. */
+  /** For the exchange: delivers a chunk of the body. */
   deliver(bytes: Uint8Array): number {
     let at = 0;
     while (at < bytes.length && this.#reader !== undefined) {
@@ -213,18 +214,18 @@ export class HttpClientResponse {
     return at;
   }
 
-  /** From the exchange: where the next bytes should arrive, of which `bodyLeftBytes` are the body's. */
-  room(bodyLeftBytes: number): Uint8Array | undefined {
-    const room = bodyLeftBytes === 0 ? undefined : this.#reader?.room?.();
-    return room?.subarray(0, Math.min(bodyLeftBytes, readAtOnceBytes));
+  /** For the exchange: the buffer for the next socket read, limited to `bodyLeftBytes`. */
+  destination(bodyLeftBytes: number): Uint8Array | undefined {
+    const destination = bodyLeftBytes === 0 ? undefined : this.#reader?.destination?.();
+    return destination?.subarray(0, Math.min(bodyLeftBytes, readAtOnceBytes));
   }
 
-  /** From the exchange: all of the memory that the next bytes belong into; undefined: anywhere. */
+  /** For the exchange: the reader's whole remaining destination, if any. */
   get place(): Uint8Array | undefined {
-    return this.#reader?.room?.();
+    return this.#reader?.destination?.();
   }
 
-  /** Whether all of the body has been taken. */
+  /** Whether the whole body has been consumed. */
   get ended(): boolean {
     return this.#outcome !== undefined && this.#outcome.error === undefined;
   }
@@ -233,12 +234,12 @@ export class HttpClientResponse {
     return this.#busy;
   }
 
-  /** Whether somebody waits for more of the body. */
+  /** Whether a reader is waiting for more of the body. */
   get wanted(): boolean {
     return this.#reader !== undefined;
   }
 
-  /** From the exchange: the body has ended, well or not. */
+  /** For the exchange: ends the body, with or without an error. */
   finish(error: Error | undefined, trailers: Readonly<Record<string, string>> = {}): void {
     if (this.#outcome !== undefined) return;
     this.#outcome = { error };

@@ -1,7 +1,7 @@
 /**
- * A minimal HTTP/1.1 client for bulk reads: a pool of kept connections per origin, and responses that are read in place.
- * It follows no redirects, decodes no content, keeps no cookies, and repeats nothing, except a GET, HEAD or OPTIONS
- * that met a kept connection which the server had closed meanwhile.
+ * A minimal HTTP/1.1 client for bulk reads, with a keep-alive pool per origin and zero-copy response bodies. It has no
+ * redirects, content decoding or cookies. It retries only a GET, HEAD or OPTIONS that failed on a pooled connection
+ * which the server had closed.
  */
 
 import type tls from "node:tls";
@@ -20,9 +20,9 @@ import { type ExchangeRequest, HttpExchange } from "./exchange.ts";
 
 export type HttpClientLimits = {
   readonly connectionsPerOriginMax: number;
-  /** Requests that wait for a connection to one origin; the next is refused with `overloaded`. */
+  /** Requests waiting for a connection to one origin; more are refused with `overloaded`. */
   readonly waitersPerOriginMax: number;
-  /** How long an unused connection is kept. Shorter than servers usually keep theirs. */
+  /** Idle timeout of pooled connections. Shorter than that of most servers. */
   readonly keptMs: number;
   readonly headerBytesMax: number;
   /** Per connection. */
@@ -40,59 +40,59 @@ const defaultLimits: HttpClientLimits = {
 export type HttpClientOptions = {
   readonly clock: Clock;
   readonly limits?: Partial<HttpClientLimits>;
-  /** Certificates and the like for https. */
+  /** TLS options for https. */
   readonly tls?: tls.ConnectionOptions;
-  /** Whom it asks by http are parts of the cluster: how they speak TLS, if they do. */
+  /** The cluster's TLS settings, for a client whose http URLs are cluster nodes. */
   readonly parts?: MutualTls | undefined;
-  /** Where it must not go; absent: it may go anywhere. */
+  /** Restricts the addresses that may be dialled. */
   readonly guard?: AddressGuard | undefined;
-  /** Go with every request. */
+  /** Sent with every request. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Threads for requests that are `isBulk`; they stay their maker's. */
+  /** Receive threads for bulk requests. The client does not close them. */
   readonly lanes?: Lanes | undefined;
 };
 
-/** What can be told to another thread, to make the same client there. */
+/** The options that can be posted to another thread to create the same client there. */
 export type PostableClientOptions = {
   readonly limits: Partial<HttpClientLimits>;
   readonly tls: tls.ConnectionOptions;
   readonly parts: TlsOptions | undefined;
-  /** With the usual `AddressGuard`. */
+  /** Use the default `AddressGuard`. */
   readonly isGuarded: boolean;
 };
 
-/** Threads that make requests for clients (`lanes.ts`). */
+/** Receive threads that run requests for clients (`lanes.ts`). */
 export type Lanes = {
-  /** False: there are no threads to be had, and clients make all requests themselves. */
+  /** False if no thread can be started; clients then run all requests themselves. */
   readonly isUsable: boolean;
   addClient(options: PostableClientOptions): number;
   removeClient(client: number): void;
   request(client: number, request: HttpClientRequest): Promise<HttpClientResponse>;
-  /** xxh64 of bytes that stay as they are meanwhile. */
+  /** The xxh64 of `bytes`, which must not change meanwhile. */
   sum(bytes: Uint8Array): Promise<Uint8Array>;
 };
 
 export type HttpClientRequest = {
   readonly method: string;
   readonly url: string | URL;
-  /** The request target (path and query) as it goes out, where the URL's normal form is not what the peer means. */
+  /** The exact request target (path and query), if the URL's normalized form would be wrong. */
   readonly target?: string;
   readonly headers?: Readonly<Record<string, string>>;
-  /** A stream needs the header `content-length`, or goes in chunks. */
+  /** A stream is sent chunked unless `content-length` is set. */
   readonly body?: Uint8Array | AsyncIterable<Uint8Array>;
   readonly signal?: AbortSignal | undefined;
   readonly connectTimeoutMs?: number;
-  /** How long the peer may be silent while we wait for it. */
+  /** How long to wait for the peer's next bytes. */
   readonly idleTimeoutMs?: number;
-  /** Asked when it was silent for so long: whether it is waited for as long again. */
+  /** Called when the idle timeout expires. Return true to wait another period. */
   readonly goesOn?: (() => Promise<boolean>) | undefined;
-  /** A large body is expected: it comes by a lane, if there are any. Absent: if a large range is asked for. */
+  /** Expect a large body and use a receive thread, if available. Default: true for large ranges. */
   readonly isBulk?: boolean;
 };
 
 type Waiter = { readonly resolve: () => void; readonly reject: (error: Error) => void };
 
-/** Connections of one origin; `count` includes those that are being opened. */
+/** The connections to one origin; `count` includes those being opened. */
 type Pool = {
   readonly origin: Origin;
   readonly idle: { readonly connection: HttpClientConnection; readonly timer: Timer }[];
@@ -100,7 +100,7 @@ type Pool = {
   count: number;
 };
 
-/** A smaller range is not worth the way to another thread. */
+/** Smaller ranges are not worth the round trip to another thread. */
 const bulkBytesMin = 256 * KiB;
 const repeatableMethods: readonly string[] = ["GET", "HEAD", "OPTIONS"];
 
@@ -117,7 +117,7 @@ export class HttpClient {
   readonly #opening = new Set<AbortController>();
   readonly #system: Promise<{ readonly calls: SystemCalls; readonly lowWater: LowWater } | undefined>;
   readonly #lanes: Lanes | undefined;
-  /** This client, as the lanes know it. */
+  /** This client's id in the receive threads. */
   readonly #inLanes: number | undefined;
   #closed = false;
 
@@ -141,8 +141,8 @@ export class HttpClient {
   }
 
   /**
-   * Resolves with the head of the response, whatever its status. Rejects with `unavailable` (no connection, or it
-   * broke), `timeout`, `corrupt` (not HTTP), `overloaded`, `invalid`, or the signal's reason.
+   * Resolves when the response head arrives, with any status. Rejects with `unavailable` (connection failed or broke),
+   * `timeout`, `corrupt` (not HTTP), `overloaded`, `invalid`, or the signal's reason.
    */
   async request(given: HttpClientRequest): Promise<HttpClientResponse> {
     const headers = this.#headers;
@@ -166,7 +166,7 @@ export class HttpClient {
     const connectTimeoutMs = request.connectTimeoutMs ?? 10_000;
     for (;;) {
       const connection = await this.#take(pool, exchangeRequest.signal, connectTimeoutMs);
-      const kept = connection.used;
+      const isReused = connection.used;
       const exchange = new HttpExchange(connection, exchangeRequest, {
         clock: this.#clock,
         headerBytesMax: this.#limits.headerBytesMax,
@@ -179,7 +179,7 @@ export class HttpClient {
       try {
         return await exchange.run();
       } catch (error) {
-        const stale = kept && !exchange.answered && error instanceof HeadpondError && error.code === "unavailable";
+        const stale = isReused && !exchange.answered && error instanceof HeadpondError && error.code === "unavailable";
         if (!stale || request.body !== undefined || !repeatableMethods.includes(request.method)) throw error;
       }
     }
@@ -192,7 +192,7 @@ export class HttpClient {
     return count;
   }
 
-  /** Closes idle connections at once; what is under way is aborted. */
+  /** Closes idle connections and aborts running requests. */
   async close(): Promise<void> {
     this.#closed = true;
     if (this.#inLanes !== undefined) this.#lanes?.removeClient(this.#inLanes);
@@ -229,18 +229,18 @@ export class HttpClient {
     for (;;) {
       if (this.#closed) throw closedError();
       signal?.throwIfAborted();
-      for (let kept = pool.idle.pop(); kept !== undefined; kept = pool.idle.pop()) {
-        kept.timer.clear();
-        if (!kept.connection.closed && !kept.connection.hasUnread) {
-          kept.connection.keepAlive(true);
-          return kept.connection;
+      for (let idle = pool.idle.pop(); idle !== undefined; idle = pool.idle.pop()) {
+        idle.timer.clear();
+        if (!idle.connection.closed && !idle.connection.hasUnread) {
+          idle.connection.keepAlive(true);
+          return idle.connection;
         }
-        kept.connection.destroy();
+        idle.connection.destroy();
         pool.count--;
       }
       if (pool.count < this.#limits.connectionsPerOriginMax) return this.#open(pool, signal, connectTimeoutMs);
       await this.#wait(pool, signal);
-      // Aborted between its turn and now: the turn is the next one's.
+      // Aborted after being woken: pass the wake-up on to the next waiter.
       if (signal?.aborted) this.#wake(pool);
     }
   }
@@ -269,7 +269,7 @@ export class HttpClient {
         ...system,
       });
     } catch (error) {
-      this.#giveUp(pool);
+      this.#freeSlot(pool);
       throw error;
     } finally {
       timer.clear();
@@ -308,7 +308,7 @@ export class HttpClient {
   #release(pool: Pool, connection: HttpClientConnection, reusable: boolean): void {
     if (!reusable || connection.closed || connection.hasUnread || this.#closed) {
       connection.destroy();
-      this.#giveUp(pool);
+      this.#freeSlot(pool);
       return;
     }
     connection.used = true;
@@ -318,14 +318,14 @@ export class HttpClient {
       timer: this.#clock.timer(this.#limits.keptMs, () => {
         pool.idle.splice(pool.idle.indexOf(entry), 1);
         connection.destroy();
-        this.#giveUp(pool);
+        this.#freeSlot(pool);
       }),
     };
     pool.idle.push(entry);
     this.#wake(pool);
   }
 
-  #giveUp(pool: Pool): void {
+  #freeSlot(pool: Pool): void {
     pool.count--;
     this.#wake(pool);
   }
@@ -344,7 +344,7 @@ function parseUrl(text: string): URL {
   }
 }
 
-/** With the headers that a request must have, unless the caller gave them: names in lower case. */
+/** Lower-cases the header names and adds the required ones. */
 function requestHeaders(request: HttpClientRequest, url: URL): Record<string, string> {
   const headers: Record<string, string> = { host: url.host };
   for (const [name, value] of Object.entries(request.headers ?? {})) headers[name.toLowerCase()] = value;
@@ -361,7 +361,7 @@ function isBulk(request: HttpClientRequest, headers: Readonly<Record<string, str
   return request.isBulk ?? Number(last) - Number(first) >= bulkBytesMin;
 }
 
-/** A line break in a header would begin another one, or another request. */
+/** Prevents header injection and request splitting by line breaks. */
 function checkHead({ method, target, headers }: ExchangeRequest): void {
   if (!/^[A-Z]+$/.test(method)) throw new HeadpondError("invalid", `${JSON.stringify(method)} is not an HTTP method`);
   if (!/^[!-~]+$/.test(target)) {

@@ -16,7 +16,7 @@ export type Verdict =
 
 type Headers = Readonly<Record<string, string | undefined>>;
 
-/** What a GET or HEAD with these headers is answered with. */
+/** Evaluates the preconditions and range of a GET or HEAD. */
 export function judge(headers: Headers, content: Content): Verdict {
   const modifiedSecond = Math.floor(content.modifiedMs / 1000) * 1000;
   const ifMatch = headers["if-match"];
@@ -39,8 +39,8 @@ export function judge(headers: Headers, content: Content): Verdict {
 }
 
 /**
- * One range of bytes. Several ranges, other units and text that is no range are answered with the whole content, as the
- * standard allows: no client of models asks for several, and a multipart answer would help none.
+ * Parses a single byte range. Multiple ranges, other units and malformed values get the whole content, as the standard
+ * allows; no model client requests multiple ranges.
  */
 function parseRange(text: string, sizeBytes: number): Verdict {
   const match = /^bytes=\s*([0-9]{0,16})\s*-\s*([0-9]{0,16})\s*$/i.exec(text);
@@ -59,7 +59,7 @@ function parseRange(text: string, sizeBytes: number): Verdict {
   return { kind: "part", position, length: end - position };
 }
 
-/** `If-Range`: the part only if the content is still the one that the client has the rest of. */
+/** `If-Range`: the range applies only if the content is unchanged. */
 function rangeApplies(ifRange: string | undefined, etag: string, modifiedSecond: number): boolean {
   if (ifRange === undefined) return true;
   if (ifRange.includes('"')) return ifRange.trim() === etag;
@@ -80,7 +80,7 @@ function parseDate(text: string | undefined): number | undefined {
   return Number.isNaN(timeMs) ? undefined : timeMs;
 }
 
-/** An under store's etag as HTTP wants it: quoted, without what a quoted tag cannot hold. */
+/** Quotes an under store's etag for HTTP, escaping characters that an entity tag cannot contain. */
 export function quoteEtag(etag: string): string {
   const bare = etag.replace(/^W\//, "").replace(/^"(.*)"$/, "$1");
   return `"${bare.replace(/[^\x21\x23-\x7e]/g, (character) => encodeURIComponent(character))}"`;

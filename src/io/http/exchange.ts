@@ -1,6 +1,6 @@
 /**
- * One request and its response on one connection: writes the one, parses the other, watches the time, and says at the
- * end whether the connection may be used again.
+ * One HTTP request and response on one connection: writes the request, parses the response, enforces the idle timeout,
+ * and reports whether the connection is reusable.
  */
 
 import { formatAddress } from "../../base/address.ts";
@@ -25,7 +25,7 @@ export type ExchangeRequest = {
 export type ExchangeOptions = {
   readonly clock: Clock;
   readonly headerBytesMax: number;
-  /** Called once, when the connection is no longer needed here. */
+  /** Called once, when the connection is released. */
   readonly onDone: (reusable: boolean) => void;
 };
 
@@ -39,11 +39,11 @@ export class HttpExchange {
   #keepAlive = false;
   #requestSent = false;
   #done = false;
-  /** Of the body, in the hands of its reader at this moment: the parser learns afterwards what was taken. */
+  /** Body bytes currently being delivered, which the parser has not accounted for yet. */
   #givenBytes = 0;
   #timer: Timer | undefined;
   #lastProgressMs: number;
-  /** Whether anything at all came back: before that, a kept connection may simply have been stale. */
+  /** Whether any bytes were received. If not, a failure may just be a stale pooled connection. */
   answered = false;
 
   constructor(connection: HttpClientConnection, request: ExchangeRequest, options: ExchangeOptions) {
@@ -61,7 +61,7 @@ export class HttpExchange {
     );
   }
 
-  /** Resolves when the head of the response is there. */
+  /** Resolves when the response head arrives. */
   run(): Promise<HttpClientResponse> {
     const { signal } = this.#request;
     if (signal?.aborted) {
@@ -72,7 +72,7 @@ export class HttpExchange {
     this.#connection.use({
       onBytes: (bytes) => this.#onBytes(bytes),
       paused: () => this.#response !== undefined && (this.#response.busy || !this.#mayFlow()),
-      room: () => (this.#done ? undefined : this.#response?.room(this.#parser.bodyLeftBytes)),
+      destination: () => (this.#done ? undefined : this.#response?.destination(this.#parser.bodyLeftBytes)),
       certainBytes: () => (this.#done ? 0 : this.#parser.bodyLeftBytes),
       onClose: (error) => this.#onClose(error),
     });
@@ -95,7 +95,7 @@ export class HttpExchange {
     const writeHead = this.#connection.write(Buffer.from(head, "latin1"));
     if (body instanceof Uint8Array) {
       const writes = [writeHead];
-      // In pieces, so that a large body on a slow line counts as progress.
+      // Write in pieces, so that a large body on a slow link counts as progress.
       for (let at = 0; at < body.length; at += writePieceBytes) {
         writes.push(this.#connection.write(body.subarray(at, at + writePieceBytes)));
         await Promise.all(writes.splice(0));
@@ -115,7 +115,7 @@ export class HttpExchange {
     const lengthText = this.#request.headers["content-length"];
     let left = lengthText === undefined ? undefined : Number(lengthText);
     for await (const piece of body) {
-      // The answer may come before the whole question, and then nobody listens any more.
+      // The server may respond before it has read the whole request.
       if (this.#done) return;
       this.#progress();
       if (piece.length === 0) continue;
@@ -141,7 +141,7 @@ export class HttpExchange {
     try {
       const used = this.#parser.feed(bytes);
       if (this.#parser.ended && used < bytes.length) this.#keepAlive = false;
-      // The end may have given the connection away: what is left is nobody's, and is seen there.
+      // The connection may have been released, and then handles any surplus bytes itself.
       return this.#done ? bytes.length : used;
     } catch (error) {
       this.#fail(error as Error);
@@ -163,14 +163,14 @@ export class HttpExchange {
 
   #onEnd(trailers: Readonly<Record<string, string>>): void {
     const finish = (): void => this.#finish(this.#keepAlive && this.#requestSent);
-    // The parser is still on the stack, with bytes behind this response perhaps: release when it has said so. And not
-    // before the last piece is read: the next response would be written over it.
+    // Release only after the parser has returned, since surplus bytes may follow, and after the consumer has finished
+    // with the last chunk, which the next response would overwrite.
     if (this.#response?.busy) this.#response.onIdle = finish;
     else queueMicrotask(finish);
     this.#response?.finish(undefined, trailers);
   }
 
-  /** Whether bytes that arrive now have a taker, or are none of this response's. */
+  /** Whether arriving bytes have a reader, or come after the end of this response. */
   #mayFlow(): boolean {
     return this.#parser.ended || this.#response?.wanted === true;
   }
@@ -196,7 +196,7 @@ export class HttpExchange {
     this.#done = true;
     this.#timer?.clear();
     this.#request.signal?.removeEventListener("abort", this.#onAbort);
-    if (!reusable) this.#tellLost();
+    if (!reusable) this.#reportLost();
     this.#connection.free();
     if (!reusable) this.#connection.destroy();
     this.#options.onDone(reusable);
@@ -206,12 +206,12 @@ export class HttpExchange {
     this.#givenBytes = bytes.length;
     const taken = this.#response?.deliver(bytes) ?? 0;
     this.#givenBytes = 0;
-    // The reader gave the body up with the piece in his hands.
+    // The reader aborted the body during this delivery.
     if (this.#done && taken < bytes.length) this.#response?.onLost?.(bytes.length - taken);
     return taken;
   }
 
-  #tellLost(): void {
+  #reportLost(): void {
     const leftBytes = this.#parser.bodyLeftBytes - this.#givenBytes;
     const onLost = this.#response?.onLost;
     if (onLost === undefined || leftBytes <= 0) return;
@@ -225,14 +225,14 @@ export class HttpExchange {
 
   get #what(): string {
     const { method, target } = this.#request;
-    // A query often carries a signature, which lets in whoever reads it.
+    // Omit the query, which often contains a signature.
     return `${method} ${formatAddress(this.#connection.origin)}${target.replace(/\?.*$/s, "")}`;
   }
 
-  /** One timer, set again only when it fires: progress comes thousands of times a second. */
+  /** The timer is re-armed only when it fires, because progress occurs thousands of times per second. */
   #watch(waitMs: number): void {
     this.#timer = this.#options.clock.timer(waitMs, () => {
-      // A reader that has stopped is allowed to take its time: then it is not the peer who stalls.
+      // While the reader is paused, the peer is not the one that stalls.
       if (this.#response !== undefined && !this.#response.wanted) this.#progress();
       const idleMs = this.#options.clock.monotonicMs() - this.#lastProgressMs;
       const leftMs = this.#request.idleTimeoutMs - idleMs;

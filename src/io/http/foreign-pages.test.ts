@@ -25,7 +25,7 @@ test("a page of another site may not", () => {
 
 test("a page whose name points here by its owner's will may not, unless it has credentials", () => {
   const rebound = { host: "evil.example:7071", origin: "http://evil.example:7071" };
-  assert.throws(ask(rebound), { code: "denied", message: /stranger/ });
+  assert.throws(ask(rebound), { code: "denied", message: /outsider/ });
   assert.throws(ask({ host: "evil.example.:7071", origin: "http://evil.example.:7071" }), { code: "denied" });
   ask({ ...rebound, authorization: "Bearer hp_a_b" })();
 });

@@ -1,15 +1,15 @@
 /**
- * Pages of other sites, in the browser of somebody who may more than they: browsers send what such a page wants, with cookies and passwords that they keep, and only
- * then ask whether it may read the answer. So a change is refused when its `Origin` (which no page can leave out or forge) is not this server's.
+ * Protects against cross-site request forgery. Browsers send a foreign page's requests with stored credentials, so a
+ * change is refused unless its `Origin`, which a page cannot omit or forge, is this server's.
  *
- * A page can also come from a name that its owner lets point here a moment later (DNS rebinding): then its `Origin` looks like this server's. So without credentials, which such
- * a page has none of, a browser must have been sent here by a name that no stranger can own.
+ * With DNS rebinding, a foreign page's `Origin` does match. Such a page has no credentials, so a browser request
+ * without credentials must also use a host name that an outsider cannot register.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { HttpRequest } from "./request.ts";
 
-/** Throws `denied`. Programs that are no browsers send no `Origin`. */
+/** Throws `denied`. Clients other than browsers send no `Origin`. */
 export function refuseForeignPage({ headers }: Pick<HttpRequest, "headers">): void {
   const { origin, host, authorization } = headers;
   if (origin === undefined || host === undefined) return;
@@ -19,11 +19,11 @@ export function refuseForeignPage({ headers }: Pick<HttpRequest, "headers">): vo
   if (authorization !== undefined || isOurs(host)) return;
   throw new HeadpondError(
     "denied",
-    `a browser may not change anything here by the name ${host.slice(0, 128)}, which could be a stranger's: use the address, or a token`,
+    `a browser may not change anything here by the name ${host.slice(0, 128)}, which an outsider could control: use the IP address, or a token`,
   );
 }
 
-/** An address, a name of the local network, or one that is never given to anybody (RFC 6761, RFC 6762, and ICANN's `internal`). */
+/** An IP address, a single-label name, or a reserved name (RFC 6761, RFC 6762, and ICANN's `internal`). */
 function isOurs(host: string): boolean {
   const name = host.replace(/:\d+$/, "").replace(/\.$/, "").toLowerCase();
   return (

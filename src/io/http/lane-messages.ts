@@ -1,14 +1,14 @@
-/** What the owner of lanes (`lanes.ts`) and a lane (`lane-thread.ts`) say to each other. */
+/** Messages between the main thread (`lanes.ts`) and a lane, which is a receive thread (`lane-thread.ts`). */
 
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { SenderBell } from "../sendfile/file-sender-messages.ts";
 import type { SharedMemory } from "../system/shared-buffers.ts";
 import type { PostableClientOptions } from "./client.ts";
 
-/** What a lane is begun with. */
+/** The `workerData` of a lane. */
 export type LaneData = { readonly bells: readonly SenderBell[] };
 
-/** A part of a buffer that both sides see. */
+/** A range of a shared buffer. */
 export type LanePlace = { readonly memory: number; readonly offset: number; readonly lengthBytes: number };
 
 export type LaneOrder =
@@ -25,14 +25,14 @@ export type LaneOrder =
       readonly headers: Readonly<Record<string, string>>;
       readonly connectTimeoutMs: number | undefined;
       readonly idleTimeoutMs: number | undefined;
-      /** Before it gives up a silent peer it asks whether to go on. */
+      /** On an idle timeout, ask the main thread whether to keep waiting. */
       readonly asks: boolean;
     }
-  /** The next bytes of the body belong there. */
+  /** Read the next body bytes into `place`. */
   | { readonly kind: "read"; readonly id: number; readonly place: LanePlace }
-  /** The next bytes of the body are wanted as a piece of their own. */
+  /** Send the next body bytes as a separate chunk. */
   | { readonly kind: "take"; readonly id: number }
-  /** The xxh64 of the bytes there is wanted. */
+  /** Compute the xxh64 of `place`. */
   | { readonly kind: "sum"; readonly id: number; readonly place: LanePlace }
   | { readonly kind: "abort"; readonly id: number }
   | { readonly kind: "go-on"; readonly id: number; readonly goesOn: boolean };
@@ -46,17 +46,17 @@ export type LaneReport =
       readonly status: number;
       readonly headers: Readonly<Record<string, string>>;
     }
-  /** So many more bytes lie in their place. */
+  /** Progress: this many more bytes are in the destination. */
   | { readonly kind: "came"; readonly id: number; readonly bytes: number }
   /**
-   * So many more bytes, and the place is full or the body has ended. With `trailers` it has; without them a small `piece` of what follows comes without
-   * being asked for.
+   * This many more bytes have arrived, and the destination is full or the body has ended. `trailers` marks the end;
+   * without it, a small `piece` follows unrequested.
    */
   | { readonly kind: "read"; readonly id: number; readonly bytes: number; readonly trailers?: HttpTrailers }
   | { readonly kind: "piece"; readonly id: number; readonly piece: Uint8Array; readonly trailers?: HttpTrailers }
-  /** The lane has let go of everything that belongs to the request. */
+  /** The lane no longer uses any memory of the request. */
   | { readonly kind: "failed"; readonly id: number; readonly error: ErrorDocument }
   | { readonly kind: "summed"; readonly id: number; readonly sum: Uint8Array }
   | { readonly kind: "silent"; readonly id: number }
-  /** The answer to `abort`: so many bytes came, or were about to come, and will not be told of otherwise. */
+  /** The reply to `abort`: bytes that were received or in flight, and are not reported otherwise. */
   | { readonly kind: "lost"; readonly id: number; readonly bytes: number };

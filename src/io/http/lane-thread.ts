@@ -1,6 +1,7 @@
 /**
- * A lane: a thread that receives bodies for its owner (`lanes.ts`), by the same HTTP client that the owner has. Bytes go from the socket into memory that both
- * see, and are hashed there while they are fresh in the processor's cache. The owner hears of them a few times a block.
+ * A lane: a thread that receives response bodies for the main thread (`lanes.ts`), using the same HTTP client. It reads
+ * from the socket into shared memory, hashes the bytes while they are in the CPU cache, and reports progress a few
+ * times per block.
  */
 
 import { type MessagePort, parentPort, workerData } from "node:worker_threads";
@@ -17,18 +18,18 @@ import { HttpClient, type PostableClientOptions } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import type { LaneData, LaneOrder, LanePlace, LaneReport } from "./lane-messages.ts";
 
-/** The owner hears of bytes when it waits for them, and now and then: whoever passes them on does not wait for it. */
-const newsMs = 250;
-/** Copied for an owner that has no place for them. */
+/** Progress is reported at this interval, or at once if the main thread is waiting. Senders do not depend on it. */
+const progressMs = 250;
+/** Chunk size when the reader has no shared destination. */
 const pieceBytes = 64 * KiB;
 const checksumBytesMax = 64;
 
 type Exchange = {
   readonly abort: AbortController;
   response: HttpClientResponse | undefined;
-  /** The owner says whether a silent peer is waited for. */
+  /** Receives the main thread's decision after an idle timeout. */
   answer: ((goesOn: boolean) => void) | undefined;
-  /** The owner waits for an answer to an order. */
+  /** The main thread is waiting for a reply. */
   isBusy: boolean;
   lostBytes: number;
 };
@@ -39,7 +40,7 @@ class HttpLane {
   readonly #clients = new Map<number, HttpClient>();
   readonly #memories = new Map<number, Uint8Array>();
   readonly #exchanges = new Map<number, Exchange>();
-  /** What the owner is to hear at the end of this turn: a block's end and what follows it come together, and each message costs him as much as all of them. */
+  /** Reports are batched per tick, because one message costs the main thread as much as a whole batch. */
   #reports: LaneReport[] = [];
   #transferred: ArrayBuffer[] = [];
 
@@ -135,7 +136,7 @@ class HttpLane {
 
   async #attempt(id: number, step: (response: HttpClientResponse) => Promise<void>): Promise<void> {
     const exchange = this.#exchanges.get(id);
-    // The owner has given it up meanwhile.
+    // The main thread has aborted the request meanwhile.
     if (exchange?.response === undefined) return;
     exchange.isBusy = true;
     try {
@@ -147,10 +148,10 @@ class HttpLane {
     }
   }
 
-  /** Who waits for an answer gets it when nothing is written any more. */
+  /** A running read replies by itself once it has stopped writing. */
   #abort(id: number): void {
     const exchange = this.#exchanges.get(id);
-    exchange?.abort.abort(new HeadpondError("cancelled", "the response was given up"));
+    exchange?.abort.abort(new HeadpondError("cancelled", "the response was aborted"));
     if (exchange?.isBusy === false) this.#exchanges.delete(id);
     this.#tell({ kind: "lost", id, bytes: exchange?.lostBytes ?? 0 });
   }
@@ -166,44 +167,44 @@ class HttpLane {
     let toldBytes = 0;
     let toldMs = performance.now();
     let cameBytes = 0;
-    const tellNews = (): void => {
+    const reportProgress = (): void => {
       if (cameBytes > toldBytes) this.#tell({ kind: "came", id, bytes: cameBytes - toldBytes });
       toldBytes = cameBytes;
       toldMs = performance.now();
     };
-    // The peer may pause, and then nothing else would tell of what came last.
-    const look = (): void => {
-      tellNews();
-      timer = this.#clock.timer(newsMs, look);
+    // If the peer pauses, nothing else would report the last bytes.
+    const poll = (): void => {
+      reportProgress();
+      timer = this.#clock.timer(progressMs, poll);
     };
-    let timer = this.#clock.timer(newsMs, look);
+    let timer = this.#clock.timer(progressMs, poll);
     try {
       await response.readInto(target, (bytes) => {
         cameBytes += bytes.length;
         buffer.hash.update(begin + cameBytes);
         buffer.grow(begin + cameBytes);
         if (cameBytes === target.length) return;
-        if (buffer.takeAwaited() || performance.now() - toldMs >= newsMs) tellNews();
+        if (buffer.takeAwaited() || performance.now() - toldMs >= progressMs) reportProgress();
       });
     } catch (error) {
-      // What has come need not come again.
-      tellNews();
+      // Report what has arrived, so that it is not fetched again.
+      reportProgress();
       throw error;
     } finally {
       timer.clear();
     }
     const { ended, trailers } = response;
     this.#tell({ kind: "read", id, bytes: cameBytes - toldBytes, ...(ended ? { trailers } : {}) });
-    // What follows a block is its checksum: the owner need not ask for that.
+    // A block is followed by its checksum, so read that without being asked.
     if (!ended) await this.#take(id, response, checksumBytesMax);
   }
 
-  /** One arrival at a time: the rest of the body may be long in coming. */
+  /** Returns after one arrival, because the rest of the body may be slow. */
   async #take(id: number, response: HttpClientResponse, bytesMax: number): Promise<void> {
-    const room = new Uint8Array(bytesMax);
-    const piece = room.subarray(0, await response.readSome(room));
+    const chunk = new Uint8Array(bytesMax);
+    const piece = chunk.subarray(0, await response.readSome(chunk));
     const { ended, trailers } = response;
-    if (bytesMax > checksumBytesMax) this.#transferred.push(room.buffer);
+    if (bytesMax > checksumBytesMax) this.#transferred.push(chunk.buffer);
     this.#tell({ kind: "piece", id, piece, ...(ended ? { trailers } : {}) });
   }
 

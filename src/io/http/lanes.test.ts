@@ -216,7 +216,7 @@ test("a read that was given up writes nothing once the buffer is quiet, and the 
       },
       { into: buffer },
     );
-    await assert.rejects(reading, way === "destroy" ? /given up/ : /enough/);
+    await assert.rejects(reading, way === "destroy" ? /aborted/ : /enough/);
     await untilQuiet(buffer);
     buffer.fill(2);
     await clock.sleep(30);

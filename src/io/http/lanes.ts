@@ -1,9 +1,9 @@
 /**
- * Bodies that are received on threads of their own. A request that is `isBulk` runs in a lane, with connections, TLS, parsing and hashing; its owner
- * decides where the bytes belong and hears of them a few times a block. The lanes are as many as the machine has processors to spare.
+ * A pool of receive threads ("lanes") for bulk response bodies. A lane runs the connection, TLS, parsing and hashing of
+ * an `isBulk` request; the main thread chooses the destination and gets progress a few times per block.
  *
- * Promises: the response is read as any other; a place in shared memory (`io/system/shared-buffers.ts`) is filled without a copy. A lane that dies takes down the
- * requests that it had, and another one takes its place.
+ * The response reads like any other, and a destination in shared memory (`io/system/shared-buffers.ts`) is filled
+ * without a copy. If a lane dies, its requests fail and a new lane replaces it.
  */
 
 import { Worker } from "node:worker_threads";
@@ -20,8 +20,8 @@ import { HttpClientResponse } from "./client-response.ts";
 import type { HttpTrailers, LaneData, LaneOrder, LanePlace, LaneReport } from "./lane-messages.ts";
 
 /**
- * A reader that keeps to a pace makes its exchange wait. The reads of its client then get places no larger than this, until so many bytes in a row
- * were taken at once.
+ * When a rate-limited reader delays a chunk, its client's reads are capped at this size until `easyBytesMin` bytes in a
+ * row have been consumed without delay.
  */
 const pacedPlaceBytes = 64 * KiB;
 const easyBytesMin = 4 * pacedPlaceBytes;
@@ -29,7 +29,7 @@ const easyBytesMin = 4 * pacedPlaceBytes;
 type LaneClient = { readonly options: PostableClientOptions; easyBytes: number };
 
 export class HttpLanes implements Lanes {
-  /** Lanes at most: no more than could be started. */
+  /** Maximum number of lanes; lowered if one fails to start. */
   #threads: number;
   readonly #bells: readonly SenderBell[];
   readonly #logger: Logger;
@@ -41,7 +41,7 @@ export class HttpLanes implements Lanes {
   constructor(options: {
     readonly threads: number;
     readonly logger: Logger;
-    /** Of threads that send from buffers while the lanes fill them. */
+    /** Wake-ups of the sender threads, which send from buffers while lanes fill them. */
     readonly bells?: readonly SenderBell[];
   }) {
     this.#threads = options.threads;
@@ -53,12 +53,12 @@ export class HttpLanes implements Lanes {
     return this.#threads > 0;
   }
 
-  /** Requests and sums under way. */
+  /** Running requests and checksums. */
   get activeRequests(): number {
     return this.#lanes.reduce((count, { load }) => count + load, 0);
   }
 
-  /** The same client in every lane; its limits are for all of them together. */
+  /** Registers a client for all lanes and divides its connection limit among them. */
   addClient({ limits, ...rest }: PostableClientOptions): number {
     const { connectionsPerOriginMax } = limits;
     const share =
@@ -85,7 +85,7 @@ export class HttpLanes implements Lanes {
     return this.#laneFor(client, known, url).request(client, known, request, url.origin);
   }
 
-  /** By this thread where a lane cannot: the bytes are not in shared memory, there is no lane, or it dies. */
+  /** Falls back to this thread if the bytes are not in shared memory, or if no lane is available or it dies. */
   async sum(bytes: Uint8Array): Promise<Uint8Array> {
     const isForLane = !this.#isClosed && sharedMemoryOf(bytes) !== undefined;
     const lane = isForLane ? (this.#freeLane() ?? leastBusy(this.#lanes)) : undefined;
@@ -101,7 +101,7 @@ export class HttpLanes implements Lanes {
     const free = this.#freeLane();
     if (free !== undefined) return free;
     if (this.#lanes.length === 0) throw new HeadpondError("unavailable", "there is no thread to receive the response");
-    // In another one it would wait for a connection, behind a whole body.
+    // Prefer lanes with a free connection; in the others the request would wait for a whole body.
     const { connectionsPerOriginMax = Number.POSITIVE_INFINITY } = options.limits;
     const ready = this.#lanes.filter((lane) => lane.loadOf(client, origin) < connectionsPerOriginMax);
     return leastBusy(ready.length > 0 ? ready : this.#lanes) as Lane;
@@ -113,7 +113,7 @@ export class HttpLanes implements Lanes {
     return idle ?? (this.#lanes.length < this.#threads ? this.#start() : undefined);
   }
 
-  /** Undefined: the system gives no thread. */
+  /** Undefined if the thread cannot be created. */
   #start(): Lane | undefined {
     try {
       const lane: Lane = new Lane({ bells: this.#bells }, (error) => {
@@ -130,10 +130,10 @@ export class HttpLanes implements Lanes {
 
   #noteFailure(error: unknown, wasStarted: boolean): void {
     if (this.#isClosed) return;
-    // A machine may have no room for one more: who tried again and again would receive nothing.
+    // The machine may be at its thread limit. Stop trying, or every request would fail.
     if (!wasStarted) this.#threads = this.#lanes.length;
     const lanes = this.#threads;
-    this.#logger.error("a thread that receives bytes has failed: others take its place", { error, lanes });
+    this.#logger.error("a receive thread has failed: other threads take over", { error, lanes });
   }
 }
 
@@ -141,19 +141,19 @@ class Lane {
   readonly #worker: Worker;
   readonly #onGone: (error: Error) => void;
   readonly #exchanges = new Map<number, LaneExchange>();
-  /** Given up; the lane has not said yet what that has lost. */
+  /** Aborted exchanges whose lost bytes the lane has not reported yet. */
   readonly #aborted = new Map<number, LaneExchange>();
   readonly #sums = new Map<number, (sum: Uint8Array | undefined) => void>();
   readonly #clients = new Set<number>();
   readonly #memories = new Map<SharedMemory, number>();
   #lastId = 0;
   #isGone = false;
-  /** It has been started. */
+  /** Whether the thread started successfully. */
   hasAnswered = false;
 
   constructor(data: LaneData, onGone: (error: Error) => void) {
     this.#onGone = onGone;
-    // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
+    // The thread's entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     this.#worker = new Worker(new URL(`./lane-thread${suffix}`, import.meta.url), { workerData: data });
     this.#worker.unref();
@@ -197,7 +197,7 @@ class Lane {
     return exchange.run();
   }
 
-  /** Of bytes in shared memory. Undefined: the lane has died. */
+  /** The xxh64 of bytes in shared memory; undefined if the lane dies. */
   sum(bytes: Uint8Array): Promise<Uint8Array | undefined> {
     const id = ++this.#lastId;
     this.#tell({ kind: "sum", id, place: present(this.#placeOf(bytes), "shared memory") });
@@ -261,7 +261,7 @@ type LaneListener = {
   readonly onDone: () => void;
 };
 
-/** One request in a lane, as its owner sees it. */
+/** The main thread's side of one request in a lane. */
 class LaneExchange {
   readonly client: number;
   readonly origin: string;
@@ -270,19 +270,19 @@ class LaneExchange {
   readonly #lane: LaneListener;
   readonly #head = Promise.withResolvers<HttpClientResponse>();
   #response: HttpClientResponse | undefined;
-  /** The lane owes an answer. */
+  /** A reply from the lane is outstanding. */
   #isAsked = true;
-  /** Why the owner has given it up: who waits hears that as soon as the lane has let go. */
+  /** The abort reason. The reader gets it only once the lane has stopped writing. */
   #aborted: Error | undefined;
-  /** Where the lane puts bytes now, and how many of them have been handed over. */
+  /** The lane's current destination; the counters below track received and delivered bytes. */
   #place: { readonly bytes: Uint8Array; readonly written: PromiseWithResolvers<void> } | undefined;
   #placedBytes = 0;
   #handedBytes = 0;
-  /** What came behind that, or without a place. */
+  /** Bytes received after the destination, or without one. */
   #piece: Uint8Array = new Uint8Array(0);
   #trailers: HttpTrailers | undefined;
   #isDone = false;
-  /** The reader has a piece in his hands: how much of it he takes is known afterwards. */
+  /** A delivery is in progress, so the number of consumed bytes is not known yet. */
   #isHanding = false;
 
   constructor(
@@ -374,7 +374,7 @@ class LaneExchange {
 
   readonly #onAbort = (): void => this.abort(this.#request.signal?.reason as Error);
 
-  /** Hands over what is here, and asks for more when that is wanted. */
+  /** Delivers the available bytes, and requests more if the reader wants them. */
   #flow(): void {
     const response = this.#response;
     if (response === undefined || this.#isDone) return;
@@ -415,7 +415,7 @@ class LaneExchange {
   }
 
   async #askWhetherToGoOn(): Promise<void> {
-    const goesOn = await present(this.#request.goesOn, "a question that was asked for")().catch(() => false);
+    const goesOn = await present(this.#request.goesOn, "the request's goesOn callback")().catch(() => false);
     if (!this.#isDone) this.#lane.tell({ kind: "go-on", id: this.#id, goesOn });
   }
 

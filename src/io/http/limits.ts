@@ -1,19 +1,19 @@
-/** What the HTTP server allows its clients, in bytes and in time. */
+/** Size limits and timeouts of the HTTP server. */
 
 export type HttpLimits = {
   /** Request line and headers together. */
   readonly headerBytesMax: number;
   /** From the first byte of a request (or the accepted connection) to the end of its headers. */
   readonly headersTimeoutMs: number;
-  /** How long a connection may be kept between two requests. */
+  /** How long a connection may be idle between requests. */
   readonly idleTimeoutMs: number;
-  /** How long a request's body may pause while somebody reads it. */
+  /** How long a request body may stall while a handler reads it. */
   readonly bodyTimeoutMs: number;
   /** How long a client may take to accept one buffer of a response (at most a few MiB). */
   readonly stallTimeoutMs: number;
-  /** Open connections of the own port; more are closed at once. */
+  /** Open connections on the server's own port; more are closed immediately. */
   readonly connectionsMax: number;
-  /** The most that `request.bytes()`, `text()` and `json()` take unless they are told. */
+  /** Default limit of `request.bytes()`, `text()` and `json()`. */
   readonly bodyBytesMax: number;
 };
 

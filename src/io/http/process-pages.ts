@@ -1,4 +1,4 @@
-/** The three pages that every process has: `/healthz` (it lives), `/readyz` (it can serve, or why not), `/metrics`. */
+/** The endpoints of every process: `/healthz` (liveness), `/readyz` (readiness, with the reason) and `/metrics`. */
 
 import type { Metrics } from "../metrics.ts";
 import type { HttpRequest } from "./request.ts";
@@ -10,7 +10,7 @@ export type ProcessPagesOptions = {
   readonly unready: () => string | undefined | Promise<string | undefined>;
 };
 
-/** Answers the request if it is for one of the pages; false: somebody else's. */
+/** Serves the request if it is for one of these endpoints; otherwise returns false. */
 export type ProcessPages = (request: HttpRequest, response: HttpResponse) => Promise<boolean>;
 
 export function processPages({ metrics, unready }: ProcessPagesOptions): ProcessPages {

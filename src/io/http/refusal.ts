@@ -1,4 +1,4 @@
-/** What the parser of node:http gives up on gets an answer nevertheless, like all other requests, and no second try on its connection. */
+/** Sends a JSON error response to a request that node:http cannot parse, and closes its connection. */
 
 import { isUtf8 } from "node:buffer";
 import type nodeHttp from "node:http";
@@ -19,7 +19,7 @@ const reasons: Readonly<Record<number, string>> = {
 /** For the event `clientError`. */
 export function refuseUnparsed(thrown: ParseError, connection: Duplex): void {
   const socket = connection as net.Socket;
-  // Node knows the response that is under way only by this property: in the middle of one nothing else can be said.
+  // Only this internal property exposes the current response. An error cannot be sent in the middle of one.
   const answering = (socket as { _httpMessage?: nodeHttp.ServerResponse })._httpMessage?.headersSent === true;
   if (answering || !socket.writable || thrown.code === "ECONNRESET") {
     socket.destroy();
@@ -35,7 +35,7 @@ export function refuseUnparsed(thrown: ParseError, connection: Duplex): void {
     "connection: close",
   ];
   socket.write(Buffer.concat([Buffer.from(`${head.join("\r\n")}\r\n\r\n`), body]));
-  // Not only its own half: a client that keeps the other one open would keep the connection.
+  // Close both directions, or a half-open client would keep the connection.
   socket.destroySoon();
 }
 
@@ -43,17 +43,17 @@ function refusalOf({ code, message, rawPacket }: ParseError): Refusal {
   if (code === "HPE_HEADER_OVERFLOW")
     return { status: 431, error: new HeadpondError("invalid", "the head of the request is too large") };
   if (code === "ERR_HTTP_REQUEST_TIMEOUT")
-    return { status: 408, error: new HeadpondError("timeout", "the request did not come to its end in time") };
+    return { status: 408, error: new HeadpondError("timeout", "the request was not received completely in time") };
   const isTarget = code === "HPE_INVALID_URL";
-  const hint = isTarget ? ": write what is not ASCII in the path with % (UTF-8), and no spaces" : "";
+  const hint = isTarget ? ": percent-encode spaces and non-ASCII characters (UTF-8) in the path" : "";
   const error = new HeadpondError("invalid", `not a request of HTTP/1.1 (${message})${hint}`);
   const location = isTarget && rawPacket !== undefined ? encodedTarget(rawPacket) : undefined;
   return location === undefined ? { status: 400, error } : { status: 308, error, location };
 }
 
 /**
- * Some clients (curl) send names as they were typed: they are sent on to the same target in percent-encoding, relative to where they are:
- * proxies may have put something before the path. Undefined: it cannot be told from what came.
+ * Some clients (curl) send non-ASCII names unescaped. Returns the percent-encoded target to redirect them to, as a
+ * relative URL because a proxy may have added a path prefix. Undefined if the target cannot be recovered.
  */
 function encodedTarget(packet: Uint8Array): string | undefined {
   const text = Buffer.from(packet.buffer, packet.byteOffset, packet.byteLength).toString("latin1", 0, 16_384);
@@ -65,6 +65,6 @@ function encodedTarget(packet: Uint8Array): string | undefined {
   );
   const [path = ""] = encoded.split("?", 1);
   const depth = path.split("/").length - 2;
-  // It begins with a dot, so that no name can be taken for a scheme or another host.
+  // The leading dot keeps a name from being read as a scheme or host.
   return `${depth === 0 ? "./" : "../".repeat(depth)}${encoded.replace(/^\/+/, "")}`;
 }

@@ -1,4 +1,4 @@
-/** One request as a handler sees it. The body is read at most once, and never without a limit. */
+/** An HTTP request as a handler sees it. The body is read at most once, and always with a size limit. */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,7 +10,7 @@ import type { HttpLimits } from "./limits.ts";
 
 export class HttpRequest {
   readonly method: string;
-  /** As it came: path and query, undecoded. */
+  /** The raw path and query. */
   readonly target: string;
   /** The part of `target` before the question mark, undecoded. */
   readonly path: string;
@@ -18,13 +18,13 @@ export class HttpRequest {
   headers: Readonly<Record<string, string | undefined>>;
   /** `host:port` of the client. */
   readonly remote: string;
-  /** For the audit: who asks, as soon as the handler knows. */
+  /** The caller's name for the audit log, set by the handler. */
   caller: string | undefined;
   readonly #incoming: IncomingMessage;
   readonly #limits: HttpLimits;
   readonly #clock: Clock;
   readonly #gone = new AbortController();
-  /** Asks for the body, from a client that waits to be asked (`Expect: 100-continue`): so nobody sends one that is refused by its head. */
+  /** Sends `100 Continue`. Deferred until the body is read, so that a rejected request never uploads one. */
   #askForBody: (() => void) | undefined;
   #query: URLSearchParams | undefined;
 
@@ -44,19 +44,19 @@ export class HttpRequest {
     });
   }
 
-  /** Whom the client's certificate names; undefined: it has shown none that counts. */
+  /** The identity in the client's certificate; undefined without a trusted one. */
   get certificate(): PeerCertificate | undefined {
     return handshakeOf(this.#incoming.socket)?.certificate;
   }
 
-  /** It came by TLS, or by a proxy that says so. */
+  /** Whether it arrived over TLS, directly or according to a proxy. */
   get isEncrypted(): boolean {
     return (
       handshakeOf(this.#incoming.socket) !== undefined || /^https\b/i.test(this.headers["x-forwarded-proto"] ?? "")
     );
   }
 
-  /** Fires when the client leaves before the response is out. */
+  /** Fires if the client disconnects before the response is sent. */
   get signal(): AbortSignal {
     return this.#gone.signal;
   }
@@ -66,7 +66,7 @@ export class HttpRequest {
     return this.#query;
   }
 
-  /** Each value of a header that may come several times; `headers` has them in one text. */
+  /** The separate values of a repeated header, which `headers` joins. */
   valuesOf(name: string): readonly string[] {
     return this.#incoming.headersDistinct[name] ?? [];
   }
@@ -83,8 +83,8 @@ export class HttpRequest {
   }
 
   /**
-   * The body, piece by piece; the client is slowed down to the reader's pace. Throws `invalid` beyond `bytesMax`,
-   * `timeout` when the client pauses for too long, `cancelled` when it leaves.
+   * Yields the body in chunks, with backpressure. Throws `invalid` beyond `bytesMax`, `timeout` if the client stalls,
+   * and `cancelled` if it disconnects.
    */
   async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
     if ((this.lengthBytes ?? 0) > bytesMax) throw this.#tooLarge(bytesMax);

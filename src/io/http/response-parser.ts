@@ -1,7 +1,6 @@
 /**
- * HTTP/1.1 responses as bytes arrive (RFC 9112): head, then a body by length, in chunks with trailers, or until the
- * connection closes. Strict where leniency would let two sides disagree about where a body ends; body bytes are
- * handed out in place, never copied.
+ * An incremental HTTP/1.1 response parser (RFC 9112) for fixed-length, chunked and close-delimited bodies. It is strict
+ * wherever leniency could make the two sides disagree about the end of a body. Body bytes are never copied.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -18,7 +17,7 @@ export type ResponseHead = {
 export type ResponseHandlers = {
   /** Once, unless the response is malformed. Interim (1xx) responses are skipped. */
   readonly onHead: (head: ResponseHead) => void;
-  /** A piece of the body; returns how much of it was taken. Less than all stops the parser there. */
+  /** Receives body bytes and returns how many it consumed. Fewer than all stops the parser there. */
   readonly onBody: (bytes: Uint8Array) => number;
   readonly onEnd: (trailers: Readonly<Record<string, string>>) => void;
 };
@@ -33,7 +32,7 @@ type State =
   | { readonly kind: "until-close" }
   | { readonly kind: "ended" };
 
-/** A chunk's size in hexadecimal digits, with extensions that nobody uses. */
+/** Limit for a chunk-size line, including extensions. */
 const chunkLineBytesMax = 1024;
 
 export class HttpResponseParser {
@@ -41,7 +40,7 @@ export class HttpResponseParser {
   readonly #isHead: boolean;
   readonly #headerBytesMax: number;
   #state: State = { kind: "head" };
-  /** Lines of a head, chunk size or trailers that are not complete yet. */
+  /** The incomplete part of a head, chunk-size line or trailers. */
   #held = "";
 
   constructor(options: { readonly method: string; readonly headerBytesMax: number }, handlers: ResponseHandlers) {
@@ -54,13 +53,13 @@ export class HttpResponseParser {
     return this.#state.kind === "ended";
   }
 
-  /** Bytes that the body goes on for certainly, without anything between them. */
+  /** The number of contiguous body bytes that are certain to follow. */
   get bodyLeftBytes(): number {
     const { kind } = this.#state;
     return kind === "length" || kind === "chunk-data" ? (this.#state as { left: number }).left : 0;
   }
 
-  /** Returns how many bytes were used up: fewer than all if the body's taker stopped, or the response has ended. Throws `corrupt`. */
+  /** Returns the bytes consumed: fewer than all if the reader stopped or the response ended. Throws `corrupt`. */
   feed(bytes: Uint8Array): number {
     let at = 0;
     while (at < bytes.length && this.#state.kind !== "ended") {
@@ -98,7 +97,7 @@ export class HttpResponseParser {
     return at;
   }
 
-  /** The connection has closed: the end of a body, or a broken one. Throws `unavailable` (retry elsewhere or later). */
+  /** Call when the connection closes. Throws `unavailable` if that truncates the response. */
   finish(): void {
     if (this.#state.kind === "ended") return;
     if (this.#state.kind === "until-close") {

@@ -1,6 +1,6 @@
 /**
- * One response as a handler makes it: in one call (`json`, `text`, `empty`, `error`), or `head`, then `write`s or a
- * `pump`, then `end`. A body goes out of buffers that are used again, at the client's pace.
+ * An HTTP response as a handler builds it: in one call (`json`, `text`, `empty`, `error`), or with `head`, then `write`
+ * or `pump`, then `end`. Bodies are sent from reused buffers, with backpressure.
  */
 
 import type { ServerResponse } from "node:http";
@@ -16,7 +16,7 @@ import { clientGone, type HttpRequest } from "./request.ts";
 
 export type HttpHeaders = Readonly<Record<string, string | number | readonly string[]>>;
 
-/** What a body is read from: a `DiskFile`, or anything with the same call. */
+/** A source of body bytes, such as a `DiskFile`. */
 export type ByteSource = { read(buffer: Uint8Array, position: number): Promise<number> };
 
 type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
@@ -27,12 +27,12 @@ export type ThreadOutlets = {
   readonly sendShared: (bytes: Uint8Array) => Promise<void>;
 };
 
-/** Buffers that one response keeps in flight: one read, one written, one in between (more brings nothing). */
+/** Buffers in flight per response: one being read, one queued and one being written. More gain nothing. */
 const buffersPerPump = 3;
 const nothing = Buffer.alloc(0);
 /**
- * Writes that an encrypted connection has at once. Node copies what waits there together before it encrypts it, from two waiting writes on, which is
- * a quarter of the processor time of a large body.
+ * Concurrent writes on a TLS connection. Node concatenates two or more queued writes before encrypting them, which
+ * costs a quarter of a large body's CPU time.
  */
 const encryptedWritesMax = 2;
 
@@ -41,12 +41,12 @@ export class HttpResponse {
   readonly #outgoing: ServerResponse;
   readonly #limits: HttpLimits;
   readonly #clock: Clock;
-  /** Writes whose bytes the kernel does not have yet. */
+  /** Writes that have not reached the kernel yet. */
   readonly #unflushed = new Set<(error: Error) => void>();
-  /** Those of an encrypted connection that are still to be handed on, in order. */
+  /** Writes held back by `encryptedWritesMax`, in order. */
   readonly #held: (() => void)[] = [];
   #handedOn = 0;
-  /** The kernel has the head: the first write takes it along. */
+  /** Whether the head has reached the kernel; the first write carries it. */
   #headFlushed = false;
 
   constructor(request: HttpRequest, outgoing: ServerResponse, limits: HttpLimits, clock: Clock) {
@@ -58,7 +58,7 @@ export class HttpResponse {
       this.#held.length = 0;
       for (const reject of this.#unflushed) reject(clientGone(request.remote));
     });
-    // Errors of the socket reach whoever writes or reads; an unheard event would end the process.
+    // Socket errors surface in reads and writes; an unhandled event would end the process.
     outgoing.on("error", () => {});
   }
 
@@ -75,7 +75,7 @@ export class HttpResponse {
     return this.#outgoing.writableEnded || this.#outgoing.destroyed;
   }
 
-  /** Headers of whatever will be answered, errors too. */
+  /** Sets headers for any response, including an error. */
   set(headers: HttpHeaders): void {
     for (const [name, value] of Object.entries(headers)) this.#outgoing.setHeader(name, value as string);
   }
@@ -86,14 +86,14 @@ export class HttpResponse {
     this.#outgoing.writeHead(status);
   }
 
-  /** Sends the head now, for a body whose first bytes will take their time: the client knows that it is answered. */
+  /** Sends the head immediately, for a body whose first bytes will be slow. */
   flushHead(): void {
     this.#outgoing.flushHeaders();
   }
 
   /**
-   * Resolves when the kernel has the bytes, so that `bytes` may be changed; to keep a line busy, have two or three
-   * writes outstanding. Throws `cancelled` if the client has left, `timeout` if it stops reading.
+   * Resolves when the kernel has the bytes and the buffer can be reused. Keep two or three writes outstanding to
+   * saturate the link. Throws `cancelled` if the client disconnects, and `timeout` if it stops reading.
    */
   write(bytes: Uint8Array): Promise<void> {
     return new Promise((resolve, reject) => {
@@ -128,8 +128,8 @@ export class HttpResponse {
   }
 
   /**
-   * What the kernel takes of `bytes` at once, past Node's streams, which cost more than the bytes; returns how many, the rest is for
-   * `write`. 0 while anything else is on its way. For bodies with a length, after their first `write`.
+   * A non-blocking send that bypasses Node's stream overhead. Returns the number of bytes sent (0 while other writes
+   * are pending); `write` the rest. Only for fixed-length bodies, after their first `write`.
    */
   writeNow(sender: FileSender, bytes: Uint8Array): number {
     if (this.#unflushed.size > 0 || !this.canSendFile || this.#outgoing.socket?.writableLength !== 0) return 0;
@@ -137,14 +137,14 @@ export class HttpResponse {
     return descriptor === undefined ? 0 : sender.sendNow(descriptor, bytes);
   }
 
-  /** Whether `sendFile` can be used: a connection whose socket takes plain text, and of which it is this response's turn. After `head`, and with a length. */
+  /** Whether this response currently owns a plain-text socket and is not chunked. Valid after `head`. */
   get canSendFile(): boolean {
     return this.#descriptor() !== undefined && !this.#outgoing.chunkedEncoding;
   }
 
   /**
-   * A range of a file as (a part of) the body, past this process. Everything written before must have resolved. Resolves with how many
-   * bytes left: fewer than asked for if the file did not give more. Rejects as `write` does; nothing can follow then.
+   * Sends a file range with sendfile(2). All earlier writes must have resolved. Returns the number of bytes sent, which
+   * is short if the file is. Rejects like `write`; nothing can be sent after that.
    */
   async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
     return sender.send({
@@ -159,8 +159,8 @@ export class HttpResponse {
   }
 
   /**
-   * The same for bytes of a shared buffer, each as soon as it is there. `signal`: ends it early, also when the client stays; `onSent` has told how far
-   * it came then, and the rest may follow in another way.
+   * Like `sendFile`, for a shared buffer whose bytes are sent as they arrive. After an abort by `signal`, `onSent` has
+   * reported everything sent, and the rest may be sent another way.
    */
   async sendShared(
     sender: FileSender,
@@ -176,7 +176,7 @@ export class HttpResponse {
     });
   }
 
-  /** What a reader's body may leave by beside `write`: nothing without threads, or on this connection. `begin` is called before each, and makes the head. */
+  /** The sender-thread paths for this response, if available. `begin` runs before each send and writes the head. */
   pastThisThread(sender: FileSender | undefined, begin: () => void): ThreadOutlets | undefined {
     if (sender?.isUsable !== true || !this.canSendFile) return undefined;
     return {
@@ -191,14 +191,14 @@ export class HttpResponse {
     };
   }
 
-  /** The end of a body. Trailers need a body in chunks, announced by the header `trailer`. */
+  /** Ends the body. Trailers require a chunked body and the `trailer` header. */
   end(trailers?: Readonly<Record<string, string>>): void {
     for (const handOn of this.#held.splice(0)) handOn();
     if (trailers !== undefined) this.#outgoing.addTrailers(trailers);
     this.#outgoing.end();
   }
 
-  /** Cuts the connection: what was announced will not come. */
+  /** Closes the connection without completing the response. */
   destroy(): void {
     this.#outgoing.destroy();
   }
@@ -220,19 +220,19 @@ export class HttpResponse {
     this.#whole(status, headers, body);
   }
 
-  /** The error's document; tells a client that should come back when to do so. */
+  /** Sends the error as JSON, with `Retry-After` if it has a retry delay. */
   error(error: HeadpondError, status: number, headers: HttpHeaders = {}): void {
     const retryAfterMs = error.details?.["retryAfterMs"];
     const retryAfter =
       typeof retryAfterMs === "number" ? { "retry-after": Math.max(1, Math.ceil(retryAfterMs / 1000)) } : {};
-    // What is still on its way of the body would be taken for the next request.
+    // The unread rest of the request body would be parsed as the next request.
     const close = this.#request.complete ? {} : { connection: "close" };
     this.json(status, error, { ...retryAfter, ...close, ...headers });
   }
 
   /**
-   * The bytes [position, position + lengthBytes) of `source` as (a part of) the body, after `head`; ends nothing.
-   * Throws `corrupt` if the source ends early, besides what `write` and `source` throw.
+   * Sends bytes [position, position + lengthBytes) of `source` after `head`, without ending the response. Throws
+   * `corrupt` if the source ends early, and any error of `write` or `source`.
    */
   async pump(source: ByteSource, position: number, lengthBytes: number, pool: BufferPool): Promise<void> {
     if (this.#request.method === "HEAD") return;
@@ -244,7 +244,7 @@ export class HttpResponse {
       while (at < end && failure === undefined) {
         let buffer = writes.size < buffersPerPump ? pool.tryTake() : undefined;
         if (buffer === undefined) {
-          // An own buffer comes back soon; only a stream that has none stands in the queue for one.
+          // Wait for an own buffer if one is in flight; only a stream with none queues at the pool.
           if (writes.size > 0) {
             await Promise.race(writes);
             continue;
@@ -277,12 +277,12 @@ export class HttpResponse {
     if (failure !== undefined) throw failure as Error;
   }
 
-  /** For whoever writes past Node's streams: nothing is queued there any more. */
+  /** Flushes Node's stream and returns the descriptor for direct writes. */
   async #bareSocket(): Promise<number> {
     assert(this.headSent && this.#unflushed.size === 0, "the body follows the head, and nothing is on its way");
     this.#outgoing.flushHeaders();
     const socket = this.#outgoing.socket;
-    // The head may still be in the stream's queue, behind which the kernel would put it.
+    // The head may still be queued in the stream, and would then be sent after the body.
     if (socket !== null && socket.writableLength > 0) {
       await new Promise<void>((resolve) => void socket.write(nothing, () => resolve()));
     }
@@ -292,7 +292,7 @@ export class HttpResponse {
     return descriptor;
   }
 
-  /** Undefined: another response is before this one (pipelining), or the connection is gone, or it is not the kernel's to write to. */
+  /** Undefined if an earlier pipelined response has the socket, or if it is closed or encrypted. */
   #descriptor(): number | undefined {
     const { socket } = this.#outgoing;
     return socket === null ? undefined : descriptorOf(socket);

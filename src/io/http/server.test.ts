@@ -51,7 +51,7 @@ test("a handler sees method, path, query, headers and body as they were sent", a
   assert.deepEqual(await response.json(), expected);
 });
 
-test("a client that waits to be asked for its body is asked only if somebody reads it", async (context) => {
+test("100 Continue is sent only if the handler reads the body", async (context) => {
   const { port } = await start(context, async (request, response) => {
     if (request.path === "/refused") throw new HeadpondError("denied", "not you");
     response.text(200, `got ${await request.text()}`, { connection: "close" });
@@ -70,7 +70,7 @@ test("a client that sends a name as it was typed is sent on to its percent-encod
     raw(port, Buffer.from(`GET ${target} HTTP/1.1\r\nhost: x\r\n\r\n`).toString("latin1"));
   const answer = await ask("/modèles/a%20b/😀?x=é");
   assert.match(answer, /^HTTP\/1.1 308 /);
-  assert.match(answer, /"code":"invalid".*with %/);
+  assert.match(answer, /"code":"invalid".*percent-encode/);
   // As a client resolves it that has asked for `target` below `base`.
   const nextOf = (text: string, base: string, target: string): string =>
     new URL(/^location: (.*)\r$/m.exec(text)?.[1] ?? "none", base + target).href;
@@ -128,7 +128,7 @@ test("headers beyond the limit, headers that never end and garbage end the conne
   const notAscii = await raw(port, "GET /caf\u00e9 HTTP/1.1\r\nhost: x\r\n\r\n");
   assert.match(
     notAscii,
-    /^HTTP\/1\.1 400 [^]*\r\n\r\n\{"code":"invalid","message":"[^"]*write what is not ASCII in the path with %/,
+    /^HTTP\/1\.1 400 [^]*\r\n\r\n\{"code":"invalid","message":"[^"]*percent-encode spaces and non-ASCII characters/,
   );
   assert.equal(await (await fetch(url)).text(), "fine");
 });

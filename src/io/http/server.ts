@@ -1,7 +1,7 @@
 /**
- * A thin HTTP/1.1 server over node:http, for admin pages, gateways and blocks. It owns limits, timeouts, the translation
- * of errors and an orderly end; what a path means is the handler's business. Connections come from its own port
- * (`listen`) or from a port that several protocols share (`handleConnection`).
+ * A thin HTTP/1.1 server on node:http for admin pages, gateways and blocks. It handles limits, timeouts, error
+ * translation and graceful shutdown; routing is left to the handler. Connections come from its own port (`listen`) or
+ * from a shared one (`handleConnection`).
  */
 
 import type nodeHttp from "node:http";
@@ -20,7 +20,7 @@ import { refuseUnparsed } from "./refusal.ts";
 import { HttpRequest } from "./request.ts";
 import { HttpResponse } from "./response.ts";
 
-/** An `import` evaluates all of its exports, one of which is a second HTTP client: up to 50 ms, and 5 to 16 MB in each process. */
+/** An `import` would evaluate all exports, including a second HTTP client: up to 50 ms and 5 to 16 MB per process. */
 const http = process.getBuiltinModule("node:http");
 
 export type { HttpLimits } from "./limits.ts";
@@ -32,12 +32,12 @@ export type HttpServerOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits?: Partial<HttpLimits>;
-  /** How the parts of the cluster speak TLS, if they do. Of a server that listens itself. */
+  /** The cluster's TLS settings, if TLS is on. Used only with `listen`. */
   readonly tls?: MutualTls | undefined;
   readonly tlsThreads?: TlsThreads | undefined;
-  /** Who is let in when TLS is on. */
+  /** Which clients are admitted when TLS is on. */
   readonly admits?: Admission;
-  /** Of one that admits `pages`: whether `handler` judges who asks, so that a certificate is not the only way in. */
+  /** For `pages`: whether `handler` authenticates callers, so that no client certificate is required. */
   readonly knowsCallers?: () => boolean;
 };
 
@@ -47,10 +47,10 @@ export class HttpServer {
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #limits: HttpLimits;
-  readonly #door: TlsListener | undefined;
-  /** People open it in browsers. */
+  readonly #tlsListener: TlsListener | undefined;
+  /** Whether browsers use this port. */
   readonly #hasPages: boolean;
-  /** What listens in front of the door, which hands connections on. */
+  /** With TLS, the TCP server that passes connections to the TLS listener. */
   #front: net.Server | undefined;
   readonly #sockets = new Set<net.Socket>();
   /** The last response of each connection. */
@@ -68,7 +68,7 @@ export class HttpServer {
       {
         maxHeaderSize: this.#limits.headerBytesMax,
         headersTimeout: this.#limits.headersTimeoutMs,
-        // A large body may take hours: what is bounded is its pauses (`bodyTimeoutMs`), not its length in time.
+        // A large body may take hours, so only its stalls are limited (`bodyTimeoutMs`).
         requestTimeout: 0,
         keepAliveTimeout: this.#limits.idleTimeoutMs,
         connectionsCheckingInterval: Math.min(5000, this.#limits.headersTimeoutMs),
@@ -79,7 +79,7 @@ export class HttpServer {
     );
     const { tls, admits = "parts" } = options;
     this.#hasPages = admits !== "parts";
-    this.#door =
+    this.#tlsListener =
       tls === undefined
         ? undefined
         : new TlsListener({
@@ -99,22 +99,23 @@ export class HttpServer {
     });
   }
 
-  /** Port 0: any free one. `reusePort`: several threads or processes share it, and the kernel deals connections out. */
+  /** Port 0 picks a free port. With `reusePort`, the kernel balances connections over several listeners. */
   async listen(address: Address, { reusePort = false }: { readonly reusePort?: boolean } = {}): Promise<Address> {
-    const door = this.#door;
-    if (door !== undefined) this.#front = net.createServer({ noDelay: true }, (socket) => door.receive(socket));
+    const tlsListener = this.#tlsListener;
+    if (tlsListener !== undefined)
+      this.#front = net.createServer({ noDelay: true }, (socket) => tlsListener.receive(socket));
     const listener = this.#front ?? this.#server;
     await listenOn(listener, { ...address, reusePort });
     return boundAddress(listener);
   }
 
-  /** Serves HTTP on a connection that somebody else accepted; bytes already read must have been unshifted. */
+  /** Serves a connection that another listener accepted. Bytes already read must have been unshifted. */
   handleConnection(socket: net.Socket): void {
     if (this.#closing) {
       socket.destroy();
       return;
     }
-    // node:http begins to watch its timeouts when it listens, which a server behind a shared port never does itself.
+    // node:http starts its timeout checks on "listening", which a server behind a shared port never emits.
     if (!this.#server.listening && this.#sockets.size === 0) this.#server.emit("listening");
     this.#server.emit("connection", socket);
   }
@@ -123,12 +124,12 @@ export class HttpServer {
     return this.#sockets.size;
   }
 
-  /** Accepts nothing new, lets running requests finish for at most `graceMs`, then cuts what is left. */
+  /** Stops accepting, gives running requests `graceMs` to finish, and then closes all connections. */
   async close(graceMs = 5000): Promise<void> {
     this.#closing = true;
     this.#front?.close();
-    this.#door?.close();
-    // A server that never listened says so as an error here, and has stopped its timers all the same.
+    this.#tlsListener?.close();
+    // A server that never listened reports an error here, but still stops its timers.
     const stopped = new Promise<void>((resolve) => this.#server.close(() => resolve()));
     this.#server.closeIdleConnections();
     if (this.#activeCount > 0) {
@@ -153,23 +154,23 @@ export class HttpServer {
     this.#last.set(incoming.socket, outgoing);
     this.#activeCount++;
     if (this.#closing) outgoing.shouldKeepAlive = false;
-    // A client may ask again before it has been answered to the end. Each answer has the connection to itself, and is not kept in memory meanwhile.
+    // With pipelining, wait for the previous response, so that this one is not buffered in memory.
     if (outgoing.socket === null && before !== undefined && !before.closed) {
       await new Promise<void>((resolve) => before.once("close", () => resolve()));
       if (incoming.socket.destroyed) {
-        // There is nobody left to answer; such a response never gets a connection, and never closes.
+        // The client is gone. This response will never get a socket or emit "close".
         this.#requestDone();
         return;
       }
     }
     try {
-      this.#door?.check(incoming.socket, request.method, request.path);
+      this.#tlsListener?.check(incoming.socket, request.method, request.path);
       await this.#handler(request, response);
       if (!response.ended) throw new Error("the handler returned without ending the response");
     } catch (error) {
       this.#answerError(request, response, error);
     } finally {
-      // Not before the last byte is with the kernel: `close` would cut it off.
+      // Count it as done only when the kernel has the last byte, or `close` would truncate it.
       if (outgoing.closed) this.#requestDone();
       else outgoing.once("close", () => this.#requestDone());
     }
@@ -185,7 +186,7 @@ export class HttpServer {
     if (!isHeadpondError(thrown) && error.code === "internal") {
       this.#logger.error("a request failed", { method: request.method, path: request.path, error: thrown });
     }
-    // Once the status is out, the only honest answer left is a broken connection: the client sees a short body.
+    // After the status has been sent, only a truncated body can signal the error.
     if (response.headSent) response.destroy();
     else response.error(error, errorTable[error.code].httpStatus);
   }

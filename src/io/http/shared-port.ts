@@ -1,7 +1,4 @@
-/**
- * One port for two protocols: HTTP and the framed RPC. The first bytes of a connection tell them apart: HTTP begins with
- * a method, and no frame does.
- */
+/** Serves HTTP and the framed RPC on one port. HTTP connections start with a method name, and no RPC frame does. */
 
 import net from "node:net";
 import type { Address } from "../../base/address.ts";
@@ -19,19 +16,19 @@ const methods = ["GET ", "HEAD ", "PUT ", "POST ", "DELETE ", "OPTIONS ", "PATCH
 
 export type SharedPortOptions = {
   readonly http: HttpServer;
-  /** Every connection that does not speak HTTP. Its first bytes arrive through `onData` like all others. */
+  /** Receives every non-HTTP connection. Its first bytes arrive through `onData` as usual. */
   readonly onConnection: (connection: Connection) => void;
   readonly clock: Clock;
-  /** How long a connection may say nothing at first. */
+  /** Timeout for a connection's first bytes. */
   readonly firstByteTimeoutMs?: number;
   readonly connectionsMax?: number;
   readonly reusePort?: boolean;
-  /** How the parts of the cluster speak TLS, if they do: then only they come in. */
+  /** The cluster's TLS settings. If TLS is on, clients need a cluster certificate. */
   readonly tls?: MutualTls | undefined;
   readonly tlsThreads?: TlsThreads | undefined;
 };
 
-/** Closing the listener stops accepting; connections and the HTTP server live on. */
+/** Closing the listener stops accepting; existing connections and the HTTP server continue. */
 export async function listenShared(address: Address, options: SharedPortOptions): Promise<Listener> {
   const { http, onConnection, clock, firstByteTimeoutMs = 20_000 } = options;
   const undecided = new Set<net.Socket>();
@@ -65,11 +62,11 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     socket.on("readable", onReadable);
   };
   const { tls, tlsThreads: threads, connectionsMax = 20_000 } = options;
-  const door =
+  const tlsListener =
     tls === undefined ? undefined : new TlsListener({ tls, admits: "parts", onSocket, threads, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
-    if (door === undefined) onSocket(socket);
-    else door.receive(socket);
+    if (tlsListener === undefined) onSocket(socket);
+    else tlsListener.receive(socket);
   });
   server.maxConnections = connectionsMax;
   await listenOn(server, { ...address, reusePort: options.reusePort ?? false });
@@ -77,13 +74,13 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     address: boundAddress(server),
     close: async () => {
       server.close();
-      door?.close();
+      tlsListener?.close();
       for (const socket of undecided) socket.destroy();
     },
   };
 }
 
-/** `undefined`: too few bytes to tell. */
+/** Undefined if there are too few bytes to decide. */
 function speaksHttp(first: Uint8Array): boolean | undefined {
   const text = Buffer.from(first.buffer, first.byteOffset, Math.min(first.length, 8)).toString("latin1");
   if (methods.some((method) => text.startsWith(method.slice(0, 8)))) return true;

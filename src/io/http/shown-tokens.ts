@@ -1,8 +1,8 @@
 /**
- * What a caller shows in `Authorization`: a token of this cluster (`hp_…`, or a JWT of an issuer that it trusts), one of the Hub, or both, joined by a plus:
- * stock clients have one variable for it. By `Bearer` (RFC 6750), or as the password of `Basic`, which is all that browsers, `curl -u` and mirrors can say.
- *
- * Each goes only to whom it is for. What is neither is taken for the Hub's: tokens there have had several forms.
+ * Parses the `Authorization` header into a cluster token (`hp_…` or a JWT), a Hub token, or both joined by a plus,
+ * because stock clients have only one token variable. Accepts `Bearer` (RFC 6750) and the password of `Basic`, for
+ * browsers, `curl -u` and mirrors. Anything that is not a cluster token counts as a Hub token, since those have had
+ * several formats. Each token is passed only to its own verifier.
  */
 
 export type ShownTokens = {
@@ -12,7 +12,7 @@ export type ShownTokens = {
 
 const nothing: ShownTokens = Object.freeze({});
 const ownPattern = /^(?:hp_|eyJ[\w-]*\.[\w-]+\.[\w-]+$)/;
-/** What a refused caller is asked for (RFC 9110, 11.6.1). */
+/** The `WWW-Authenticate` challenges (RFC 9110, 11.6.1). */
 export const tokenChallenge: readonly string[] = ['Bearer realm="headpond"', 'Basic realm="headpond", charset="UTF-8"'];
 
 export function shownTokens(headers: Readonly<Record<string, string | undefined>>): ShownTokens {
@@ -28,7 +28,7 @@ export function shownTokens(headers: Readonly<Record<string, string | undefined>
   return rest === "" ? { own } : { own, hub: rest };
 }
 
-/** `user:password`; where one of the two is empty, the other is meant. */
+/** The password of `user:password`, or the user if the password is empty. */
 function passwordIn(encoded: string): string {
   const text = Buffer.from(encoded, "base64").toString("utf8");
   const colon = text.indexOf(":");

@@ -68,7 +68,7 @@ function sign({ privateKey }: Pair, kid: string, claims: Record<string, unknown>
   return new SignJWT(all).setProtectedHeader({ alg: "ES256", kid }).sign(privateKey);
 }
 
-test("a token of a trusted issuer says who somebody is, and is checked once", async () => {
+test("a token of a trusted issuer identifies its caller, and is verified once", async () => {
   const issuers = issuersWith({ prefix: "oidc:" });
   const token = await sign(first, "1");
   assert.equal(issuers.known(token), undefined);
@@ -79,7 +79,7 @@ test("a token of a trusted issuer says who somebody is, and is checked once", as
   assert.equal(issuers.known(token), undefined);
 });
 
-test("a token that is forged, altered, for somebody else or over is nobody's, and no error repeats it", async () => {
+test("a forged, altered, misdirected or expired token is rejected, and no error quotes it", async () => {
   const issuers = issuersWith();
   const good = await sign(first, "1");
   const [head = "", body = "", signature = ""] = good.split(".");
@@ -125,7 +125,7 @@ test("changed keys are found, strangers cause no questions, and known keys go on
   await assert.rejects(issuersWith().check(await sign(second, "2")), { code: "unavailable" });
 });
 
-test("keys are not taken from where somebody on the way could put his own", async () => {
+test("keys are not fetched over plain HTTP", async () => {
   let asked = 0;
   const request = async (): Promise<never> => {
     asked++;

@@ -1,31 +1,33 @@
 /**
- * Tokens that others have made and signed (JWT): OpenID Connect for people, Kubernetes for pods. Their issuers publish the keys to check them by (JWKS, RFC 7517), at the address
- * that OpenID Connect Discovery says, unless it is told.
+ * Verifies JWTs from external issuers: OpenID Connect for users, Kubernetes for pods. Keys (JWKS, RFC 7517) come from
+ * the configured URL or from OpenID Connect Discovery.
  *
- * Promises: a token counts only with a signature of its own issuer by a pair of keys, for this cluster (`aud`), and until it expires; keys that were changed are found within
- * half a minute. While an issuer cannot be reached, the keys that it had go on. Leaves out: tokens that have to be shown to their issuer, and encrypted ones.
+ * A token is accepted only with an asymmetric signature of its issuer, for this cluster's audience, and until it
+ * expires. Rotated keys are picked up within 30 s. While an issuer is unreachable, its cached keys remain in use.
+ * Opaque and encrypted tokens are not supported.
  */
 
 import type { JSONWebKeySet, JWTPayload } from "jose";
 import { isLoopback } from "../../base/address.ts";
 import type { TokenIssuer } from "../../base/auth/access.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import { digestHex } from "../hash/hash.ts";
 import type { HttpClientRequest } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 
-/** Whose a token is. */
+/** The identity in a verified token. */
 export type TokenOwner = { readonly name: string; readonly groups: readonly string[]; readonly expiresMs: number };
 
-/** An `HttpClient`, mostly. */
+/** Normally an `HttpClient`. */
 type Requester = {
   readonly request: (request: HttpClientRequest) => Promise<Pick<HttpClientResponse, "status" | "text">>;
 };
 
 type Keys = { readonly set: JSONWebKeySet; readonly atMs: number };
 
-/** Never a secret that both sides have: whoever checks could make tokens. */
+/** No symmetric algorithms: with a shared secret, any verifier could issue tokens. */
 const algorithms = [
   "RS256",
   "RS384",
@@ -39,11 +41,11 @@ const algorithms = [
   "EdDSA",
   "Ed25519",
 ];
-const keysKeptMs = 10 * 60_000;
-/** For tokens with a key that is not known, so that strangers cannot make us ask all the time. */
-const keysAgainMs = 30_000;
+const keysTtlMs = 10 * 60_000;
+/** Minimum time between refreshes for an unknown key id, so that forged tokens cannot flood the issuer. */
+const keysRefreshMinMs = 30_000;
 const documentBytesMax = 1024 * 1024;
-const askTimeoutMs = 5000;
+const requestTimeoutMs = 5000;
 const clockToleranceSeconds = 30;
 const ownersMax = 10_000;
 
@@ -52,9 +54,9 @@ export class TokenIssuers {
   readonly #http: Requester;
   readonly #clock: Clock;
   readonly #keys = new Map<string, Keys>();
-  readonly #asking = new Map<string, Promise<Keys>>();
-  /** By a digest of the token, the oldest first. */
-  readonly #owners = new Map<string, TokenOwner>();
+  readonly #fetching = new Map<string, Promise<Keys>>();
+  /** Verified tokens, by hash. */
+  readonly #owners = new BoundedMap<string, TokenOwner>({ entriesMax: ownersMax });
 
   constructor(parts: { readonly issuers: readonly TokenIssuer[]; readonly http: Requester; readonly clock: Clock }) {
     this.#issuers = new Map(parts.issuers.map((issuer) => [issuer.issuer, issuer]));
@@ -62,35 +64,31 @@ export class TokenIssuers {
     this.#clock = parts.clock;
   }
 
-  /** Of a token that was checked before and has not expired. */
+  /** The cached identity of a token that was verified earlier and has not expired. */
   known(token: string): TokenOwner | undefined {
     const owner = this.#owners.get(digestHex("sha256", token));
     return owner !== undefined && owner.expiresMs > this.#clock.wallMs() ? owner : undefined;
   }
 
-  /** Throws `unauthenticated`, with the reason and without the token; `unavailable` when its issuer's keys cannot be had. */
+  /** Throws `unauthenticated` (without quoting the token), or `unavailable` if the issuer's keys cannot be fetched. */
   async check(token: string): Promise<TokenOwner> {
     const { decodeJwt } = await import("jose");
-    let told: JWTPayload;
+    let unverified: JWTPayload;
     try {
-      told = decodeJwt(token);
+      unverified = decodeJwt(token);
     } catch (error) {
-      throw new HeadpondError("unauthenticated", "this is no token that can be read", { cause: error });
+      throw new HeadpondError("unauthenticated", "the token is malformed", { cause: error });
     }
-    const issuer = this.#issuers.get(told.iss ?? "");
+    const issuer = this.#issuers.get(unverified.iss ?? "");
     if (issuer === undefined) {
-      const whose = JSON.stringify(String(told.iss).slice(0, 200));
+      const whose = JSON.stringify(String(unverified.iss).slice(0, 200));
       throw new HeadpondError(
         "unauthenticated",
-        `tokens of ${whose} are not taken here: access.issuers does not name it`,
+        `tokens of ${whose} are not accepted: access.issuers does not list this issuer`,
       );
     }
     const owner = ownerOf(await this.#verify(token, issuer), issuer);
     this.#owners.set(digestHex("sha256", token), owner);
-    for (const oldest of this.#owners.keys()) {
-      if (this.#owners.size <= ownersMax) break;
-      this.#owners.delete(oldest);
-    }
     return owner;
   }
 
@@ -108,33 +106,33 @@ export class TokenIssuers {
       return payload;
     };
     try {
-      return await verify(await this.#keysOf(issuer, keysKeptMs)).catch(async (error: unknown) => {
+      return await verify(await this.#keysOf(issuer, keysTtlMs)).catch(async (error: unknown) => {
         if (!(error instanceof errors.JWKSNoMatchingKey)) throw error;
-        return verify(await this.#keysOf(issuer, keysAgainMs));
+        return verify(await this.#keysOf(issuer, keysRefreshMinMs));
       });
     } catch (error) {
       if (isHeadpondError(error)) throw error;
-      const message = `the token of ${issuer.issuer} is not taken: ${(error as Error).message}`;
+      const message = `the token of ${issuer.issuer} is not accepted: ${(error as Error).message}`;
       throw new HeadpondError("unauthenticated", message, { cause: error });
     }
   }
 
-  /** No older than `ageMsMax`, if its issuer answers. */
+  /** Keys no older than `ageMsMax`, or stale ones if the issuer is unreachable. */
   async #keysOf(issuer: TokenIssuer, ageMsMax: number): Promise<Keys> {
     const known = this.#keys.get(issuer.issuer);
     if (known !== undefined && this.#clock.monotonicMs() - known.atMs < ageMsMax) return known;
-    const running = this.#asking.get(issuer.issuer);
-    const asking = running ?? this.#ask(issuer).finally(() => this.#asking.delete(issuer.issuer));
-    this.#asking.set(issuer.issuer, asking);
+    const running = this.#fetching.get(issuer.issuer);
+    const fetching = running ?? this.#fetchKeys(issuer).finally(() => this.#fetching.delete(issuer.issuer));
+    this.#fetching.set(issuer.issuer, fetching);
     try {
-      return await asking;
+      return await fetching;
     } catch (error) {
       if (known === undefined) throw error;
       return known;
     }
   }
 
-  async #ask(issuer: TokenIssuer): Promise<Keys> {
+  async #fetchKeys(issuer: TokenIssuer): Promise<Keys> {
     const atMs = this.#clock.monotonicMs();
     const discovery = `${issuer.issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
     const at = issuer.keys ?? String((await this.#read(discovery))["jwks_uri"]);
@@ -146,15 +144,15 @@ export class TokenIssuers {
 
   async #read(url: string): Promise<Readonly<Record<string, unknown>>> {
     const problem = (why: string, cause?: unknown): HeadpondError =>
-      new HeadpondError("unavailable", `the keys that tokens are checked by cannot be had from ${url}: ${why}`, {
+      new HeadpondError("unavailable", `cannot fetch the token issuer's keys from ${url}: ${why}`, {
         cause,
       });
     const { protocol, hostname } = URL.canParse(url) ? new URL(url) : { protocol: "", hostname: "" };
-    // Whoever answers here makes tokens.
+    // Any server that can supply these keys can forge tokens.
     if (protocol !== "https:" && !isLoopback({ host: hostname, port: 0 }))
       throw problem("it must be an https:// address");
     try {
-      const signal = AbortSignal.timeout(askTimeoutMs);
+      const signal = AbortSignal.timeout(requestTimeoutMs);
       const answer = await this.#http.request({ method: "GET", url, headers: { accept: "application/json" }, signal });
       const text = await answer.text(documentBytesMax);
       if (answer.status === 200) return JSON.parse(text) as Readonly<Record<string, unknown>>;
@@ -175,7 +173,7 @@ function ownerOf(claims: JWTPayload, issuer: TokenIssuer): TokenOwner {
     );
   }
   if (issuer.name === "email" && claims["email_verified"] === false) {
-    throw new HeadpondError("unauthenticated", `the token of ${issuer.issuer} has an address that nobody has verified`);
+    throw new HeadpondError("unauthenticated", `the token of ${issuer.issuer} has an unverified email address`);
   }
   const groups = [claims[issuer.groups] ?? []].flat().filter((group) => typeof group === "string");
   return { name: prefix + name, groups: groups.map((group) => prefix + group), expiresMs: Number(claims.exp) * 1000 };

@@ -1,6 +1,6 @@
 /**
- * The signature of Standard Webhooks (https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md): HMAC-SHA256 over id, time and body, in headers
- * of their own. Secrets are `whsec_` and base64.
+ * Standard Webhooks signatures: HMAC-SHA256 over id, timestamp and body, sent in headers. Secrets are `whsec_` plus
+ * base64. See https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md.
  */
 
 import { equalSecrets, hmacSha256 } from "../hash/hash.ts";
@@ -26,7 +26,7 @@ export function webhookHeaders(secret: string, message: SignedMessage): Record<s
   };
 }
 
-/** Undefined: the headers are not there, or none of the signatures is one by this secret. How old it is, is the caller's business. */
+/** Undefined if the headers are missing or no signature matches. The caller must check the timestamp. */
 export function readSigned(secret: string, headers: Headers, body: Uint8Array): SignedMessage | undefined {
   const { "webhook-id": id, "webhook-timestamp": time = "", "webhook-signature": signatures = "" } = headers;
   if (id === undefined || !/^[^.\s]{1,256}$/.test(id) || !/^[0-9]{1,12}$/.test(time)) return undefined;

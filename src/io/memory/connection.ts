@@ -7,12 +7,12 @@ export type Wire = {
   /** Calls back after the latency of the network. */
   readonly later: (callback: () => void) => void;
   readonly passes: (from: string, to: string) => boolean;
-  /** Calls back once, when a partition may have ended. */
+  /** Calls back once, when a partition may have healed. */
   readonly onHeal: (callback: () => void) => void;
   readonly onClosed: (connection: MemoryConnection) => void;
 };
 
-type Parcel = { readonly kind: "bytes"; readonly bytes: Uint8Array } | { readonly kind: "end" };
+type Segment = { readonly kind: "bytes"; readonly bytes: Uint8Array } | { readonly kind: "end" };
 
 export function connectionPair(from: string, to: string, wire: Wire): [MemoryConnection, MemoryConnection] {
   const a = new MemoryConnection(from, to, wire);
@@ -30,10 +30,10 @@ export class MemoryConnection implements Connection {
   #onData: ((chunk: Uint8Array) => void) | undefined;
   readonly #wire: Wire;
   #peer: MemoryConnection | undefined;
-  /** Sent and not yet taken by the peer, in order; the first `#arrivedCount` of the peer's may be taken. */
-  #outbox: Parcel[] = [];
+  /** Sent but not yet consumed by the peer, in order. */
+  #outbox: Segment[] = [];
   #pendingBytes = 0;
-  /** How many parcels of the peer's outbox have crossed the network. */
+  /** How many items of the peer's outbox have arrived and may be consumed. */
   #arrivedCount = 0;
   #paused = false;
   #ended = false;
@@ -59,7 +59,7 @@ export class MemoryConnection implements Connection {
     return this.#onData ?? (() => {});
   }
 
-  /** Bytes that came earlier are handed over in the next microtask. */
+  /** Bytes that arrived earlier are delivered in the next microtask. */
   set onData(consumer: (chunk: Uint8Array) => void) {
     const starts = this.#onData === undefined;
     this.#onData = consumer;
@@ -95,7 +95,7 @@ export class MemoryConnection implements Connection {
 
   destroy(error?: Error): void {
     if (this.#closed) return;
-    // What was queued is lost, but the peer learns that it was the end.
+    // Queued data is lost, but the peer still sees the end of the stream.
     this.#outbox = this.#outbox.filter(({ kind }) => kind === "end");
     this.#pendingBytes = 0;
     if (this.#peer !== undefined) this.#peer.#arrivedCount = 0;
@@ -105,23 +105,23 @@ export class MemoryConnection implements Connection {
     this.#close(error);
   }
 
-  /** The network breaks it, for both. */
+  /** Breaks the connection with a network error. */
   fail(error: Error): void {
     this.#close(error);
   }
 
-  /** The process behind this end is gone: nothing is told to it, and nothing is sent. */
+  /** Simulates the death of this end's process: it receives and sends nothing. */
   mute(): void {
     this.#muted = true;
     this.#closed = true;
   }
 
-  #send(parcel: Parcel): void {
-    this.#outbox.push(parcel);
+  #send(segment: Segment): void {
+    this.#outbox.push(segment);
     this.#wire.later(() => this.#peer?.arrive());
   }
 
-  /** One more parcel of the peer's has crossed the network, unless it is interrupted. */
+  /** One more item from the peer arrives, unless a partition blocks it. */
   arrive(): void {
     if (this.#muted) return;
     if (!this.#wire.passes(this.to, this.from)) {
@@ -135,14 +135,14 @@ export class MemoryConnection implements Connection {
   #take(): void {
     const peer = this.#peer;
     while (peer !== undefined && !this.#paused && !this.#closed && this.#onData !== undefined) {
-      const parcel = this.#arrivedCount > 0 ? peer.#outbox.shift() : undefined;
-      if (parcel === undefined) return;
+      const segment = this.#arrivedCount > 0 ? peer.#outbox.shift() : undefined;
+      if (segment === undefined) return;
       this.#arrivedCount--;
-      if (parcel.kind === "bytes") {
-        this.#onData(parcel.bytes);
-        peer.#taken(parcel.bytes.length);
+      if (segment.kind === "bytes") {
+        this.#onData(segment.bytes);
+        peer.#taken(segment.bytes.length);
       } else {
-        // As a socket that does not stay half open: our own end follows.
+        // Like a socket without half-open support, close this side too.
         this.end();
         this.#close(undefined);
       }

@@ -1,7 +1,6 @@
 /**
- * A disk that fails on demand, around any other. A fault is aimed by operation and path, may skip the first calls and
- * strike a given number of times. Calls on the calling thread (`readSync`, `writeSync`) meet the faults of `read` and
- * `write`, except that they cannot be slow.
+ * A fault-injecting wrapper around any `Disk`. A fault matches by operation and path, may skip the first calls, and
+ * fires a given number of times. `readSync` and `writeSync` get the faults of `read` and `write`, except delays.
  */
 
 import type { Clock } from "../clock.ts";
@@ -25,24 +24,24 @@ export type DiskOperation =
   | "lock";
 
 export type FaultEffect =
-  /** The operation is not done and fails with Node's `code`, e.g. `EIO`, `ENOSPC`. */
+  /** The operation has no effect and fails with this `code`, such as `EIO` or `ENOSPC`. */
   | { readonly kind: "error"; readonly code: string }
-  /** The operation is done, then fails all the same: nobody knows. */
+  /** The operation takes effect and then reports failure. */
   | { readonly kind: "error-after"; readonly code: string }
   /** The operation begins later. */
   | { readonly kind: "slow"; readonly delayMs: number }
   /** The operation begins when `until` is fulfilled. */
   | { readonly kind: "hang"; readonly until: Promise<void> }
-  /** Reads only: one bit of what was read is wrong, at `position` in the file, if the read covers it. */
+  /** Reads only: flips one bit at file offset `position`. */
   | { readonly kind: "flip"; readonly position: number };
 
 export type Fault = {
   readonly operation: DiskOperation;
   /** Paths that contain this text, or match; absent: all. */
   readonly path?: string | RegExp;
-  /** How many matching calls pass before the fault strikes. */
+  /** Matching calls to let through first. */
   readonly skip?: number;
-  /** How often it strikes; absent: for ever. */
+  /** How often the fault fires; unlimited if absent. */
   readonly times?: number;
   readonly effect: FaultEffect;
 };
@@ -59,7 +58,7 @@ export class FaultyDisk implements Disk {
     this.#clock = clock;
   }
 
-  /** Arms a fault; the answer disarms it. Of several that match, all strike, in the order in which they were armed. */
+  /** Arms a fault and returns a function that disarms it. All matching faults fire, in the order of arming. */
   inject(fault: Fault): () => void {
     const armed: ArmedFault = { fault, seenCount: 0 };
     this.#faults.add(armed);
@@ -149,8 +148,8 @@ export class FaultyDisk implements Disk {
       const { fault } = armed;
       if (fault.operation !== operation) continue;
       if (typeof fault.path === "string" ? !path.includes(fault.path) : fault.path?.test(path) === false) continue;
-      const turn = armed.seenCount++ - (fault.skip ?? 0);
-      if (turn >= 0 && turn < (fault.times ?? Number.POSITIVE_INFINITY)) effects.push(fault.effect);
+      const index = armed.seenCount++ - (fault.skip ?? 0);
+      if (index >= 0 && index < (fault.times ?? Number.POSITIVE_INFINITY)) effects.push(fault.effect);
     }
     return effects;
   }

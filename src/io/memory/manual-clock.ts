@@ -1,6 +1,5 @@
 /**
- * A clock that stands still until a test moves it. Timers fire in the order of their due times, those due at the same
- * time in the order in which they were set: the same test, the same order.
+ * A clock that only a test advances. Timers fire by due time, and in creation order on ties, so runs are repeatable.
  */
 
 import { type Clock, sleepBy, type Timer } from "../clock.ts";
@@ -39,12 +38,12 @@ export class ManualClock implements Clock {
     return sleepBy((callback) => this.timer(durationMs, callback), signal);
   }
 
-  /** Timers and sleeps that are still to come. */
+  /** Pending timers and sleeps. */
   get pendingCount(): number {
     return this.#entries.size;
   }
 
-  /** Moves both clocks. Between two due times everything that became possible without the world outside happens first. */
+  /** Advances both clocks. Pending promises settle between timers. */
   async advance(durationMs: number): Promise<void> {
     const endMs = this.#monotonicMs + durationMs;
     await settle();
@@ -52,14 +51,14 @@ export class ManualClock implements Clock {
     this.#moveTo(endMs);
   }
 
-  /** As `advance`, for callers that use timers only: promises get no turn in between. */
+  /** Like `advance`, but promises do not run between timers. */
   advanceSync(durationMs: number): void {
     const endMs = this.#monotonicMs + durationMs;
     while (this.#fireNext(endMs)) {}
     this.#moveTo(endMs);
   }
 
-  /** Somebody sets the wall clock, forwards or back; the monotonic one does not care. */
+  /** Steps the wall clock forwards or back without affecting the monotonic clock. */
   jumpWall(byMs: number): void {
     this.#wallMs += byMs;
   }
@@ -74,7 +73,7 @@ export class ManualClock implements Clock {
     return true;
   }
 
-  /** Never back: while `advance` waits for a turn, somebody else may have moved on. */
+  /** Never moves back: a concurrent `advance` may already be further. */
   #moveTo(monotonicMs: number): void {
     if (monotonicMs <= this.#monotonicMs) return;
     this.#wallMs += monotonicMs - this.#monotonicMs;
@@ -82,7 +81,7 @@ export class ManualClock implements Clock {
   }
 }
 
-/** Lets all promises that can go on do so. */
+/** Lets pending promise callbacks run. */
 function settle(): Promise<void> {
   return new Promise((resolve) => setImmediate(resolve));
 }

@@ -1,11 +1,10 @@
 /**
- * A disk in memory that can crash. Until `datasync`, bytes are a promise: a crash keeps an arbitrary subset of the
- * unsynced writes, each whole, torn at 512-byte sectors, or not at all. Until `syncDirectory`, names are a promise: a
- * crash keeps an arbitrary prefix of the unsynced changes of names, in the order in which they were made. `datasync` of
- * a new file does not make its name durable, as POSIX has it.
+ * An in-memory disk that can crash. Each write since the last `datasync` survives a crash whole, torn at 512-byte
+ * sectors, or not at all. Of the directory changes since `syncDirectory`, an arbitrary prefix survives. As in POSIX,
+ * `datasync` does not make a new file's name durable.
  *
- * Operations take effect when they are called and resolve in a microtask, so that a simulation stays deterministic.
- * Left out: permissions, symbolic links, alignment of direct files.
+ * Operations take effect when called and resolve in a microtask, which keeps simulations deterministic. Not modelled:
+ * permissions, symbolic links, O_DIRECT alignment.
  */
 
 import type { Random } from "../../base/random.ts";
@@ -16,19 +15,19 @@ import { type SparseBytes, sparsePageBytes } from "./sparse-bytes.ts";
 const unlimitedBytes = 2 ** 50;
 
 export type MemoryDiskOptions = {
-  /** Room for all files together; beyond it writes fail with `ENOSPC`. Counted in pages of 4096 bytes. */
+  /** Total capacity, counted in 4096-byte pages. Writes beyond it fail with `ENOSPC`. */
   readonly capacityBytes?: number;
   /** For the time stamps of files. */
   readonly wallMs?: () => number;
 };
 
 export class MemoryDisk implements Disk {
-  /** May be changed: a disk that is full now and has room later. */
+  /** Tests may change it to fill or free the disk. */
   capacityBytes: number;
   readonly #wallMs: () => number;
   readonly #tree = new NameTree();
   readonly #locks = new Set<MemoryFileNode>();
-  /** Raised by each crash: files and locks of an earlier life are dead. */
+  /** Incremented by each crash, which invalidates open files and locks. */
   #life = 0;
 
   constructor(options: MemoryDiskOptions = {}) {
@@ -37,8 +36,8 @@ export class MemoryDisk implements Disk {
   }
 
   /**
-   * The power fails and comes back. Open files are dead (`EIO`), locks are free, and chance keeps some of what was not
-   * synced: the same random state gives the same disk.
+   * Simulates a power failure. Open files fail with `EIO`, locks are released, and `random` decides which unsynced
+   * changes survive.
    */
   crash({ random }: { readonly random: Random }): void {
     this.#life++;
@@ -163,7 +162,7 @@ export class MemoryDisk implements Disk {
 type DiskState = {
   /** Throws `EIO` if the disk has crashed since the file was opened. */
   readonly check: (operation: string) => void;
-  /** How much of a write there is room for. */
+  /** How many bytes of a write fit on the disk. */
   readonly fittingBytes: (content: SparseBytes, position: number, lengthBytes: number) => number;
   readonly wallMs: () => number;
 };
@@ -198,7 +197,7 @@ class MemoryFile implements DiskFile {
   writeSync(buffer: Uint8Array, position: number): void {
     this.#checkWritable("write");
     const fittingBytes = this.#disk.fittingBytes(this.#node.content, position, buffer.length);
-    // A write that meets the end of the disk leaves its beginning behind, as real ones do.
+    // As on a real disk, the part that fits is written.
     this.#node.write(buffer.subarray(0, fittingBytes), position, this.#disk.wallMs());
     if (fittingBytes < buffer.length) throw diskError("ENOSPC", "write", this.path);
   }

@@ -1,10 +1,9 @@
 /**
- * A network in memory, for tests and simulations: hosts by name, latency by a clock, and everything that real networks
- * do to connections. Bytes of one direction arrive in order or not at all; with a `ManualClock` and a seeded latency the
- * same test sees the same order.
+ * An in-memory network for tests and simulations, with named hosts, latency and faults. Bytes arrive in order or not at
+ * all, and deterministically with a `ManualClock` and seeded latency.
  *
- * A partition holds bytes back, as TCP does, and delivers them when it heals; `cut` breaks connections for both sides;
- * `vanish` takes a host away without a word: its peers go on believing in their half of the connection.
+ * A partition delays bytes until it heals, as TCP does. `cut` resets connections on both sides. `vanish` removes a host
+ * silently and leaves its peers with half-open connections.
  */
 
 import type { Address } from "../../base/address.ts";
@@ -18,7 +17,7 @@ export type MemoryNetworkOptions = {
   readonly clock: Clock;
   /** One way. Absent: bytes arrive in the next microtask. */
   readonly latencyMs?: number | (() => number);
-  /** Bytes under way on one connection before `write` answers false. */
+  /** Bytes in flight on one connection before `write` returns false. */
   readonly windowBytes?: number;
 };
 
@@ -28,7 +27,7 @@ export class MemoryNetwork implements Network {
   readonly #windowBytes: number;
   readonly #listeners = new Map<string, { readonly host: string; readonly accept: (connection: Connection) => void }>();
   readonly #connections = new Set<MemoryConnection>();
-  /** Directions that are interrupted, as `from>to`. */
+  /** Blocked directions, as `from>to`. */
   readonly #partitions = new Set<string>();
   readonly #vanished = new Set<string>();
   readonly #waiting = new Set<() => void>();
@@ -78,7 +77,7 @@ export class MemoryNetwork implements Network {
     }
   }
 
-  /** A host is gone without a word, with all that it had: half-open connections stay behind at its peers. */
+  /** Removes a host silently, leaving half-open connections at its peers. */
   vanish(host: string): void {
     this.#vanished.add(host);
     for (const [key, listener] of this.#listeners) if (listener.host === host) this.#listeners.delete(key);
@@ -89,7 +88,7 @@ export class MemoryNetwork implements Network {
     }
   }
 
-  /** The host is back, as after a reboot: it must listen anew. */
+  /** Brings a host back as after a reboot; it must listen again. */
   appear(host: string): void {
     this.#vanished.delete(host);
     for (const wake of [...this.#waiting]) wake();
@@ -125,7 +124,7 @@ export class MemoryNetwork implements Network {
       };
       const attempt = (): void => {
         if (signal?.aborted) return;
-        // A lost request to connect is repeated until somebody loses patience: the caller.
+        // A blocked connection attempt is retried until the caller aborts it.
         if (!this.#passes(from, address.host) || !this.#passes(address.host, from)) {
           this.#waiting.add(attempt);
           return;

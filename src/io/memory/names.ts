@@ -1,12 +1,12 @@
 /**
- * What a `MemoryDisk` consists of: files with a durable and a current content, and a tree of names with a durable and a
- * current form. Every change since the last sync is kept in order, so that a crash can choose among them.
+ * The data structures of a `MemoryDisk`: files and a directory tree, each with a current and a durable state. Unsynced
+ * changes are recorded in order, so that a crash can keep some of them.
  */
 
 import type { Random } from "../../base/random.ts";
 import { SparseBytes } from "./sparse-bytes.ts";
 
-/** The unit that a disk writes whole or not at all. */
+/** The unit of atomic disk writes. */
 const sectorBytes = 512;
 
 type DataChange =
@@ -19,7 +19,7 @@ export class MemoryFileNode {
   modifiedMs: number;
   /** What readers see. */
   content = new SparseBytes();
-  /** What is certain to survive: `content` without the changes in `#unsynced`. */
+  /** The state that survives any crash: `content` without `#unsynced`. */
   #durable = new SparseBytes();
   #unsynced: DataChange[] = [];
 
@@ -30,7 +30,7 @@ export class MemoryFileNode {
 
   write(bytes: Uint8Array, position: number, nowMs: number): void {
     this.content.write(bytes, position);
-    // Not slice(): that of a Buffer is a view, and its owner goes on writing into it.
+    // Not slice(): for a Buffer that is a view, which the caller may overwrite.
     this.#unsynced.push({ kind: "write", position, bytes: new Uint8Array(bytes) });
     this.modifiedMs = nowMs;
   }
@@ -90,7 +90,7 @@ export class MemoryDirectory {
 
 export type MemoryNode = MemoryFileNode | MemoryDirectory;
 
-/** `name` in `directory` now means `node`, or nothing. */
+/** Binds `name` in `directory` to `node`, or removes it. */
 type NameChange = {
   readonly directory: MemoryDirectory;
   readonly name: string;
@@ -109,7 +109,7 @@ export class NameTree {
     return new MemoryFileNode(this.#nextInode++, nowMs);
   }
 
-  /** Changes names, all or none. */
+  /** Applies a group of changes atomically. */
   change(group: readonly NameChange[]): void {
     apply(group, (directory) => directory.entries);
     this.#unsynced.push(group);
@@ -172,7 +172,7 @@ export class NameTree {
     ]);
   }
 
-  /** Children first, as a real removal goes: a crash may leave a part of it. */
+  /** Removes children first, like a real removal, so a crash may leave part of the tree. */
   removeTree(directory: MemoryDirectory, name: string, node: MemoryNode): void {
     if (node instanceof MemoryDirectory) {
       for (const [childName, child] of [...node.entries]) this.removeTree(node, childName, child);
@@ -204,7 +204,7 @@ export class NameTree {
     revert(this.#root);
   }
 
-  /** Every file that has a name, once. */
+  /** All linked files. */
   files(): Set<MemoryFileNode> {
     const result = new Set<MemoryFileNode>();
     const walk = (directory: MemoryDirectory): void => {
@@ -218,7 +218,7 @@ export class NameTree {
   }
 }
 
-/** An error as node:fs makes them: `code` is what programs look at. */
+/** An error with a `code`, as node:fs throws them. */
 export function diskError(code: string, operation: string, path: string): Error {
   return Object.assign(new Error(`${code}: ${operation} '${path}'`), { code });
 }

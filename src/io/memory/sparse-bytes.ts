@@ -1,4 +1,4 @@
-/** The content of one file in memory: pages that were never written take no room and read as zeros. */
+/** The contents of an in-memory file. Unwritten pages use no space and read as zeros. */
 
 export const sparsePageBytes = 4096;
 
@@ -46,7 +46,7 @@ export class SparseBytes {
     for (const { page } of pieces(position, lengthBytes)) this.#pages.delete(page);
   }
 
-  /** How much more room a write would take. */
+  /** The additional space that a write would allocate. */
   growthBytes(position: number, lengthBytes: number): number {
     let pages = 0;
     for (const { page } of pieces(position, lengthBytes)) if (!this.#pages.has(page)) pages++;
@@ -72,7 +72,7 @@ export class SparseBytes {
 
 type Piece = { readonly page: number; readonly from: number; readonly to: number; readonly offset: number };
 
-/** A range of the file, cut at page borders; `offset` is the piece's place in the caller's buffer. */
+/** Splits a range at page boundaries. `offset` is the piece's position in the caller's buffer. */
 function* pieces(position: number, lengthBytes: number): Generator<Piece> {
   for (let offset = 0; offset < lengthBytes; ) {
     const at = position + offset;

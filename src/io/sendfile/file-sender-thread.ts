@@ -1,10 +1,10 @@
 /**
- * The thread behind `file-sender.ts`: sends ranges of files, and buffers that are being filled, many at once, each at the pace of
- * who reads. While there is something to send it waits for the sockets by epoll; else it is an ordinary thread of Node that
- * waits for a message. Who fills a buffer rings a bell when this thread sleeps.
+ * The thread behind `file-sender.ts`: sends many file ranges and filling buffers concurrently, each at its reader's
+ * speed. It blocks in epoll while it has streams, and otherwise waits for messages in Node's event loop. Threads that
+ * fill buffers wake it through an eventfd.
  *
- * It does not wait for the disk as long as it can avoid it: before each piece it looks whether its end is in memory, else
- * asks the main thread to have it read, and turns to the others.
+ * It avoids blocking on the disk: if the end of a piece is not in the page cache, it asks the main thread to prefetch
+ * it and serves other streams meanwhile.
  */
 
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from "node:worker_threads";
@@ -14,22 +14,22 @@ import { joinMemory, SharedBuffer } from "../system/shared-buffers.ts";
 import { epollIn, epollOut, errorNumbers, type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { SenderBell, SenderReport, SenderRequest, SenderThreadData, SendOutcome } from "./file-sender-messages.ts";
 
-/** One call to the kernel: after it comes the turn of the next socket. */
+/** Bytes per system call before the next socket is served. */
 const pieceBytes = MiB;
-/** The same of a file that has been in memory so far: nothing is copied, and a reader that keeps up takes it all. */
+/** The same for a file that has been in the page cache so far, which needs no copy. */
 const warmPieceBytes = 4 * MiB;
-/** Asked of the disk at once for a stream whose file is not in memory. */
+/** Read-ahead for a file that is not in the page cache. */
 const readAheadBytes = 8 * MiB;
 const coldRetryMs = 1;
-/** A file system that never says "in memory" must not stop a stream: then the thread waits for the disk. */
+/** After this many checks the thread blocks on the disk, because some file systems never report a cached page. */
 const coldRetriesMax = 300;
 const progressEveryMs = 200;
 const waitMs = 200;
-/** After the last stream the thread waits so long for another one, which is sooner heard of here than by a thread that sleeps in Node. */
+/** Time to stay in epoll after the last stream, where a new request is noticed sooner than in the event loop. */
 const lingerMs = 20;
 const wakeKey = 0;
 
-/** Where the bytes are; places are counted from the beginning of the file, or of the buffer. */
+/** Offsets are relative to the start of the file or buffer. */
 type Source = { readonly file: number } | { readonly buffer: SharedBuffer };
 
 type Stream = Source & {
@@ -57,7 +57,7 @@ class SenderLoop {
   /** By id, which is also the key for epoll. */
   readonly #streams = new Map<number, Stream>();
   readonly #cold = new Set<FileStream>();
-  /** All that is there has left; more will come. */
+  /** Streams that have sent everything available and wait for their buffer to grow. */
   readonly #hungry = new Set<SharedStream>();
   readonly #memories = new Map<number, Uint8Array>();
   readonly #keys = new Uint32Array(64);
@@ -71,7 +71,7 @@ class SenderLoop {
     calls.watch(this.#epoll, "add", bell.counter, epollIn, wakeKey);
   }
 
-  /** Takes a request, and returns when nothing has been left to send for a while. */
+  /** Handles a request, and returns after the thread has been idle for `lingerMs`. */
   run(request: SenderRequest): void {
     this.#obey(request);
     for (;;) {
@@ -85,7 +85,7 @@ class SenderLoop {
         const key = this.#keys[i] as number;
         const stream = this.#streams.get(key);
         if (key === wakeKey) this.#receive();
-        // Nobody asked whether the socket of a hungry stream is ready: its reader has gone.
+        // A waiting stream subscribes to no events, so this one means that its reader disconnected.
         else if (stream !== undefined && this.#hungry.has(stream as SharedStream)) this.#end(stream, "gone");
         else if (stream !== undefined) this.#advance(stream, nowMs);
       }
@@ -174,13 +174,13 @@ class SenderLoop {
     this.#end(stream, isFiles ? "sent" : "gone");
   }
 
-  /** Undefined: it has to wait for the disk. */
+  /** Undefined if the stream must wait for the disk. */
   #sendFile(stream: FileStream): number | undefined {
     const count = Math.min(stream.advisedTo < 0 ? warmPieceBytes : pieceBytes, stream.end - stream.at);
     return this.#isWarm(stream, count) ? this.#calls.sendFile(stream.socket, stream.file, stream.at, count) : undefined;
   }
 
-  /** Undefined: it has to wait for more to come. */
+  /** Undefined if the stream must wait for more bytes. */
   #sendShared(stream: SharedStream): number | undefined {
     const { buffer, at, end, socket } = stream;
     const ready = Math.min(buffer.filledBytes, end, at + pieceBytes);
@@ -190,7 +190,7 @@ class SenderLoop {
     return undefined;
   }
 
-  /** Asks to be woken; true if there is no need to sleep. */
+  /** Requests a wake-up. Returns true if a buffer has already grown. */
   #hasGrown(): boolean {
     Atomics.store(this.#bell.flag, 0, 1);
     for (const { buffer, at } of this.#hungry) if (buffer.filledBytes > at) return true;
@@ -198,7 +198,7 @@ class SenderLoop {
   }
 
   #feed(stream: SharedStream, nowMs: number): void {
-    // As long as nothing comes, it is not the reader who stalls.
+    // Waiting for the source does not count as a stalled reader.
     stream.progressMs = nowMs;
     if (stream.buffer.filledBytes <= stream.at) return;
     this.#hungry.delete(stream);
@@ -206,11 +206,11 @@ class SenderLoop {
     this.#advance(stream, nowMs);
   }
 
-  /** False: the disk is asked, and the stream waits without holding up the others. */
+  /** Returns false, and starts a prefetch, if the next piece is not in the page cache. */
   #isWarm(stream: FileStream, count: number): boolean {
     const calls = this.#calls;
     const { file, at, end } = stream;
-    // Once a file has been found cold it is read ahead of all the way.
+    // After the first miss, read ahead for the rest of the range.
     if (stream.advisedTo >= 0 && stream.advisedTo < end && stream.advisedTo - at < readAheadBytes / 2) {
       const from = Math.max(at, stream.advisedTo);
       stream.advisedTo = Math.min(end, from + readAheadBytes);
@@ -250,7 +250,7 @@ class SenderLoop {
     this.#streams.delete(stream.id);
     this.#cold.delete(stream as FileStream);
     this.#hungry.delete(stream as SharedStream);
-    // Its last number but the owner's: epoll would go on watching the socket otherwise.
+    // Remove it explicitly: the main thread's descriptor would keep the epoll registration alive.
     this.#calls.watch(this.#epoll, "delete", stream.socket, 0, 0);
     this.#calls.close(stream.socket);
     this.#tell({ kind: "done", id: stream.id, sentBytes: stream.at - stream.begin, outcome });

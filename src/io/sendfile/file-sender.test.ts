@@ -305,7 +305,7 @@ test("bytes of memory leave at once as far as the socket takes them, the rest by
   assert.ok(atOnceBytes > 0, "some of it went at once");
 });
 
-test("a buffer leaves as it fills, whoever fills it, and never a byte before it is there", {
+test("a buffer is sent as any thread fills it, and never ahead of its fill level", {
   skip,
 }, async (context) => {
   const sender = await openSender(context, 2);

@@ -1,10 +1,10 @@
 /**
- * Bytes on their way to sockets, on threads of their own. Ranges of files go by `sendfile`: no copy passes through this process, and a stream costs no memory
- * here. Blocks that are still arriving go out of the buffer that they arrive in, as soon as there is more of them. The thread of the caller does nothing per
- * piece; what decides who gets what stays with it.
+ * Sends response bodies to sockets on sender threads. File ranges use sendfile(2), with no copy and no buffer in this
+ * process. Blocks that are still arriving are sent from their receive buffer as it fills. The main thread decides what
+ * to send and does no work per piece.
  *
- * Only for sockets that carry plain text (of TLS: `tls/tls-threads.ts`), on Linux, with the optional package `koffi` (`FileSender.open` says whether).
- * docs/worker.md has the hazards and how each is met.
+ * Needs Linux, the optional package `koffi`, and a plain-text socket (for TLS, see `tls/tls-threads.ts`).
+ * docs/worker.md describes the hazards and their mitigations.
  */
 
 import { Worker } from "node:worker_threads";
@@ -18,35 +18,35 @@ import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { SenderBell, SenderReport, SenderRequest, SenderThreadData } from "./file-sender-messages.ts";
 
 type Send = {
-  /** Of the socket, which must have nothing queued; nobody writes to it until the send has ended. */
+  /** The socket's descriptor. It must have no queued data and no other writer until the send ends. */
   readonly socket: number;
-  /** How long the reader may take no bytes. */
+  /** How long the reader may accept no bytes. */
   readonly stallTimeoutMs: number;
   readonly signal?: AbortSignal;
-  /** Of bytes that have left, a few times a second; all of them have been told when the send ends. */
+  /** Reports sent bytes a few times per second, and all of them by the end of the send. */
   readonly onSent: (bytes: number) => void;
 };
 
 export type FileSenderOptions = {
   readonly threads: number;
   readonly logger: Logger;
-  /** The threads have processors of their own, so the caller's thread is what has to be spared. */
+  /** The threads have CPUs of their own, so offload more from the main thread. */
   readonly haveProcessors?: boolean;
 };
 
 export type FileSend = Send & {
-  /** Of the file; stays open until the send has ended. */
+  /** The file's descriptor; must stay open until the send ends. */
   readonly file: number;
   readonly position: number;
   readonly lengthBytes: number;
 };
 
-/** Bytes in a shared buffer (`io/system/shared-buffers.ts`), which leave as soon as they are there. They stay as they are until the send has ended. */
+/** Bytes of a shared buffer (`io/system/shared-buffers.ts`), which must not be reused until the send ends. */
 export type SharedSend = Send & { readonly bytes: Uint8Array };
 
 type Pending = {
   readonly thread: SenderThread;
-  /** The duplicate, which the thread closes if it lives. */
+  /** The duplicated descriptor, which the thread closes unless it dies. */
   readonly socket: number;
   readonly file: number | undefined;
   readonly onSent: (bytes: number) => void;
@@ -60,18 +60,18 @@ type SenderThread = {
   readonly bell: SenderBell;
   readonly memories: Map<SharedMemory, number>;
   readonly endBell: () => void;
-  /** Its sends. */
+  /** Active sends. */
   load: number;
 };
 
-/** Sends at once, over all threads; more wait for none, they are refused: readers are bounded before they come here. */
+/** Concurrent sends over all threads. More are refused, not queued: readers are limited earlier. */
 const sendsMax = 16_384;
 
-/** A short range that a socket takes at once is not worth the way to another thread and back. That is long where the other thread waits for a processor. */
+/** Shorter ranges are first tried inline, which saves a round trip that is slow when threads compete for CPUs. */
 const atOnceBytesMax = 4 * MiB;
 const atOnceBytesMaxWithProcessors = 512 * KiB;
 const atOncePieceBytes = MiB;
-/** The share of the caller's thread that may go there: of each window so much. */
+/** Inline sends may use `atOnceShareMs` of the main thread per window. */
 const atOnceWindowMs = 100;
 const atOnceShareMs = 40;
 
@@ -81,7 +81,7 @@ export class FileSender {
   readonly #atOnceBytesMax: number;
   readonly #threads: SenderThread[] = [];
   readonly #pending = new Map<number, Pending>();
-  /** Keys of epoll: from 1, because 0 is the wake-up. */
+  /** Ids are also epoll keys, and start at 1 because 0 is the wake-up. */
   #lastId = 0;
   #failure: Error | undefined;
   #windowBeganMs = 0;
@@ -94,7 +94,7 @@ export class FileSender {
     this.#logger = logger;
   }
 
-  /** Undefined where the system, or the package, is not there. */
+  /** Undefined if the system calls are unavailable. */
   static async open(options: FileSenderOptions): Promise<FileSender | undefined> {
     const calls = await systemCalls();
     if (calls === undefined) return undefined;
@@ -103,7 +103,7 @@ export class FileSender {
     return sender;
   }
 
-  /** False after a thread has failed, which is a defect: files then go the long way. */
+  /** False after a thread has failed (a bug); files are then copied through the main thread. */
   get isUsable(): boolean {
     return this.#failure === undefined;
   }
@@ -113,8 +113,8 @@ export class FileSender {
   }
 
   /**
-   * Resolves with how many bytes were sent: fewer than asked for if the file did not give more. Rejects with `cancelled` (the reader has
-   * left), `timeout` (it takes nothing), `overloaded`, or the signal's reason.
+   * Returns the number of bytes sent, which is short if the file is. Rejects with `cancelled` (the reader
+   * disconnected), `timeout` (it stalled), `overloaded`, or the signal's reason.
    */
   async send(request: FileSend): Promise<number> {
     request.signal?.throwIfAborted();
@@ -131,7 +131,7 @@ export class FileSender {
     return atOnceBytes + sentBytes;
   }
 
-  /** The same for bytes that may still be on their way into their buffer: it ends when the last of them has left. Rejects as `send`. */
+  /** Like `send`, for a buffer that may still be filling. Resolves when its last byte is sent. */
   sendShared(request: SharedSend): Promise<number> {
     const { bytes } = request;
     return this.#begin(request, (thread, send) => {
@@ -140,17 +140,17 @@ export class FileSender {
     });
   }
 
-  /** What the socket takes of bytes in memory, now; returns how many: 0 also when it is broken, which whoever writes next hears. */
+  /** A non-blocking send. Returns the bytes sent; 0 also for a broken socket, which the next write reports. */
   sendNow(socket: number, bytes: Uint8Array): number {
     return Math.max(0, this.#calls.send(socket, bytes));
   }
 
-  /** For threads that fill buffers. */
+  /** Wake-ups for the threads that fill buffers. */
   get bells(): readonly SenderBell[] {
     return this.#threads.map(({ bell }) => bell);
   }
 
-  /** Cuts what is still being sent. */
+  /** Aborts active sends. */
   async close(): Promise<void> {
     this.#failure ??= new HeadpondError("cancelled", "the worker is stopping");
     for (const [id, { thread }] of this.#pending) this.#tell(thread, { kind: "cancel", id });
@@ -177,7 +177,7 @@ export class FileSender {
         return reject(new HeadpondError("overloaded", `${sendsMax} bodies are being sent already`));
       }
       const thread = present(leastBusy(this.#threads), "a thread");
-      // A number of our own: the owner may close the socket meanwhile, and its number would be somebody else's.
+      // Duplicate it: the caller may close the socket, and its descriptor could then be reused.
       const socket = this.#calls.duplicate(request.socket);
       if (socket < 0) return reject(new HeadpondError("cancelled", "the reader's connection is closed"));
       const id = this.#nextId();
@@ -229,7 +229,7 @@ export class FileSender {
     const counter = this.#calls.eventCounter();
     const bell = { counter, flag: new Int32Array(new SharedArrayBuffer(4)) };
     const data: SenderThreadData = { bell };
-    // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
+    // The thread's entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     const worker = new Worker(new URL(`./file-sender-thread${suffix}`, import.meta.url), { workerData: data });
     worker.unref();
@@ -237,7 +237,7 @@ export class FileSender {
     worker.on("error", (error) => this.#fail(error as Error));
     const endBell = addBell({ flag: bell.flag, ring: () => this.#calls.raise(counter) });
     const thread = { worker, bell, memories: new Map(), endBell, load: 0 };
-    // Only then it has stopped, and everything that it said has been heard.
+    // Only at "exit" has the thread stopped and delivered all its messages.
     worker.on("exit", () => this.#cut(thread));
     this.#threads.push(thread);
   }
@@ -258,11 +258,11 @@ export class FileSender {
   }
 
   #fail(error: Error): void {
-    this.#logger.error("a thread that sends files has failed: files go the long way now", { error });
+    this.#logger.error("a thread that sends files has failed: falling back to sending from the main thread", { error });
     this.#failure ??= new HeadpondError("internal", "a thread that sends files has failed", { cause: error });
   }
 
-  /** What a thread was sending that is gone. The others go on: their files and buffers stay theirs until they are done. */
+  /** Fails the sends of a thread that has exited. Other threads keep their files and buffers until they finish. */
   #cut(gone: SenderThread): void {
     for (const { thread, socket, fail } of this.#pending.values()) {
       if (thread !== gone) continue;
@@ -272,7 +272,7 @@ export class FileSender {
     this.#onIdle();
   }
 
-  /** What the socket takes without anybody waiting, neither for it nor for the disk. Returns how many bytes. */
+  /** Sends inline as much as needs no wait for the socket or the disk. Returns the byte count. */
   #sendAtOnce({ socket, file, position, lengthBytes }: FileSend): number {
     if (lengthBytes > this.#atOnceBytesMax) return 0;
     const beganMs = performance.now();

@@ -1,6 +1,6 @@
 /**
- * Memory for O_DIRECT and for bulk transfer: page-aligned, outside the garbage collector's heap, used again and again.
- * Plain JavaScript has one source of page-aligned memory, WebAssembly.Memory; its pages are 64 KiB.
+ * Page-aligned, off-heap, reusable memory for O_DIRECT and bulk transfers. It comes from WebAssembly.Memory (64 KiB
+ * pages), the only source of page-aligned memory in plain JavaScript.
  */
 
 import { assert, present } from "../../base/assert.ts";
@@ -10,7 +10,7 @@ import { registerMemory } from "./in-place-hash.ts";
 import { makeSharedBuffers } from "./shared-buffers.ts";
 import { hugePageBytes, type SystemCalls, systemCalls } from "./system-calls.ts";
 
-/** TypeScript knows it only together with everything else of a browser. */
+/** TypeScript declares this only in its browser library. */
 declare const WebAssembly: {
   readonly Memory: new (options: { readonly initial: number }) => { readonly buffer: ArrayBuffer };
 };
@@ -18,48 +18,48 @@ declare const WebAssembly: {
 const wasmPageBytes = 64 * 1024;
 export const directAlignmentBytes = 4096;
 
-/** Zeroed memory that begins on a page boundary. Reserves address space generously: make few, keep them. */
+/** Zeroed, page-aligned memory. Each call reserves a lot of address space, so allocate few and reuse them. */
 export function alignedBuffer(lengthBytes: number): Buffer {
   const memory = new WebAssembly.Memory({ initial: Math.ceil(lengthBytes / wasmPageBytes) });
   registerMemory(memory);
   return Buffer.from(memory.buffer, 0, lengthBytes);
 }
 
-/** Buffers of a pool that share a memory, because each memory reserves gigabytes of addresses. */
+/** Buffers share a memory because each memory reserves gigabytes of address space. */
 const buffersPerMemory = 8;
-/** How long a buffer beyond `keptMax` lies idle before its memory goes back to the system, at least. */
+/** Minimum idle time before the memory of a buffer beyond `keptMax` is released. */
 const idleMs = 30_000;
 
 export type BufferPoolOptions = {
   /** Length of every buffer, a multiple of 4096. */
   readonly bufferBytes: number;
-  /** Buffers that exist at most. They are made on demand and kept. */
+  /** Maximum number of buffers. They are allocated on demand. */
   readonly countMax: number;
-  /** Askers that may wait for a buffer; the next one is refused with `overloaded`. */
+  /** Maximum number of waiters; more are refused with `overloaded`. */
   readonly waitersMax?: number;
-  /** Whether other threads work on them, too (`shared-buffers.ts`). */
+  /** Allocate shared memory that other threads can use (`shared-buffers.ts`). */
   readonly isShared?: boolean;
-  /** Memory beyond so many buffers goes back to the system when it is idle (where `systemCalls` are). Absent: all is kept. */
+  /** Release the memory of idle buffers beyond this count (needs `systemCalls`). Absent: never release. */
   readonly keptMax?: { readonly count: number; readonly clock: Clock };
 };
 
 type Waiter = { readonly resolve: (buffer: Buffer) => void };
 
-/** A fixed budget of equal buffers, handed out first come, first served. */
+/** A bounded pool of equal-sized buffers with a FIFO wait queue. */
 export class BufferPool {
   readonly bufferBytes: number;
   readonly countMax: number;
   readonly #waitersMax: number;
   readonly #keptMax: BufferPoolOptions["keptMax"];
   readonly #isShared: boolean;
-  /** The last one given back is the first to be used again. */
+  /** A stack: the most recently returned buffer is reused first. */
   readonly #free: Buffer[] = [];
-  /** Free ones that take up no memory. */
+  /** Free buffers that have no resident memory. */
   readonly #empty = new Set<Buffer>();
   #madeCount = 0;
-  /** The first so many free ones have not been touched since the last look. */
+  /** This many buffers at the bottom of `#free` have been unused since the last trim. */
   #untouchedCount = 0;
-  #looking: Timer | undefined;
+  #trimTimer: Timer | undefined;
   #calls: SystemCalls | undefined;
   readonly #taken = new Set<Buffer>();
   /** In order of arrival; an aborted one is deleted at once. */
@@ -81,7 +81,7 @@ export class BufferPool {
     return this.#taken.size;
   }
 
-  /** Buffers whose memory is in use, or kept for the next use. */
+  /** Buffers that have resident memory. */
   get filledCount(): number {
     return this.#madeCount - this.#empty.size;
   }
@@ -101,7 +101,7 @@ export class BufferPool {
     return buffer;
   }
 
-  /** A buffer, as soon as one is free. Rejects with the signal's reason, or `overloaded`. */
+  /** Waits for a free buffer. Rejects with the signal's reason, or `overloaded`. */
   take(signal?: AbortSignal): Promise<Buffer> {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) {
@@ -133,7 +133,7 @@ export class BufferPool {
     });
   }
 
-  /** Back into the pool; nobody may touch it afterwards. Giving one twice is a defect. */
+  /** Returns a buffer, which the caller must no longer use. Returning it twice is a bug. */
   give(buffer: Buffer): void {
     assert(this.#taken.has(buffer), "a buffer came back that this pool has not handed out");
     if (this.#waiters.size > 0) {
@@ -144,7 +144,7 @@ export class BufferPool {
     }
     this.#taken.delete(buffer);
     this.#free.push(buffer);
-    this.#lookLater();
+    this.#scheduleTrim();
   }
 
   #make(): void {
@@ -153,7 +153,7 @@ export class BufferPool {
     const memory = this.#isShared
       ? makeSharedBuffers(count, this.bufferBytes)
       : alignedBuffer(count * this.bufferBytes);
-    // A disk takes a request of only so many pieces of memory: of small pages a block is many requests.
+    // Disk requests have a limited number of segments, so small pages would split a block into many requests.
     if (this.bufferBytes >= hugePageBytes) this.#calls?.useHugePages(memory);
     for (let i = count - 1; i >= 0; i--) {
       const buffer = memory.subarray(i * this.bufferBytes, (i + 1) * this.bufferBytes);
@@ -163,13 +163,13 @@ export class BufferPool {
     this.#madeCount += count;
   }
 
-  #lookLater(): void {
-    if (this.#keptMax === undefined || this.#looking !== undefined) return;
-    if (this.filledCount > this.#keptMax.count) this.#looking = this.#keptMax.clock.timer(idleMs, () => this.#look());
+  #scheduleTrim(): void {
+    if (this.#keptMax === undefined || this.#trimTimer !== undefined) return;
+    if (this.filledCount > this.#keptMax.count) this.#trimTimer = this.#keptMax.clock.timer(idleMs, () => this.#trim());
   }
 
-  #look(): void {
-    this.#looking = undefined;
+  #trim(): void {
+    this.#trimTimer = undefined;
     for (const buffer of this.#free.slice(0, this.#untouchedCount)) {
       if (this.filledCount <= (this.#keptMax?.count ?? 0)) break;
       if (this.#empty.has(buffer) || this.#calls === undefined) continue;
@@ -177,6 +177,6 @@ export class BufferPool {
       this.#empty.add(buffer);
     }
     this.#untouchedCount = this.#free.length;
-    this.#lookLater();
+    this.#scheduleTrim();
   }
 }

@@ -1,14 +1,14 @@
 /**
- * xxh64 of bytes where they lie: in a buffer of `alignedBuffer`, whose memory WebAssembly can reach, nothing is copied for it. A
- * hash can follow a buffer that is being filled, while its last bytes are still in the processor's cache.
+ * Computes xxh64 without copying, on buffers from `alignedBuffer`, whose memory WebAssembly can address. A hash can
+ * follow a buffer as it fills, while the new bytes are still in the CPU cache.
  *
- * The loop over stripes of 32 bytes is a WebAssembly function of 300 bytes, put together below; the rest (the last 31 bytes, the
- * mixing at the end) is done here, once for a whole block. The algorithm is that of the xxHash specification, seed 0.
+ * The loop over 32-byte stripes is a 300-byte WebAssembly function, assembled below. The tail and the final mixing run
+ * in JavaScript, once per block. Follows the xxHash specification, with seed 0.
  */
 
 import { assert } from "../../base/assert.ts";
 
-/** TypeScript knows it only together with everything else of a browser. */
+/** TypeScript declares this only in its browser library. */
 declare const WebAssembly: {
   readonly Module: new (bytes: Uint8Array) => object;
   readonly Instance: new (module: object, imports: object) => { readonly exports: unknown };
@@ -20,17 +20,17 @@ const prime3 = 1609587929392839161n;
 const prime4 = 9650029242287828579n;
 const prime5 = 2870177450012600261n;
 const stripeBytes = 32;
-/** Of any memory. */
+/** The maximum size of a WebAssembly memory. */
 const pagesMax = 65_536;
 const wrap = (value: bigint): bigint => BigInt.asUintN(64, value);
 
 type Lane = { value: bigint };
-/** What a hash knows of the bytes so far: four lanes, and how many bytes they have taken up. */
+/** The four accumulators (the specification's lanes) and the number of bytes consumed. */
 export type HashState = BigInt64Array;
 export const hashStateLength = 5;
 const takenAt = 4;
 type Stripes = {
-  /** Takes up whole stripes from address `from` to `to`, at least one. */
+  /** Consumes one or more whole stripes between two addresses. */
   readonly run: (from: number, to: number) => void;
   readonly lane0: Lane;
   readonly lane1: Lane;
@@ -41,7 +41,7 @@ type Stripes = {
 const compiled: { private?: object; shared?: object } = {};
 const stripesOf = new WeakMap<ArrayBufferLike, Stripes>();
 
-/** From whoever makes such memory, or gets it from another thread: once in each thread. */
+/** Call once per thread for each memory that it creates or receives. */
 export function registerMemory(memory: { readonly buffer: ArrayBufferLike }): void {
   const kind = memory.buffer instanceof SharedArrayBuffer ? "shared" : "private";
   const module = (compiled[kind] ??= new WebAssembly.Module(stripesModule(kind)));
@@ -49,20 +49,20 @@ export function registerMemory(memory: { readonly buffer: ArrayBufferLike }): vo
   stripesOf.set(memory.buffer, exports as Stripes);
 }
 
-/** Whether `bytes` lie in memory that can be hashed in place. */
+/** Whether `bytes` are in registered memory. */
 export function canHashInPlace(bytes: Uint8Array): boolean {
   return stripesOf.has(bytes.buffer);
 }
 
-/** Follows a buffer from its first byte on. */
+/** An incremental hash of a buffer, from its first byte. */
 export class InPlaceHash {
   readonly #bytes: Uint8Array;
   readonly #stripes: Stripes;
   readonly #state: HashState;
 
   /**
-   * `bytes`: see `canHashInPlace`. `state`: of a hash that threads go on with in turns; one of them at a time, and it begins with `reset`. Absent: a
-   * hash of this object's own.
+   * `bytes` must pass `canHashInPlace`. A given `state` can be shared by threads that use it one at a time, and must be
+   * initialized with `reset`.
    */
   constructor(bytes: Uint8Array, state?: HashState) {
     const stripes = stripesOf.get(bytes.buffer);
@@ -73,7 +73,7 @@ export class InPlaceHash {
     if (state === undefined) this.reset();
   }
 
-  /** The first `count` bytes are what they will be; what was taken up before must not have changed. */
+  /** Hashes up to `count`. Those bytes must be final, and the ones already consumed unchanged. */
   update(count: number): void {
     const whole = count - (count % stripeBytes);
     const state = this.#state;
@@ -90,29 +90,28 @@ export class InPlaceHash {
     state[1] = lane1.value;
     state[2] = lane2.value;
     state[3] = lane3.value;
-    // After the lanes: whoever reads this finds them so.
+    // Stored last, so that a thread that reads the count also sees the accumulators.
     Atomics.store(state, takenAt, BigInt(whole));
   }
 
   /** Bytes from `count` on may have changed. */
   rewind(count: number): void {
     const takenBytes = this.#takenBytes();
-    // A state in fresh memory has not begun: its lanes are zero.
+    // State in fresh memory is all zeros and still needs initializing.
     if (count < takenBytes || takenBytes === 0) this.reset();
   }
 
-  /** Begins again: the bytes have changed. */
   reset(): void {
     this.#state.set(firstLanes);
     Atomics.store(this.#state, takenAt, 0n);
   }
 
-  /** Whole stripes from the beginning that are in the lanes. */
+  /** Bytes consumed so far; always whole stripes. */
   #takenBytes(): number {
     return Number(Atomics.load(this.#state, takenAt));
   }
 
-  /** Of the first `count` bytes; 8 bytes, big-endian. */
+  /** The hash of the first `count` bytes: 8 bytes, big-endian. */
   digest(count: number): Uint8Array {
     this.rewind(count);
     this.update(count);
@@ -154,8 +153,8 @@ function round(lane: bigint, input: bigint): bigint {
 }
 
 function mixLanes(lanes: readonly bigint[]): bigint {
-  const turns = [1n, 7n, 12n, 18n];
-  const sum = lanes.reduce((mixed, lane, i) => wrap(mixed + rotate(lane, turns[i] as bigint)), 0n);
+  const rotations = [1n, 7n, 12n, 18n];
+  const sum = lanes.reduce((mixed, lane, i) => wrap(mixed + rotate(lane, rotations[i] as bigint)), 0n);
   return lanes.reduce((mixed, lane) => wrap((mixed ^ round(0n, lane)) * prime1 + prime4), sum);
 }
 

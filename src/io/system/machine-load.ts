@@ -1,38 +1,38 @@
 /**
- * How much of the machine this process uses: its own thread, the processors, the network cards. Each question is about the time since the one before it.
- * What the system does not tell is undefined: virtual cards have no speed, and systems other than Linux no such files.
+ * Measures the utilization of the main thread, the CPUs and the network interfaces since the previous reading.
+ * Interface utilization is undefined for virtual interfaces, which have no speed, and outside Linux.
  */
 
 import fs from "node:fs";
 import os from "node:os";
 
-/** Shares from 0 to 1. */
+/** Fractions from 0 to 1. */
 export type MachineLoad = {
-  /** Of the thread that asks. */
+  /** Event loop utilization of the calling thread. */
   readonly thread: number;
-  /** Of all processors that the process may use, by all of its threads. */
+  /** CPU time of all threads, relative to all CPUs that the process may use. */
   readonly processors: number;
-  /** Of the card that has most to do for its speed, in the busier direction, whoever uses it. */
+  /** Utilization of the busiest network interface in its busier direction, by all processes. */
   readonly card: number | undefined;
 };
 
-type CardBytes = { readonly received: number; readonly sent: number };
+type InterfaceBytes = { readonly received: number; readonly sent: number };
 
 export class MachineMeter {
   #utilization = performance.eventLoopUtilization();
   #processors = process.cpuUsage();
   #atMs = performance.now();
-  #cards: ReadonlyMap<string, CardBytes> = cardBytes();
+  #interfaces: ReadonlyMap<string, InterfaceBytes> = interfaceBytes();
 
   read(): MachineLoad {
     const nowMs = performance.now();
     const passedMs = Math.max(1, nowMs - this.#atMs);
     const thread = performance.eventLoopUtilization(this.#utilization).utilization;
     const { user, system } = process.cpuUsage(this.#processors);
-    const cards = cardBytes();
+    const interfaces = interfaceBytes();
     let card: number | undefined;
-    for (const [name, now] of cards) {
-      const before = this.#cards.get(name);
+    for (const [name, now] of interfaces) {
+      const before = this.#interfaces.get(name);
       const bytesPerSecond = speedOf(name);
       if (before === undefined || bytesPerSecond === undefined) continue;
       const bytes = Math.max(now.received - before.received, now.sent - before.sent);
@@ -41,26 +41,26 @@ export class MachineMeter {
     this.#utilization = performance.eventLoopUtilization();
     this.#processors = process.cpuUsage();
     this.#atMs = nowMs;
-    this.#cards = cards;
+    this.#interfaces = interfaces;
     return { thread, processors: (user + system) / 1000 / passedMs / os.availableParallelism(), card };
   }
 }
 
-/** Of `/proc/net/dev`: a line a card, received bytes first, sent ones in the ninth column (proc_pid_net(5)). */
-function cardBytes(): ReadonlyMap<string, CardBytes> {
-  const cards = new Map<string, CardBytes>();
+/** Parses `/proc/net/dev`: received bytes are in the first column, sent bytes in the ninth (proc_pid_net(5)). */
+function interfaceBytes(): ReadonlyMap<string, InterfaceBytes> {
+  const interfaces = new Map<string, InterfaceBytes>();
   for (const line of textOf("/proc/net/dev").split("\n")) {
     const [, name, numbers] = /^\s*([^\s:]+):\s*(.+)$/.exec(line) ?? [];
     if (name === undefined || numbers === undefined || name === "lo") continue;
     const columns = numbers.split(/\s+/).map(Number);
-    cards.set(name, { received: columns[0] ?? 0, sent: columns[8] ?? 0 });
+    interfaces.set(name, { received: columns[0] ?? 0, sent: columns[8] ?? 0 });
   }
-  return cards;
+  return interfaces;
 }
 
-/** Bytes per second; the system tells Mbit/s, and -1 or nothing of a card without a speed. */
-function speedOf(card: string): number | undefined {
-  const megabits = Number(textOf(`/sys/class/net/${card}/speed`));
+/** Bytes per second. Linux reports Mbit/s, and -1 or nothing for an interface without a speed. */
+function speedOf(name: string): number | undefined {
+  const megabits = Number(textOf(`/sys/class/net/${name}/speed`));
   return megabits > 0 ? (megabits * 1e6) / 8 : undefined;
 }
 

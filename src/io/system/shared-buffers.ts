@@ -1,15 +1,16 @@
 /**
- * Buffers that several threads work on: one thread receives into a buffer, others send from it meanwhile, and the owner decides who. Beside each buffer
- * lie notes that all of them read: how far it is filled, and its xxh64 so far. So bytes are hashed where they are fresh in a processor's cache, and
- * nobody has to be told of each piece.
+ * Buffers shared between threads: one thread receives into a buffer while others send from it, as directed by the main
+ * thread. Each buffer has shared metadata with its fill level and running xxh64, so bytes are hashed while they are in
+ * the CPU cache and no message is needed per chunk.
  *
- * A buffer has one writer at a time. `untilQuiet` says when the last one has really stopped: a thread cannot be interrupted in the middle of a read.
+ * A buffer has one writer at a time. A thread cannot be interrupted during a read, so `untilQuiet` reports when the
+ * previous writer has stopped.
  */
 
 import { assert, present } from "../../base/assert.ts";
 import { hashStateLength, InPlaceHash, registerMemory } from "./in-place-hash.ts";
 
-/** TypeScript knows it only together with everything else of a browser. */
+/** TypeScript declares this only in its browser library. */
 declare const WebAssembly: {
   readonly Memory: new (options: {
     readonly initial: number;
@@ -18,7 +19,7 @@ declare const WebAssembly: {
   }) => { readonly buffer: SharedArrayBuffer };
 };
 
-/** What another thread needs to work on the buffers: it can be posted. */
+/** A description of the buffers that can be posted to another thread. */
 export type SharedMemory = {
   readonly memory: { readonly buffer: SharedArrayBuffer };
   readonly bufferBytes: number;
@@ -26,14 +27,14 @@ export type SharedMemory = {
 };
 
 const wasmPageBytes = 64 * 1024;
-/** State of the hash, and how many bytes are there. */
+/** Metadata per buffer: the hash state, the fill level and a waiting flag. */
 const notesBytes = 64;
 const filledAt = hashStateLength * 2;
 const awaitedAt = filledAt + 1;
 
 const memories = new WeakMap<ArrayBufferLike, SharedMemory>();
 
-/** Zeroed buffers, one behind the other, each of them page-aligned. */
+/** Allocates contiguous, zeroed, page-aligned buffers. */
 export function makeSharedBuffers(count: number, bufferBytes: number): Buffer {
   const pages = Math.ceil((count * (bufferBytes + notesBytes)) / wasmPageBytes);
   const memory = new WebAssembly.Memory({ initial: pages, maximum: pages, shared: true });
@@ -41,30 +42,30 @@ export function makeSharedBuffers(count: number, bufferBytes: number): Buffer {
   return Buffer.from(memory.buffer, 0, count * bufferBytes);
 }
 
-/** In a thread that was handed the memory of another one. */
+/** Registers memory in a thread that received it from another. */
 export function joinMemory(shared: SharedMemory): void {
   registerMemory(shared.memory);
   memories.set(shared.memory.buffer, shared);
 }
 
-/** Undefined: the bytes belong to this thread alone. */
+/** Undefined if the bytes are not in shared memory. */
 export function sharedMemoryOf(bytes: Uint8Array): SharedMemory | undefined {
   return memories.get(bytes.buffer);
 }
 
-/** Somebody who sends from buffers while they grow. `flag` is 1 while he sleeps: then he wants to be woken. */
+/** The wake-up of a sender thread. `flag` is 1 while it sleeps and wants to be woken when a buffer grows. */
 export type Bell = { readonly flag: Int32Array; readonly ring: () => void };
 
-/** Those that are woken by growth in this thread. */
+/** The senders to wake when this thread fills a buffer. */
 const bells = new Set<Bell>();
 
-/** Returns what ends it. */
+/** Returns a function that removes it. */
 export function addBell(bell: Bell): () => void {
   bells.add(bell);
   return () => bells.delete(bell);
 }
 
-/** The buffer that `bytes` lie in, as this thread sees it. */
+/** This thread's view of the buffer that contains `bytes`. */
 export class SharedBuffer {
   readonly bytes: Uint8Array;
   readonly hash: InPlaceHash;
@@ -80,39 +81,39 @@ export class SharedBuffer {
     this.#filled = new Int32Array(memory.buffer, notesAt, awaitedAt + 1);
   }
 
-  /** Bytes from the beginning that are there. */
+  /** The number of valid bytes from the start. */
   get filledBytes(): number {
     return Atomics.load(this.#filled, filledAt);
   }
 
-  /** So many are there, now that they are written: whoever waits for them is woken. */
+  /** Publishes a new fill level after writing, and wakes sleeping senders. */
   grow(filledBytes: number): void {
     if (filledBytes <= this.filledBytes) return;
     Atomics.store(this.#filled, filledAt, filledBytes);
     for (const { flag, ring } of bells) if (Atomics.exchange(flag, 0, 0) === 1) ring();
   }
 
-  /** The owner's thread waits for more: whoever fills the buffer tells it of the next bytes. */
+  /** Asks the filling thread to notify the main thread of the next bytes. */
   await(): void {
     Atomics.store(this.#filled, awaitedAt, 1);
   }
 
-  /** Whether it waits; from now on it does not, until it says so again. */
+  /** Reads and clears the flag that `await` sets. */
   takeAwaited(): boolean {
     return Atomics.exchange(this.#filled, awaitedAt, 0) === 1;
   }
 
-  /** Bytes behind `filledBytes` are there no more, or never were. */
+  /** Invalidates the bytes after `filledBytes`. */
   cut(filledBytes: number): void {
     this.hash.rewind(filledBytes);
     Atomics.store(this.#filled, filledAt, filledBytes);
   }
 }
 
-/** By the place of the buffer. Of this thread's view: it is the one that sets writers to work. */
+/** Active writers by buffer index. Tracked only in the thread that starts them. */
 const writers = new WeakMap<ArrayBufferLike, Map<number, Promise<void>>>();
 
-/** Another thread writes into the buffer of `bytes` until the promise settles. */
+/** Records that another thread writes to the buffer of `bytes` until the promise settles. */
 export function noteWriter(bytes: Uint8Array, until: Promise<unknown>): void {
   const index = indexOf(bytes);
   const all = writers.get(bytes.buffer) ?? new Map<number, Promise<void>>();
@@ -126,8 +127,8 @@ export function noteWriter(bytes: Uint8Array, until: Promise<unknown>): void {
 }
 
 /**
- * Resolves when no other thread writes into the buffer that `bytes` lie in; undefined: none does. Whoever has given up a read waits for it before the
- * buffer is used again.
+ * Resolves when no other thread writes to the buffer of `bytes`; undefined if none does. After aborting a read, wait
+ * for this before reusing the buffer.
  */
 export function untilQuiet(bytes: Uint8Array): Promise<void> | undefined {
   return writers.get(bytes.buffer)?.get(indexOf(bytes));

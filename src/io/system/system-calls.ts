@@ -1,64 +1,64 @@
 /**
- * Linux system calls that Node has no words for, through `koffi`, an optional package. Where it is missing, or the system is
- * another one, `systemCalls()` is undefined and whoever asked does without.
+ * Linux system calls that Node does not expose, through the optional package `koffi`. Without it, or on other systems,
+ * `systemCalls()` resolves to undefined and callers fall back.
  *
- * They return what the kernel returns, or the negated error number; they throw nothing. Memory that the kernel writes to
- * belongs to the caller and outlives the call, because all of them are synchronous.
+ * Calls return the kernel's result or the negated errno, and never throw. They are synchronous, so the caller's memory
+ * outlives them.
  */
 
 import { assert } from "../../base/assert.ts";
 import { MiB } from "../../base/units.ts";
 
 export type SystemCalls = {
-  /** A second number for the same open socket or file. */
+  /** Duplicates a descriptor. */
   duplicate(descriptor: number): number;
   close(descriptor: number): number;
-  /** Bytes from a file to a socket, without a copy in this process. `position` and `lengthBytes` below 2^53. */
+  /** sendfile(2). `position` and `lengthBytes` must be below 2^53. */
   sendFile(socket: number, file: number, position: number, lengthBytes: number): number;
-  /** Whether the byte at `position` is in memory; true where the file system cannot tell. Asks nothing of the disk, where that can be helped. */
+  /** Whether the byte at `position` is in the page cache; true if unknown. Avoids disk I/O where possible. */
   isInMemory(file: number, position: number): boolean;
-  /** What the socket takes of the bytes without waiting; returns how many. */
+  /** A non-blocking send(2); returns the number of bytes accepted. */
   send(socket: number, bytes: Uint8Array): number;
-  /** The socket counts as readable when so many bytes are there, or none will come any more. */
+  /** Sets `SO_RCVLOWAT`: the socket is readable only with this many bytes, or at the end of the stream. */
   setReceiveLowWater(socket: number, bytes: number): number;
-  /** Undefined: it is no TCP socket. */
+  /** Undefined unless it is a TCP socket. */
   arrivals(socket: number): Arrivals | undefined;
-  /** Gives the room of whole pages in the middle of a file back; they read as zeros. */
+  /** Punches a hole of whole pages, which then read as zeros. */
   punch(file: number, position: number, lengthBytes: number): number;
   /**
-   * Whether any other descriptor of the file is open or mapped, in any process of this machine and by any of its names; undefined where the
-   * system does not tell: not our file, or a file system of another machine.
+   * Whether any local process has the file open or mapped through another descriptor, under any name. Undefined if
+   * unknown: another user's file, or a network file system.
    */
   isOpenElsewhere(file: number): boolean | undefined;
   /**
-   * Brings a range of a file into memory, in pages as large as the kernel has them. It works in the thread pool, for a thread that comes
-   * back to its event loop.
+   * Prefetches a file range into the page cache, in huge pages where possible. Runs in the thread pool, so the calling
+   * thread must return to its event loop.
    */
   willNeed(file: number, position: number, lengthBytes: number): void;
-  /** Anonymous memory that is touched from now on comes in pages of 2 MiB, where the system has them (`MADV_HUGEPAGE`, madvise(2)). */
+  /** Requests 2 MiB pages for anonymous memory that is touched from now on (`MADV_HUGEPAGE`, madvise(2)). */
   useHugePages(bytes: Uint8Array): void;
-  /** Gives whole pages of anonymous memory back to the system; they read as zeros then. */
+  /** Releases whole pages of anonymous memory, which then read as zeros. */
   discard(bytes: Uint8Array): void;
-  /** Two local sockets that are connected, and never wait; the first one holds up to `bytes` for the other. Undefined: no descriptors are left. */
+  /** A non-blocking unix socket pair; the first has a send buffer of `bytes`. Undefined if out of descriptors. */
   socketPair(bytes: number): readonly [number, number] | undefined;
   epoll(): number;
-  /** A counter that can be waited for with `epoll`. */
+  /** Creates an eventfd. */
   eventCounter(): number;
   raise(counter: number): void;
   reset(counter: number): void;
-  /** `key`: what `wait` gives back, from 0 to 2^31. `events`: `epollIn`, `epollOut` or 0. */
+  /** `wait` returns `key` (0 to 2^31). `events` is `epollIn`, `epollOut` or 0. */
   watch(epoll: number, change: "add" | "modify" | "delete", descriptor: number, events: number, key: number): number;
-  /** Keys of up to `keys.length` descriptors that are ready; returns how many. */
+  /** Stores the keys of up to `keys.length` ready descriptors, and returns their count. */
   wait(epoll: number, keys: Uint32Array, timeoutMs: number): number;
 };
 
-/** How bytes come into a TCP socket. */
+/** Receive statistics of a TCP socket. */
 export type Arrivals = {
-  /** Wait to be read. */
+  /** Bytes in the receive queue. */
   readonly unreadBytes: number;
-  /** The most that has come within one round trip. */
+  /** The most bytes received within one round trip. */
   readonly roundTripBytes: number;
-  /** Since the last ones came. */
+  /** Time since data last arrived. */
   readonly quietMs: number;
 };
 
@@ -72,7 +72,7 @@ const fcntlSetSignal = 10;
 const fcntlSetLease = 1024;
 const writeLease = 1;
 const noLease = 2;
-/** SIGURG: nobody minds it. The signal that a lease sends by itself would end the process. */
+/** SIGURG is ignored by default. A lease's default signal would end the process. */
 const harmlessSignal = 23;
 const closeOnExec = 0o2000000;
 const nonBlocking = 0o4000;
@@ -83,13 +83,13 @@ const memoryHugePage = 14;
 const memoryPopulateRead = 22;
 const readable = 1;
 const shared = 1;
-/** One number on all processors. */
+/** The same number on all architectures. */
 const cachestatCall = 451;
-/** Reads that begin and end at its multiples can have the largest pages. */
+/** Reads aligned to this size can use huge pages. */
 export const hugePageBytes = 2 * MiB;
 const keepSize = 1;
 const punchHole = 2;
-/** Do not wait, and no signal when the other end has gone. */
+/** MSG_DONTWAIT | MSG_NOSIGNAL. */
 const sendFlags = 0x40 | 0x4000;
 const socketLevel = 1;
 const sendBuffer = 7;
@@ -105,7 +105,7 @@ const receiveSpaceAt = 96;
 const epollChange = { add: 1, delete: 2, modify: 3 } as const;
 const eventsMax = 256;
 
-/** Of an event of epoll, which the kernel packs on x64 only. */
+/** Layout of `struct epoll_event`, which is packed only on x64. */
 type Layout = { readonly bytes: number; readonly keyAt: number };
 const layouts: Readonly<Record<string, Layout>> = {
   x64: { bytes: 12, keyAt: 4 },
@@ -114,7 +114,7 @@ const layouts: Readonly<Record<string, Layout>> = {
 
 let loaded: Promise<SystemCalls | undefined> | undefined;
 
-/** Undefined where there is no `koffi`, or no Linux on x64 or arm64. One for each thread. */
+/** Undefined without `koffi`, or unless on Linux x64 or arm64. Loaded once per thread. */
 export function systemCalls(): Promise<SystemCalls | undefined> {
   loaded ??= load();
   return loaded;
@@ -127,7 +127,7 @@ async function load(): Promise<SystemCalls | undefined> {
     const { default: koffi } = await import("koffi");
     return bind(koffi, layout);
   } catch {
-    // Not installed, not for this machine, or a C library without one of the calls.
+    // Not installed, built for another platform, or the C library lacks a function.
     return undefined;
   }
 }
@@ -156,7 +156,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const madvise = call("int madvise(void *, size_t, int)");
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
   const socketpair = call("int socketpair(int, int, int, void *)");
-  // Addresses of mappings are numbers here: there is no buffer behind them.
+  // Mapping addresses are passed as numbers, since no Buffer backs them.
   const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
   const unmap = call("int munmap(int64_t, size_t)");
   const mincore = call("int mincore(int64_t, size_t, void *)");
@@ -195,7 +195,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
     optionView.setInt32(0, value, true);
     return setsockopt(socket, level, name, option, 4);
   };
-  /** Quick, and always false on file systems that lie over another one; true where the system has no such call. */
+  /** Fast, but always false on overlay file systems; true if the kernel lacks cachestat(2). */
   const hasPage = (file: number, position: number): boolean => {
     putLong(range, 0, position);
     return cachestat(cachestatCall, file, rangeBytes, cached, 0) !== 0 || cached[0] === 1;
@@ -213,7 +213,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
     close: (descriptor) => close(descriptor),
     punch: (file, position, lengthBytes) => fallocate(file, keepSize | punchHole, position, lengthBytes),
     isOpenElsewhere: (file) => {
-      // A write lease is given only to who has the file alone.
+      // A write lease is granted only if no other descriptor has the file open.
       if (fcntl(file, fcntlSetSignal, harmlessSignal) < 0) return undefined;
       const answer = fcntl(file, fcntlSetLease, writeLease);
       if (answer === 0) fcntl(file, fcntlSetLease, noLease);
@@ -223,7 +223,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
       putLong(offset, 0, position);
       return sendfile(socket, file, offsetBytes, lengthBytes);
     },
-    // To try to read what is not there makes the kernel read it, in its smallest pages: so that comes last.
+    // Try the read last: on a miss it makes the kernel read the data in small pages.
     isInMemory: (file, position) =>
       (hasPage(file, position) || isResident(file, position)) &&
       preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,

@@ -1,21 +1,21 @@
-/** The server's side of TLS, for connections that somebody else has accepted. Judges nobody: whoever gets through the handshake is handed on. */
+/** Performs server-side TLS handshakes on already accepted connections. Leaves authorization to the caller. */
 
 import type net from "node:net";
 import type tls from "node:tls";
 import { socketAddress } from "../tcp-connection.ts";
 
-/** It can be posted. */
+/** Can be posted to another thread. */
 export type AcceptorSettings = {
-  /** Another `version` is another certificate. */
+  /** `version` changes with the certificate. */
   readonly identity: { readonly ca: string; readonly cert: string; readonly key: string; readonly version: number };
   readonly asksForCertificate: boolean;
   readonly handshakeTimeoutMs: number;
 };
 
 export type AcceptorEvents = {
-  /** Its first byte is still to be read; `handshakeOf` tells who it is. */
+  /** No application data has been read yet. `handshakeOf` gives the client's identity. */
   readonly onSecure: (socket: net.Socket) => void;
-  /** The connection is ended. */
+  /** The connection has been closed. */
   readonly onFailed: (remote: string, reason: string) => void;
 };
 
@@ -29,18 +29,18 @@ export class TlsAcceptor {
       ...contextOf(identity),
       handshakeTimeout: handshakeTimeoutMs,
       requestCert: asksForCertificate,
-      // Looked at by the door, so that who is refused hears the reason.
+      // The listener verifies the certificate, so that it can send the reason for a rejection.
       rejectUnauthorized: false,
     });
     this.#server.on("secureConnection", events.onSecure);
     this.#server.on("tlsClientError", (error, socket) => {
       events.onFailed(socketAddress(socket), error.message);
-      // Node leaves the socket open when the handshake took too long.
+      // Node leaves the socket open after a handshake timeout.
       socket.destroy();
     });
   }
 
-  /** Bytes that have been read of the socket must have been unshifted. `identity`: as it is now. */
+  /** Bytes already read must have been unshifted. `identity` is the current certificate. */
   accept(socket: net.Socket, identity: AcceptorSettings["identity"]): void {
     if (identity.version !== this.#version) this.#server.setSecureContext(contextOf(identity));
     this.#version = identity.version;
@@ -50,6 +50,6 @@ export class TlsAcceptor {
 
 function contextOf({ ca, cert, key }: AcceptorSettings["identity"]): tls.SecureContextOptions {
   const { constants } = process.getBuiltinModule("node:crypto");
-  // Our own parts keep their connections, and each new one is to show a certificate that is still good.
+  // No session tickets: connections are long-lived, and each new one must present a valid certificate.
   return { ca, cert, key, minVersion: "TLSv1.2", secureOptions: constants.SSL_OP_NO_TICKET };
 }

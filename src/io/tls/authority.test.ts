@@ -29,11 +29,11 @@ test("names that are none, and authorities that cannot sign, are refused", async
   for (const name of ["a b", "a/b", "", "x\ny", "*"]) {
     await assert.rejects(issue(authority, { ...options, names: [name] }), {
       code: "invalid",
-      message: /is no name or address/,
+      message: /is not a valid host name or IP address/,
     });
   }
   const issued = await issue(authority, { ...options, names: ["h1"] });
-  await assert.rejects(issue(issued, { ...options, names: ["h2"] }), { code: "invalid", message: /is no authority/ });
+  await assert.rejects(issue(issued, { ...options, names: ["h2"] }), { code: "invalid", message: /is not a CA/ });
   const mixed = { certificate: authority.certificate, key: issued.key };
   await assert.rejects(issue(mixed, { ...options, names: ["h2"] }), {
     code: "invalid",

@@ -1,8 +1,7 @@
 /**
- * An authority for a cluster whose people have none, and the certificates that it issues (X.509 v3, RFC 5280). Keys are of the curve P-256: every client of the last
- * ten years knows it, and a handshake costs a fraction of one with RSA. Leaves out revocation: who must go out is out when a new authority is in.
- *
- * Loaded only by who issues: with its library it is larger than most commands.
+ * A certificate authority for clusters that have none, issuing X.509 v3 certificates (RFC 5280). Keys are P-256, which
+ * is widely supported and much cheaper than RSA in handshakes. There is no revocation: replace the CA instead. Import
+ * it lazily, because its library is larger than most commands.
  */
 
 import {
@@ -32,9 +31,9 @@ import { newKeyPair } from "./key-pair.ts";
 export type Issued = { readonly certificate: string; readonly key: string };
 
 export type IssueOptions = {
-  /** Names and addresses that it is for; the first is its subject. */
+  /** Host names and IP addresses; the first is the subject. */
   readonly names: readonly string[];
-  /** `part`: masters and workers, which are connected to and connect. `client`: people and programs; who has it cannot pass for a worker. */
+  /** `part`: a master or worker, both server and client. `client`: a user or program, which cannot act as a node. */
   readonly use: "part" | "client";
   readonly nowMs: number;
   readonly days: number;
@@ -42,15 +41,16 @@ export type IssueOptions = {
 
 type Extensions = { readonly critical: boolean; readonly id: string; readonly value: ArrayBuffer };
 type Signer = {
-  readonly key: webcrypto.CryptoKey /** Undefined: it signs for itself. */;
+  readonly key: webcrypto.CryptoKey;
+  /** Undefined when self-signing. */
   readonly certificate: Certificate | undefined;
 };
 
 const dayMs = 86_400_000;
-/** Clocks differ: what was just issued is good a little before. */
+/** Certificates are backdated by this much to tolerate clock skew. */
 const earlierMs = 3_600_000;
 
-/** A new one, called `name`. */
+/** Creates a self-signed CA. */
 export async function makeAuthority(name: string, nowMs: number, days: number): Promise<Issued> {
   const { publicKey, key } = newKeyPair();
   const extensions = [
@@ -59,7 +59,7 @@ export async function makeAuthority(name: string, nowMs: number, days: number): 
       id: "2.5.29.19",
       value: new BasicConstraints({ cA: true, pathLenConstraint: 0 }).toSchema().toBER(),
     },
-    // Signs certificates and lists of revoked ones.
+    // Key usage: keyCertSign and cRLSign.
     {
       critical: true,
       id: "2.5.29.15",
@@ -71,13 +71,13 @@ export async function makeAuthority(name: string, nowMs: number, days: number): 
   return { certificate: await certify({ publicKey, subject: name, extensions, nowMs, untilMs, signer }), key };
 }
 
-/** Throws `invalid` for a name that no certificate can be for, and for an authority that cannot sign any more. */
+/** Throws `invalid` for a malformed name, or for a CA that cannot sign. */
 export async function issue(authority: Issued, options: IssueOptions): Promise<Issued> {
   const { publicKey, key } = newKeyPair();
   return { certificate: await issueTo(publicKey, authority, options), key };
 }
 
-/** As `issue`, for a key that somebody else keeps: its public half (PEM). Throws `invalid` if it is none of the curve P-256. */
+/** Like `issue`, for an existing public key (PEM). Throws `invalid` unless it is P-256. */
 export async function issueTo(publicKey: string, authority: Issued, options: IssueOptions): Promise<string> {
   const { names, use, nowMs, days } = options;
   const [subject] = names;
@@ -87,7 +87,7 @@ export async function issueTo(publicKey: string, authority: Issued, options: Iss
   const uses = ["1.3.6.1.5.5.7.3.2", ...(use === "part" ? ["1.3.6.1.5.5.7.3.1"] : [])];
   const extensions = [
     { critical: true, id: "2.5.29.19", value: new BasicConstraints({ cA: false }).toSchema().toBER() },
-    // Signs what is said in a handshake.
+    // Key usage: digitalSignature.
     {
       critical: true,
       id: "2.5.29.15",
@@ -112,7 +112,7 @@ async function certify(options: {
   const certificate = new Certificate();
   certificate.version = 2;
   const serial = randomBytes(16);
-  // Positive, and never shorter.
+  // Positive and of fixed length.
   serial[0] = ((serial[0] as number) & 0x3f) | 0x40;
   certificate.serialNumber = new Integer({ valueHex: Uint8Array.from(serial).buffer });
   certificate.subject.typesAndValues.push(
@@ -145,10 +145,10 @@ function keyToCertify(pem: string): webcrypto.CryptoKey {
   }
 }
 
-/** Until when it is good, ms since 1970. */
+/** Validates the CA and returns its expiry, in ms since 1970. */
 function checkAuthority({ certificate, key }: Issued, nowMs: number): number {
   const known = new X509Certificate(certificate);
-  if (!known.ca) throw new HeadpondError("invalid", `${known.subject} is no authority: it may not issue certificates`);
+  if (!known.ca) throw new HeadpondError("invalid", `${known.subject} is not a CA: it may not issue certificates`);
   if (!known.checkPrivateKey(createPrivateKey(key))) {
     throw new HeadpondError("invalid", `the key is not that of the authority ${known.subject}`);
   }
@@ -187,12 +187,12 @@ function generalName(name: string): GeneralName {
     return new GeneralName({ type: 7, value: new OctetString({ valueHex: addressBytes(name).buffer }) });
   if (/^(\*\.)?[A-Za-z0-9_]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?$/.test(name))
     return new GeneralName({ type: 2, value: name });
-  throw new HeadpondError("invalid", `${JSON.stringify(name)} is no name or address of a machine`);
+  throw new HeadpondError("invalid", `${JSON.stringify(name)} is not a valid host name or IP address`);
 }
 
 function addressBytes(address: string): Uint8Array<ArrayBuffer> {
   if (net.isIPv4(address)) return Uint8Array.from(address.split(".").map(Number));
-  // The form of URLs has no dots and one gap at most.
+  // The URL form has no dotted part and at most one `::`.
   const [head = "", tail = ""] = new URL(`http://[${address}]/`).hostname.slice(1, -1).split("::");
   const groups = (text: string): number[] =>
     text === "" ? [] : text.split(":").map((group) => Number.parseInt(group, 16));

@@ -1,11 +1,11 @@
-/** The certificates in a text (PEM). */
+/** Parses the certificates in PEM text. */
 
 import type { X509Certificate } from "node:crypto";
 import { HeadpondError } from "../../base/errors.ts";
 
-/** `name`: of the setting or file that the text is from. Throws `invalid` if it has none, or a damaged one. */
+/** `name` is the setting or file, for errors. Throws `invalid` if there is no certificate or a malformed one. */
 export function certificatesIn(name: string, text: string): X509Certificate[] {
-  // Loaded by who uses it: short commands mostly do without.
+  // Loaded on demand, since most short commands do not need it.
   const { X509Certificate: Certificate } = process.getBuiltinModule("node:crypto");
   const found = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   try {

@@ -1,4 +1,4 @@
-/** How long certificates still last: those of others, as they show them, and whether a renewal is overdue. */
+/** Certificate expiry checks: remaining days, overdue renewals, and fetching a peer's certificate. */
 
 import type { X509Certificate } from "node:crypto";
 import type tls from "node:tls";
@@ -13,13 +13,13 @@ export function daysLeft({ validToDate }: X509Certificate, nowMs: number): numbe
   return Math.floor((validToDate.getTime() - nowMs) / dayMs);
 }
 
-/** In its last month, or, as those who renew by themselves do so after two thirds of a certificate's time, in its last quarter. */
+/** True in the last 30 days or last quarter of validity, whichever is shorter: automatic renewal runs at two thirds. */
 export function isOverdue({ validFromDate, validToDate }: X509Certificate, nowMs: number): boolean {
   const leftMs = validToDate.getTime() - nowMs;
   return leftMs < Math.min(warnedDays * dayMs, (validToDate.getTime() - validFromDate.getTime()) / 4);
 }
 
-/** The certificate that a part of the cluster shows; undefined: it speaks plain text. Throws `unauthenticated` if it is not taken, or what the network says. */
+/** A node's certificate; undefined if it uses plain text. Throws `unauthenticated` if untrusted, or a network error. */
 export async function shownCertificate(
   parts: MutualTls,
   address: Address,

@@ -39,7 +39,10 @@ test("a machine gets a certificate for a key that it made itself, once", async (
   assert.ok(isToken(invitation.token) && !isToken("h1:7070"));
   const token = readToken(invitation.token);
   assert.deepEqual(token.masters, ["h1:7070"]);
-  await assert.rejects(applyFor(token, ["no name"]), { code: "invalid", message: /is no name or address/ });
+  await assert.rejects(applyFor(token, ["no name"]), {
+    code: "invalid",
+    message: /is not a valid host name or IP address/,
+  });
   const admitted = await applyFor(token, ["gpu-17", "10.0.0.17"]);
   assert.ok(new X509Certificate(admitted.certificate).checkHost("gpu-17") !== undefined);
   assert.ok(new MutualTls({ ...admitted, clock }).identity().expiresMs > nowMs);
@@ -51,7 +54,7 @@ test("another secret, another inviter, or a cut token gets nothing", async (cont
   const invitation = await invite(context);
   const token = readToken(invitation.token);
   const { fingerprint256 } = new X509Certificate(stranger.certificate);
-  await assert.rejects(applyFor({ ...token, fingerprint: fingerprint256 }, ["a"]), /is not who made the token/);
+  await assert.rejects(applyFor({ ...token, fingerprint: fingerprint256 }, ["a"]), /did not create this token/);
   assert.throws(() => readToken(invitation.token.slice(0, 40)), { code: "invalid", message: /token is damaged/ });
   const wrong = { ...token, secret: "x".repeat(token.secret.length) };
   for (let i = 0; i < 10; i++) await assert.rejects(applyFor(wrong, ["a"]), { code: "unauthenticated" });

@@ -1,9 +1,10 @@
 /**
- * How a new machine gets its certificate by one word. Whoever has the authority's key makes a token, hands it to the machine, and waits for it; the machine makes a key of
- * its own, which never leaves it, and is given a certificate for it, once. So no part of the cluster needs the authority's key.
+ * Enrols a new machine with a one-time token. The holder of the CA key creates the token and waits. The machine
+ * generates a private key, which never leaves it, and receives a certificate for it. So no cluster node needs the CA
+ * key.
  *
- * The token names where the inviter waits, the certificate by which it is known, and a secret. Both sides thus know each other before anything is said. On the wire,
- * over TLS: one line of JSON each way.
+ * The token contains the inviter's address, its certificate fingerprint and a secret, which authenticates both sides.
+ * The protocol is one line of JSON in each direction, over TLS.
  */
 
 import { randomBytes, timingSafeEqual } from "node:crypto";
@@ -28,16 +29,16 @@ export type Admitted = { readonly ca: string; readonly certificate: string };
 
 const prefix = "hp1.";
 const lineBytesMax = 64 * 1024;
-/** Wrong secrets, after which an invitation is void: somebody guesses. */
-const strangersMax = 10;
+/** The invitation is cancelled after this many wrong secrets. */
+const wrongSecretsMax = 10;
 const answerTimeoutMs = 10_000;
 
-/** Whether it is a token and no address of a master. */
+/** Distinguishes a token from a master's address. */
 export function isToken(word: string): boolean {
   return word.startsWith(prefix);
 }
 
-/** Throws `invalid`, without a word of the token. */
+/** Throws `invalid` without quoting the token. */
 export function readToken(word: string): Token {
   try {
     const [inviter, fingerprint, secret, masters] = JSON.parse(
@@ -58,7 +59,7 @@ export type InvitationOptions = {
   readonly listen: Address;
   /** The host by which the new machine reaches this one. */
   readonly advertisedHost: string;
-  /** Only for this: no certificate of the cluster. */
+  /** A certificate for this invitation only, not one of the cluster's. */
   readonly certificate: string;
   readonly key: string;
   readonly masters: readonly string[];
@@ -68,7 +69,7 @@ export type InvitationOptions = {
 
 export class Invitation {
   readonly token: string;
-  /** Resolves when the machine has its certificate; rejects with `denied` when somebody guessed. */
+  /** Resolves when the machine has its certificate; rejects with `denied` after too many wrong secrets. */
   readonly used: Promise<void>;
   readonly #server: tls.Server;
   readonly #sockets = new Set<tls.TLSSocket>();
@@ -87,9 +88,9 @@ export class Invitation {
     const { listen, advertisedHost, certificate, key, masters, admit, clock } = options;
     const secret = randomBytes(24).toString("base64url");
     const used = Promise.withResolvers<void>();
-    // Whoever only wants the token need not wait for its use.
+    // Callers need not await `used`.
     used.promise.catch(() => {});
-    let strangers = 0;
+    let wrongSecrets = 0;
     let isTaken = false;
     const server = tls.createServer({
       cert: certificate,
@@ -100,15 +101,22 @@ export class Invitation {
     const answer = async (line: string): Promise<unknown> => {
       const asked = JSON.parse(line) as Partial<Applicant> & { readonly secret?: unknown };
       if (!isSame(String(asked.secret), secret)) {
-        strangers++;
-        if (strangers >= strangersMax)
-          used.reject(new HeadpondError("denied", `${strangers} wrong tokens came: this one is void`));
-        throw new HeadpondError("unauthenticated", "the token is not the one that is waited for: have a new one made");
+        wrongSecrets++;
+        if (wrongSecrets >= wrongSecretsMax)
+          used.reject(new HeadpondError("denied", `${wrongSecrets} wrong tokens came: this one is void`));
+        throw new HeadpondError(
+          "unauthenticated",
+          "the token does not match this invitation: create a new one with `headpond certs invite`",
+        );
       }
-      // Whoever was still shaking hands when it was closed comes too late.
-      if (!server.listening) throw new HeadpondError("unauthenticated", "the token is void: have a new one made");
-      if (isTaken || strangers >= strangersMax) {
-        throw new HeadpondError("unauthenticated", "the token was used before: have a new one made");
+      // The handshake finished after the invitation was closed.
+      if (!server.listening)
+        throw new HeadpondError("unauthenticated", "the token is void: create a new one with `headpond certs invite`");
+      if (isTaken || wrongSecrets >= wrongSecretsMax) {
+        throw new HeadpondError(
+          "unauthenticated",
+          "the token was used before: create a new one with `headpond certs invite`",
+        );
       }
       isTaken = true;
       try {
@@ -119,7 +127,7 @@ export class Invitation {
         throw error;
       }
     };
-    // Node leaves the socket open when the handshake took too long.
+    // Node leaves the socket open after a handshake timeout.
     server.on("tlsClientError", (_error, socket) => void socket.destroy());
     server.on("secureConnection", (socket) => {
       const timer = clock.timer(answerTimeoutMs, () => socket.destroy());
@@ -138,14 +146,17 @@ export class Invitation {
     return new Invitation(writeToken({ inviter, fingerprint, secret, masters }), server, used.promise);
   }
 
-  /** Void from now on, used or not. */
+  /** Cancels the invitation, whether used or not. */
   close(): void {
     this.#server.close();
     for (const socket of this.#sockets) socket.destroySoon();
   }
 }
 
-/** For the machine that was given the token: its certificate, for a key that is made here. Throws what the inviter says, `unauthenticated` or `unavailable`. */
+/**
+ * Generates a key and redeems the token for a certificate. Throws the inviter's error, `unauthenticated` or
+ * `unavailable`.
+ */
 export async function applyFor(
   { inviter, fingerprint, secret }: Token,
   names: readonly string[],
@@ -153,14 +164,14 @@ export async function applyFor(
 ): Promise<Admitted & { readonly key: string }> {
   const where = formatAddress(inviter);
   const { publicKey, key } = newKeyPair();
-  // Known by its certificate itself, which no authority vouches for.
+  // The inviter is verified by fingerprint below, not by a CA.
   const socket = tls.connect({
     ...inviter,
     rejectUnauthorized: false,
     minVersion: "TLSv1.3",
     timeout: timeoutMs,
   });
-  // Also while the answer is waited for.
+  // Also covers the wait for the response.
   socket.once("timeout", () => socket.destroy(new Error(`no answer within ${timeoutMs} ms`)));
   try {
     await new Promise<void>((resolve, reject) => {
@@ -168,7 +179,10 @@ export async function applyFor(
       socket.once("error", reject);
     });
     if (socket.getPeerX509Certificate()?.fingerprint256 !== fingerprint) {
-      throw new HeadpondError("unauthenticated", `${where} is not who made the token: nothing was told to it`);
+      throw new HeadpondError(
+        "unauthenticated",
+        `${where} did not create this token: its certificate does not match, so the secret was not sent`,
+      );
     }
     socket.write(`${JSON.stringify({ secret, publicKey, names })}\n`);
     const answer = JSON.parse(await readLine(socket)) as Partial<Admitted> & { readonly error?: unknown };
@@ -199,7 +213,7 @@ async function readLine(socket: tls.TLSSocket): Promise<string> {
     socket.on("data", (chunk: Buffer) => {
       text += chunk.toString("latin1");
       if (text.endsWith("\n")) resolve(Buffer.from(text, "latin1").toString());
-      else if (text.length > lineBytesMax) socket.destroy(new Error("more came than an answer has"));
+      else if (text.length > lineBytesMax) socket.destroy(new Error("the message is too long"));
     });
     socket.once("error", reject);
     socket.once("close", () => reject(new Error("it hung up")));

@@ -1,4 +1,4 @@
-/** A new key for a certificate, with its public half, both PEM. */
+/** Generates a P-256 key pair for a certificate, as PEM. */
 
 import { generateKeyPairSync } from "node:crypto";
 

@@ -215,7 +215,7 @@ test("a renewed certificate is taken without a restart, half of a pair is not", 
   await assert.rejects(sees("first"), refused(/is for DNS:second-one/));
 });
 
-test("a chain of which half is written is not taken, and the door stays open", async (context) => {
+test("a half-written chain is ignored, and the listener keeps accepting", async (context) => {
   const certificate = join(directory, "chain.pem");
   writeFileSync(certificate, local.certificate);
   const tls = new MutualTls({ ca: ours.certificate, certificate, key: local.key, clock, checkEveryMs: 0 });
@@ -225,9 +225,9 @@ test("a chain of which half is written is not taken, and the door stays open", a
   assert.equal(tls.identity().cert, local.certificate);
 });
 
-test("who says nothing, or begins a handshake and stops, is let go", { timeout: 10_000 }, async (context) => {
-  const door = new TlsListener({ tls: part(), admits: "parts", onSocket: () => {}, greetingTimeoutMs: 50 });
-  const server = net.createServer((socket) => door.receive(socket));
+test("a client that sends nothing or abandons its handshake is disconnected", { timeout: 10_000 }, async (context) => {
+  const listener = new TlsListener({ tls: part(), admits: "parts", onSocket: () => {}, greetingTimeoutMs: 50 });
+  const server = net.createServer((socket) => listener.receive(socket));
   await listenOn(server, anyPort);
   context.after(() => server.close());
   for (const said of [[], [0x16], [0x16, 3, 1]]) {

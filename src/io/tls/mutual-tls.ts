@@ -1,10 +1,10 @@
 /**
- * TLS between the parts of a cluster, as one process takes part in it: the certificate that it shows, the authorities whose certificates it takes,
- * and whether it still speaks plain text, too. Both sides of a connection show a certificate. The doors ask here at each new connection
- * (`TcpNetwork`, `HttpClient`, `HttpServer`); established ones live on.
+ * One process's mutual TLS configuration: its certificate, the CAs that it trusts, and whether it still allows plain
+ * text. `TcpNetwork`, `HttpClient` and `HttpServer` consult it for each new connection; established connections are not
+ * affected by changes.
  *
- * Files are read again when they have changed: a renewed certificate needs no restart. A pair that does not fit, as when only one of the two files is
- * written yet, is not taken; the former one goes on.
+ * Changed files are reloaded, so renewal needs no restart. If certificate and key do not match, as when only one has
+ * been written yet, the previous pair stays in use.
  */
 
 import { readFileSync, statSync } from "node:fs";
@@ -21,7 +21,7 @@ import { explained, speaksNoTls } from "./reasons.ts";
 export type MutualTlsOptions = TlsOptions & {
   readonly clock: Clock;
   readonly logger?: Logger;
-  /** Files are looked at when a connection is made, and at most so often. */
+  /** Minimum time between checks of the files, which happen when a connection is made. */
   readonly checkEveryMs?: number;
 };
 
@@ -29,12 +29,12 @@ export type Identity = {
   readonly ca: string;
   readonly cert: string;
   readonly key: string;
-  /** When the first of the certificates expires, ms since 1970. */
+  /** The earliest expiry among the certificates, in ms since 1970. */
   readonly expiresMs: number;
 };
 
 const checkEveryMsDefault = 5000;
-/** How long a peer that spoke no TLS is addressed in plain text at once. */
+/** How long a peer without TLS is dialled directly in plain text. */
 const plainMs = 2000;
 const plainPeersMax = 10_000;
 
@@ -43,13 +43,13 @@ export class MutualTls {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly #options: MutualTlsOptions;
-  /** Until when, by address. Only with `accept`. */
+  /** By address. Used only in mode `accept`. */
   readonly #plainUntilMs = new Map<string, number>();
   #identity: Identity;
   #context: tls.SecureContext | undefined;
   #stamp: string;
   #checkedMs: number;
-  /** Raised when the certificates have changed. */
+  /** Incremented when the certificates change. */
   #version = 1;
 
   /** Throws `invalid`, which names the file and what is wrong with it. */
@@ -63,21 +63,21 @@ export class MutualTls {
     this.#identity = readIdentity(options);
   }
 
-  /** What it takes to make the same in another thread. */
+  /** The options for creating an equal instance in another thread. */
   get options(): TlsOptions {
     const { ca, certificate, key, serverName, mode } = this.#options;
     return { ca, certificate, key, serverName, mode: mode ?? this.mode };
   }
 
-  /** As the files are now. */
+  /** The current certificates, reloaded if the files have changed. */
   identity(): Identity & { readonly version: number } {
     this.#refresh();
     return { ...this.#identity, version: this.#version };
   }
 
   /**
-   * A connection to a part of this cluster. `attempt` makes it: by TLS with these options, or in plain text without any. Throws `unauthenticated` when one
-   * side does not take the other's certificate.
+   * Connects to a cluster node through `attempt`, which gets TLS options, or undefined for plain text. Throws
+   * `unauthenticated` if either side rejects the other's certificate.
    */
   async reach<T>(address: Address, attempt: (options: SecureDial | undefined) => Promise<T>): Promise<T> {
     const name = formatAddress(address);
@@ -94,7 +94,7 @@ export class MutualTls {
     }
   }
 
-  /** A peer that spoke plain text a moment ago takes TLS only, since it was started again: the next connection is made so. */
+  /** A peer that just used plain text has restarted with TLS required; the next connection will use TLS. */
   refusedPlain(address: Address, refusal: HeadpondError): HeadpondError {
     if (!this.#plainUntilMs.delete(formatAddress(address))) return refusal;
     return new HeadpondError("unavailable", `${formatAddress(address)} has turned TLS on just now`, { cause: refusal });
@@ -107,7 +107,7 @@ export class MutualTls {
     const { serverName } = this.#options;
     return {
       secureContext: this.#context,
-      // An address cannot be a name on the wire; it is checked all the same.
+      // SNI does not allow an IP address, but it is still verified.
       ...(net.isIP(host) === 0 ? { servername: host } : {}),
       checkServerIdentity: (_name, shown) => {
         const seen = shown as tls.PeerCertificate;
@@ -134,18 +134,18 @@ export class MutualTls {
       const stamp = this.#stampNow();
       if (stamp === this.#stamp) return;
       const identity = readIdentity(this.#options);
-      // Throws for what OpenSSL does not take, such as a chain that is half written: no door may meet that.
+      // Throws for input that OpenSSL rejects, such as a half-written chain, before any listener can use it.
       this.#context = contextOf(identity);
       this.#identity = identity;
       this.#stamp = stamp;
       this.#version++;
       this.logger.info("the certificate was read again", { expires: new Date(this.#identity.expiresMs) });
     } catch (error) {
-      this.logger.warn("the new certificate cannot be used: the former one goes on", { error });
+      this.logger.warn("the new certificate cannot be used: the previous one stays in use", { error });
     }
   }
 
-  /** Differs when a file was written or put in another's place. */
+  /** Changes whenever a file is written or replaced. */
   #stampNow(): string {
     const { ca, certificate, key } = this.#options;
     return [ca, certificate, key]
@@ -176,9 +176,8 @@ function readIdentity(options: MutualTlsOptions): Identity {
       cause: error,
     });
   }
-  if (!isPair)
-    throw new HeadpondError("invalid", "tls.key is not the key of tls.certificate: give the two of one pair");
-  // An authority that is not this certificate's may go earlier: it is there for others, or for the one before.
+  if (!isPair) throw new HeadpondError("invalid", "tls.key is not the key of tls.certificate: use a matching pair");
+  // Ignore the expiry of trusted CAs that did not issue this chain, such as the previous one.
   const concerned = [...chain, ...authorities.filter((authority) => chain.some((link) => link.checkIssued(authority)))];
   return { ca, cert, key, expiresMs: Math.min(...concerned.map(({ validToDate }) => validToDate.getTime())) };
 }

@@ -1,16 +1,16 @@
-/** What programs say about TLS, and what the doors hand to Node for a connection. Free of Node's own types: a program that uses the package may be compiled without them. */
+/** TLS option types. Avoids Node's types, so that SDK users can compile without them. */
 
-/** `accept`: plain text is taken as well, and spoken to who has no TLS, for as long as a cluster changes over. */
+/** `accept` also allows plain text in both directions, for use while a cluster migrates to TLS. */
 export type TlsMode = "accept" | "require";
 
-/** Each of the three is a file's path, or its text (PEM). Files are read again when they change. */
+/** `ca`, `certificate` and `key` are file paths or PEM text. Files are reloaded when they change. */
 export type TlsOptions = {
-  /** Whose certificates are taken: one authority, or several in one text. */
+  /** The trusted CAs: one or more certificates. */
   readonly ca: string;
-  /** The own one, followed by its chain if it has any. */
+  /** This process's certificate, followed by its chain, if any. */
   readonly certificate: string;
   readonly key: string;
-  /** A name that the certificates of the cluster's parts carry: who shows it is taken whatever it was reached by. */
+  /** A name in the certificates of all cluster nodes. A server that has it is accepted at any address. */
   readonly serverName?: string | undefined;
   /** Default: `require`. */
   readonly mode?: TlsMode;

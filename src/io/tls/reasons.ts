@@ -1,21 +1,21 @@
 /**
- * Why two parts of a cluster do not come together over TLS, in words that name the cure: from the codes of Node and OpenSSL, for whoever connects, and from
- * the server for those whose certificate it does not take.
+ * Explains TLS failures between cluster nodes and names the remedy: for clients from the codes of Node and OpenSSL, and
+ * for servers when they reject a certificate.
  *
- * The server's refusal is a response of HTTP, whatever was going to be spoken: browsers and `curl` show it, and our own doors know it by its first bytes, which no
- * other protocol of ours begins with.
+ * A server always sends its rejection as an HTTP response. Browsers and `curl` display it, and Headpond's clients
+ * recognize its first bytes, which no other Headpond protocol starts with.
  */
 
 import type tls from "node:tls";
 import { type Address, formatAddress } from "../../base/address.ts";
 import { errnoOf, errorFromDocument, HeadpondError } from "../../base/errors.ts";
 
-/** Whether a connection failed because the other side knows no TLS: it answered something else, or went away. */
+/** Whether a connection failed because the peer does not use TLS: it sent something else, or disconnected. */
 export function speaksNoTls(error: unknown): boolean {
   return noTlsCodes.has(errnoOf(error) ?? "") || endedEarly(error);
 }
 
-/** It may know no TLS, or just be starting anew. */
+/** The peer may not use TLS, or may be restarting. */
 function endedEarly(error: unknown): boolean {
   return errnoOf(error) === "ECONNRESET" || (error instanceof Error && error.message.endsWith(" before it was secure"));
 }
@@ -26,12 +26,11 @@ const noTlsCodes: ReadonlySet<string> = new Set([
   "ERR_SSL_PACKET_LENGTH_TOO_LONG",
 ]);
 
-const otherAuthority =
-  "comes from another authority than those in tls.ca: put its authority there, or issue it by yours";
-const expired = "has expired: renew it, the new one is taken without a restart";
+const otherAuthority = "comes from another authority than those in tls.ca: add its CA there, or issue it with your CA";
+const expired = "has expired: renew it; the new one is loaded without a restart";
 const early = "is not valid yet: is a clock wrong?";
 
-/** About the certificate of the other side. */
+/** Problems with the peer's certificate, by error code. */
 const faults: Readonly<Record<string, string>> = {
   CERT_HAS_EXPIRED: expired,
   CERT_NOT_YET_VALID: early,
@@ -42,19 +41,18 @@ const faults: Readonly<Record<string, string>> = {
   UNABLE_TO_GET_ISSUER_CERT_LOCALLY: otherAuthority,
   UNABLE_TO_VERIFY_LEAF_SIGNATURE: otherAuthority,
   CERT_SIGNATURE_FAILURE: otherAuthority,
-  INVALID_PURPOSE:
-    "is not made for this use: parts of a cluster need both, servers' (serverAuth) and clients' (clientAuth)",
+  INVALID_PURPOSE: "is not made for this use: masters and workers need both serverAuth and clientAuth",
 };
 
-/** For whoever connects. Undefined: it has nothing to do with TLS. */
+/** Explains a client-side failure. Undefined if it is unrelated to TLS. */
 export function explained(error: unknown, address: Address): HeadpondError | undefined {
   const server = formatAddress(address);
   const code = errnoOf(error) ?? "";
   if (code === "ERR_TLS_CERT_ALTNAME_INVALID") {
     const names = (error as { cert?: tls.PeerCertificate }).cert?.subjectaltname ?? "no name";
-    const cure = "connect by a name that it has, issue one with this name, or set tls.serverName";
+    const remedy = "connect by a name that it has, issue one with this name, or set tls.serverName";
     return refused(
-      `the certificate of ${server} is for ${names.slice(0, 500)}, not for ${address.host}: ${cure}`,
+      `the certificate of ${server} is for ${names.slice(0, 500)}, not for ${address.host}: ${remedy}`,
       error,
     );
   }
@@ -68,7 +66,7 @@ export function explained(error: unknown, address: Address): HeadpondError | und
   return refused(`${server} speaks no TLS: turn it on there, or off here (tls.mode)`, error);
 }
 
-/** For whoever was connected to: why the certificate of a client is not taken. `code` is that of `tls.TLSSocket.authorizationError`. */
+/** Explains why a client's certificate was rejected. `code` is `tls.TLSSocket.authorizationError`. */
 export function whyNotTaken(code: string, hasCertificate: boolean): HeadpondError {
   if (!hasCertificate) {
     return refused(
@@ -82,14 +80,14 @@ export function needsTls(): HeadpondError {
   return refused("this port takes TLS only: set tls.ca, tls.certificate and tls.key, or use https://");
 }
 
-/** Worth another try: at another master, whose certificate may be better, or once one was renewed. */
+/** Retryable: another master may have a valid certificate, or this one may be renewed. */
 function refused(message: string, cause?: unknown): HeadpondError {
   return new HeadpondError("unauthenticated", message, { cause, retryable: true });
 }
 
 const refusalStart = "HTTP/1.1 40";
 
-/** The last words to whoever is not let in. */
+/** The HTTP response for a rejected client. */
 export function refusalBytes(error: HeadpondError, status: 400 | 403): Buffer {
   const body = Buffer.from(`${JSON.stringify(error)}\n`);
   const head = [
@@ -101,7 +99,7 @@ export function refusalBytes(error: HeadpondError, status: 400 | 403): Buffer {
   return Buffer.concat([Buffer.from(`${head.join("\r\n")}\r\n\r\n`), body]);
 }
 
-/** What a server's first bytes say if they are a refusal at its door. */
+/** The error in a server's first bytes, if they are a rejection by its TLS listener. */
 export function refusalIn(bytes: Uint8Array): HeadpondError | undefined {
   if (bytes[0] !== 0x48 || bytes.length < refusalStart.length) return undefined;
   const text = Buffer.from(bytes.buffer, bytes.byteOffset, Math.min(bytes.byteLength, 4096)).toString();

@@ -1,14 +1,13 @@
 /**
- * Where connections come in while TLS is on: tells TLS from plain text by the first byte, takes the one off, and lets the other in as far as it may be. So one
- * port serves both while a cluster changes over. Who is refused is told why.
+ * Accepts connections while TLS is on. The first byte distinguishes TLS from plain text, so one port serves both during
+ * a migration. Rejected clients are sent the reason. Once TLS is required, `admits` decides who may connect.
  *
- * Who may come in depends on what the port is for:
+ * `parts`: only TLS clients with a cluster certificate.
  *
- * | admits | by TLS | in plain text, once TLS is required |
- * |---|---|---|
- * | parts | with a certificate of the cluster's authority | nobody |
- * | anyone | everybody | programs of the same machine: what they say never leaves it |
- * | pages | everybody to health, metrics and webhooks; to the rest with a certificate, or where callers are known by tokens | health and metrics; programs of the same machine may read the rest, and call webhooks |
+ * `anyone`: all TLS clients, and plain text from loopback.
+ *
+ * `pages`: health and metrics are open to all. Over TLS, so are webhooks; the rest needs a certificate or token
+ * authentication. Loopback clients may also read the rest, and call webhooks, in plain text.
  */
 
 import type net from "node:net";
@@ -26,25 +25,25 @@ export type Admission = "parts" | "anyone" | "pages";
 export type TlsListenerOptions = {
   readonly tls: MutualTls;
   readonly admits: Admission;
-  /** Of `pages`: whether the handler itself judges who asks. */
+  /** For `pages`: whether the handler authenticates callers itself. */
   readonly knowsCallers?: (() => boolean) | undefined;
-  /** Whoever may come in; its first byte is still to be read. */
+  /** Receives each admitted connection, before any of its data is read. */
   readonly onSocket: (socket: net.Socket) => void;
-  /** Where TLS is taken off and put on; absent: on this thread. */
+  /** Threads that terminate TLS; this thread if absent. */
   readonly threads?: TlsThreads | undefined;
-  /** Counted here, because a listener does not know of those that have gone to threads. */
+  /** Enforced here, because the TCP server does not count connections that moved to threads. */
   readonly connectionsMax?: number;
   /** For the first byte, and for the handshake. */
   readonly greetingTimeoutMs?: number;
 };
 
-/** The first byte of a TLS connection: the type of its first record, a handshake (RFC 8446, 5.1). None of our protocols begins so. */
+/** The first byte of TLS: record type "handshake" (RFC 8446, 5.1). No Headpond protocol starts with it. */
 const handshake = 0x16;
 const greetingTimeoutMsDefault = 20_000;
-/** How long who is refused may take to read why. */
+/** Time for a rejected client to read the reason. */
 const lingerMs = 1000;
 const openPages: readonly string[] = ["/healthz", "/readyz", "/metrics"];
-/** Who calls them proves by a secret that he may, which nobody should read on its way. */
+/** Webhooks authenticate with a secret, which must not cross the network in plain text. */
 const webhooks = "/hooks/";
 
 export class TlsListener {
@@ -53,7 +52,7 @@ export class TlsListener {
   readonly #threads: ThreadListener | undefined;
   readonly #undecided = new Set<net.Socket>();
   readonly #greetingTimeoutMs: number;
-  /** Connections that this thread has itself. */
+  /** Connections handled on this thread. */
   #ownCount = 0;
   #isClosed = false;
 
@@ -68,7 +67,7 @@ export class TlsListener {
     this.#threads = options.threads?.addListener(events);
   }
 
-  /** A connection that was just accepted. */
+  /** Handles a newly accepted connection. */
   receive(socket: net.Socket): void {
     const { connectionsMax = Number.POSITIVE_INFINITY } = this.#options;
     if (this.#ownCount + (this.#threads?.connectionCount() ?? 0) >= connectionsMax) {
@@ -92,7 +91,7 @@ export class TlsListener {
       const isTls = first[0] === handshake;
       if (isTls && this.#threads?.accept(socket, first, this.#settings()) === true) return;
       socket.unshift(first);
-      // A stream goes on to flow by itself only after it has noticed, a tick later, that nobody waits for "readable" any more.
+      // The stream resumes flowing only a tick after its "readable" listener is removed.
       process.nextTick(() => {
         if (isTls) this.#acceptor.accept(socket, this.#options.tls.identity());
         else this.#onPlain(socket);
@@ -105,7 +104,7 @@ export class TlsListener {
     socket.on("readable", onReadable);
   }
 
-  /** Throws `unauthenticated` unless whoever is behind the socket may ask for this page. Of a port that admits `pages`. */
+  /** For a `pages` port: throws `unauthenticated` unless this client may request `path`. */
   check(socket: net.Socket, method: string, path: string): void {
     const { tls, admits, knowsCallers } = this.#options;
     const secure = handshakeOf(socket);
@@ -117,11 +116,11 @@ export class TlsListener {
     throw new HeadpondError(
       "unauthenticated",
       `${method} ${path.slice(0, 200)} needs a certificate of the cluster's authority. Without one this port gives ${openPages.join(", ")}, ` +
-        "and to programs of the same machine all that is only read",
+        "and read-only access from the same machine",
     );
   }
 
-  /** Ends the connections that have not come in yet. */
+  /** Closes the connections that have not been admitted yet. */
   close(): void {
     this.#isClosed = true;
     for (const socket of this.#undecided) socket.destroy();
@@ -146,15 +145,15 @@ export class TlsListener {
 
   #onPlain(socket: net.Socket): void {
     const { tls, admits, onSocket } = this.#options;
-    const mayComeIn = tls.mode === "accept" || admits === "pages" || (admits === "anyone" && isFromLoopback(socket));
-    if (mayComeIn) onSocket(socket);
+    const isAdmitted = tls.mode === "accept" || admits === "pages" || (admits === "anyone" && isFromLoopback(socket));
+    if (isAdmitted) onSocket(socket);
     else this.#refuse(socket, needsTls(), 400);
   }
 
   #refuse(socket: net.Socket, error: HeadpondError, status: 400 | 403): void {
     this.#note(socketAddress(socket), error.message);
     socket.on("error", () => {});
-    // What the client has sent is read: a close with unread bytes would take the reason with it.
+    // Drain the input: closing with unread bytes would reset the connection and lose the reason.
     socket.resume();
     socket.end(refusalBytes(error, status));
     const timer = this.#options.tls.clock.timer(lingerMs, () => socket.destroy());

@@ -1,27 +1,27 @@
-/** What the owner of TLS threads (`tls-threads.ts`) and one of them (`tls-thread.ts`) say to each other. */
+/** Messages between the main thread (`tls-threads.ts`) and a TLS thread (`tls-thread.ts`). */
 
 import type { AcceptorSettings } from "./acceptor.ts";
 import type { Handshake } from "./handshake.ts";
 
 export type TlsThreadData = {
-  /** Counts the sockets that the thread has taken over: if it dies, the others are still the owner's to close. */
+  /** Counts the sockets that the thread has adopted. If it dies, the main thread closes the others. */
   readonly taken: Int32Array;
   readonly lingerMs: number;
 };
 
 export type TlsOrder =
-  /** `socket`: a duplicate, which the thread closes. `greeting`: what has been read of it. */
+  /** `socket` is a duplicated descriptor, which the thread closes. `greeting` has already been read from it. */
   | {
       readonly kind: "accept";
-      readonly door: number;
+      readonly listener: number;
       readonly settings: AcceptorSettings;
       readonly socket: number;
       readonly greeting: Uint8Array;
     }
-  /** The owner has closed its end: what it has written is still to be sent. */
+  /** The main thread has closed its end; data already written must still be sent. */
   | { readonly kind: "left"; readonly id: number };
 
-/** As a socket has them. */
+/** The addresses of the client's socket. */
 export type Ends = {
   readonly remoteAddress: string | undefined;
   readonly remotePort: number | undefined;
@@ -29,15 +29,15 @@ export type Ends = {
 };
 
 export type TlsReport =
-  /** `socket`: the owner's end of the plain text. */
+  /** `socket` is the main thread's end of the plain-text socket pair. */
   | {
       readonly kind: "secure";
-      readonly door: number;
+      readonly listener: number;
       readonly id: number;
       readonly socket: number;
       readonly ends: Ends;
       readonly handshake: Handshake;
     }
-  | { readonly kind: "failed"; readonly door: number; readonly remote: string; readonly reason: string }
-  /** Once for each `accept`, whatever became of it. */
-  | { readonly kind: "ended"; readonly door: number };
+  | { readonly kind: "failed"; readonly listener: number; readonly remote: string; readonly reason: string }
+  /** Sent once for each `accept`, whatever its outcome. */
+  | { readonly kind: "ended"; readonly listener: number };

@@ -1,6 +1,6 @@
 /**
- * The thread behind `tls-threads.ts`: speaks TLS with clients, and plain text with its owner, over a pair of local sockets for each connection. Each
- * direction goes at the pace of who reads.
+ * The thread behind `tls-threads.ts`: relays between TLS clients and the main thread, over one plain-text socket pair
+ * per connection, with backpressure in both directions.
  */
 
 import net from "node:net";
@@ -13,12 +13,12 @@ import { TlsAcceptor } from "./acceptor.ts";
 import { handshakeOf } from "./handshake.ts";
 import type { TlsOrder, TlsReport, TlsThreadData } from "./tls-thread-messages.ts";
 
-/** One record: what a connection has while it says little. */
+/** One TLS record: the buffer of a mostly idle connection. */
 const ownBytes = 16 * KiB;
-/** Encrypted at once of a long body: it stays in the processor's cache, and then other connections have their turn. */
+/** Bytes of a long body encrypted at a time: fits the CPU cache and keeps connections fair. */
 const pieceBytes = 256 * KiB;
 const sparePiecesMax = 32;
-/** Asked for between the owner and this thread; the system gives at most twice `net.core.wmem_max`. */
+/** Requested buffer size of the socket pair; Linux grants at most twice `net.core.wmem_max`. */
 const pairBytes = MiB;
 
 const { taken, lingerMs } = workerData as TlsThreadData;
@@ -29,23 +29,23 @@ const relays = new Map<number, Relay>();
 const sparePieces: Buffer[] = [];
 let lastId = 0;
 
-/** One connection: `client` speaks TLS, `#owner` is the same in plain text. */
+/** One connection: `client` is the TLS socket, and `#owner` the plain-text socket to the main thread. */
 class Relay {
   readonly #client: net.Socket;
   readonly #owner: net.Socket;
   readonly #ownerDescriptor: number;
   readonly #own = Buffer.allocUnsafeSlow(ownBytes);
-  /** Where the owner's next bytes come. */
-  #room: Buffer = this.#own;
+  /** The buffer for the next read from the main thread. */
+  #readBuffer: Buffer = this.#own;
   #linger: NodeJS.Timeout | undefined;
 
   constructor(client: net.Socket, ownerDescriptor: number) {
     this.#client = client;
     this.#ownerDescriptor = ownerDescriptor;
-    const onread = { buffer: () => this.#room, callback: (count: number) => this.#toClient(count) };
+    const onread = { buffer: () => this.#readBuffer, callback: (count: number) => this.#toClient(count) };
     const options = { fd: ownerDescriptor, allowHalfOpen: true, onread };
     this.#owner = new net.Socket(options);
-    // Whatever breaks, "close" follows.
+    // Every error is followed by "close".
     for (const socket of [client, this.#owner]) socket.on("error", () => {});
     client.on("data", (bytes: Buffer) => this.#toOwner(bytes));
     this.#owner.on("drain", () => client.resume());
@@ -57,21 +57,21 @@ class Relay {
     });
   }
 
-  /** The client gets what the owner has written, for as long as it takes any of it. */
+  /** The main thread has closed its end. Keep sending its data for as long as the client makes progress. */
   left(): void {
     this.#linger = setTimeout(() => this.#client.destroy(), lingerMs);
     if (this.#owner.readableEnded) this.#client.destroySoon();
   }
 
-  /** Nothing more is read until the client's socket has it. */
+  /** Pauses reading until the client's socket has accepted the bytes. */
   #toClient(count: number): false {
-    const room = this.#room;
-    // An idle connection keeps the room that it has last.
-    this.#room = count < room.length ? this.#own : (sparePieces.pop() ?? Buffer.allocUnsafeSlow(pieceBytes));
-    this.#client.write(room.subarray(0, count), (error) => {
-      // As a reset: what the client has sent is of no use any more, and the owner may never read it.
+    const buffer = this.#readBuffer;
+    // An idle connection holds on to its last buffer, so switch to the small one after a short read.
+    this.#readBuffer = count < buffer.length ? this.#own : (sparePieces.pop() ?? Buffer.allocUnsafeSlow(pieceBytes));
+    this.#client.write(buffer.subarray(0, count), (error) => {
+      // Treat it as a reset: the client's data is useless now, and the main thread may never read it.
       if (error !== null && error !== undefined) return void this.#owner.destroy();
-      if (room !== this.#own && sparePieces.length < sparePiecesMax) sparePieces.push(room);
+      if (buffer !== this.#own && sparePieces.length < sparePiecesMax) sparePieces.push(buffer);
       this.#linger?.refresh();
       this.#owner.resume();
     });
@@ -80,7 +80,7 @@ class Relay {
 
   #toOwner(bytes: Buffer): void {
     if (this.#owner.destroyed) return;
-    // Past the stream, which would end at a failed write: an owner that has refused an upload has gone, and its answer is still to be read.
+    // Bypass the stream, which a failed write would end: the response to a rejected upload must still be read.
     const sent = this.#owner.writableLength > 0 ? 0 : calls.send(this.#ownerDescriptor, bytes);
     if (sent === bytes.length || isGone(sent)) return;
     if (!this.#owner.write(bytes.subarray(Math.max(0, sent)))) this.#client.pause();
@@ -91,28 +91,28 @@ function isGone(sent: number): boolean {
   return sent === -errorNumbers.EPIPE || sent === -errorNumbers.ECONNRESET;
 }
 
-function accept({ door, settings, socket: descriptor, greeting }: TlsOrder & { readonly kind: "accept" }): void {
+function accept({ listener, settings, socket: descriptor, greeting }: TlsOrder & { readonly kind: "accept" }): void {
   Atomics.add(taken, 0, 1);
   const socket = new net.Socket({ fd: descriptor });
   socket.on("error", () => {});
-  socket.once("close", () => tell({ kind: "ended", door }));
+  socket.once("close", () => tell({ kind: "ended", listener }));
   socket.setNoDelay(true);
   socket.setKeepAlive(true, keepAliveDelayMs);
   socket.unshift(greeting);
   const acceptor =
-    acceptors.get(door) ??
+    acceptors.get(listener) ??
     new TlsAcceptor(settings, {
-      onSecure: (client) => handOn(door, client),
-      onFailed: (remote, reason) => tell({ kind: "failed", door, remote, reason }),
+      onSecure: (client) => handOn(listener, client),
+      onFailed: (remote, reason) => tell({ kind: "failed", listener, remote, reason }),
     });
-  acceptors.set(door, acceptor);
+  acceptors.set(listener, acceptor);
   acceptor.accept(socket, settings.identity);
 }
 
-function handOn(door: number, client: net.Socket): void {
+function handOn(listener: number, client: net.Socket): void {
   const pair = calls.socketPair(pairBytes);
   if (pair === undefined) {
-    tell({ kind: "failed", door, remote: socketAddress(client), reason: "too many files are open (ulimit -n)" });
+    tell({ kind: "failed", listener, remote: socketAddress(client), reason: "too many files are open (ulimit -n)" });
     client.destroy();
     return;
   }
@@ -122,7 +122,7 @@ function handOn(door: number, client: net.Socket): void {
   const handshake = present(handshakeOf(client), "the handshake of a secure connection");
   relays.set(id, new Relay(client, ownEnd));
   client.once("close", () => relays.delete(id));
-  tell({ kind: "secure", door, id, socket, ends: { remoteAddress, remotePort, localAddress }, handshake });
+  tell({ kind: "secure", listener, id, socket, ends: { remoteAddress, remotePort, localAddress }, handshake });
 }
 
 function tell(report: TlsReport): void {

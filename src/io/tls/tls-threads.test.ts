@@ -127,7 +127,7 @@ test("an upload comes whole to a handler that is slow to begin", { skip }, async
   assert.equal(await (await makeClient(context).request({ method: "PUT", url, body: content })).text(10), "true");
 });
 
-test("a handler knows who asks and from where, and the door refuses as ever", { skip }, async (context) => {
+test("a handler gets the client's identity and address, and the listener still rejects", { skip }, async (context) => {
   const threads = await openThreads(context);
   const handler: HttpHandler = async ({ certificate, remote, isEncrypted }, response) =>
     response.json(200, { certificate, host: remote.split(":")[0], isEncrypted });
@@ -256,8 +256,8 @@ test("a handshake that stops is ended, and a renewed certificate is shown at onc
   const identity = new MutualTls({ ca: ours.certificate, certificate, key, clock, checkEveryMs: 0 });
   const listen = async (greetingTimeoutMs: number): Promise<number> => {
     const onSocket = (socket: net.Socket): void => void socket.destroy();
-    const door = new TlsListener({ tls: identity, threads, admits: "anyone", onSocket, greetingTimeoutMs });
-    const front = net.createServer((socket) => door.receive(socket));
+    const listener = new TlsListener({ tls: identity, threads, admits: "anyone", onSocket, greetingTimeoutMs });
+    const front = net.createServer((socket) => listener.receive(socket));
     await listenOn(front, anyPort);
     context.after(() => front.close());
     return boundAddress(front).port;

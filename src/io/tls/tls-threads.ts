@@ -1,10 +1,10 @@
 /**
- * TLS of incoming connections, on threads of their own: one processor encrypts about 1 GB/s. A door hands a connection over before its handshake, and gets a
- * local socket back that carries the plain text. So all that serves plain connections serves these, too: files leave by `sendfile`, and no byte of them passes
- * the owner's thread.
+ * Terminates incoming TLS on separate threads, because one CPU encrypts only about 1 GB/s. A listener hands over a
+ * connection before the handshake and gets back a local plain-text socket. Everything that serves plain connections
+ * then works unchanged, including sendfile, so file bytes bypass the main thread.
  *
- * Promises: the socket tells the client's address, and `handshakeOf` who it is. What was written before the socket was closed reaches a client that
- * reads. A thread that dies takes down its connections, and another one takes its place.
+ * The socket reports the client's address, and `handshakeOf` its identity. Data written before a close still reaches a
+ * client that keeps reading. If a thread dies, its connections close and a new thread replaces it.
  */
 
 import net from "node:net";
@@ -18,31 +18,31 @@ import { noteHandshake } from "./handshake.ts";
 import type { TlsOrder, TlsReport, TlsThreadData } from "./tls-thread-messages.ts";
 
 export type TlsThreadsOptions = {
-  /** At most: they are started when connections come. */
+  /** Maximum number of threads; they start on demand. */
   readonly threads: number;
   readonly logger: Logger;
-  /** How long a client may take nothing of what is left for it when its socket has been closed. */
+  /** After a close, how long the client may stall on the remaining data. */
   readonly lingerMs?: number;
 };
 
 /** The connections of one port. */
 export type ThreadListener = {
   /**
-   * Takes a connection of which `greeting` has been read and nothing else, and destroys `socket`. False: no thread is to be had, and the socket is as it
-   * was.
+   * Moves a connection, of which only `greeting` has been read, to a thread and destroys `socket`. Returns false and
+   * leaves the socket untouched if no thread is available.
    */
   accept(socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean;
-  /** Those that threads have, in their handshakes or behind them. */
+  /** Connections on threads, including those still in their handshake. */
   readonly connectionCount: () => number;
 };
 
 type Thread = {
   readonly worker: Worker;
   readonly taken: Int32Array;
-  /** The last sockets that it was given, of `givenCount` in all: it may not have taken them yet. */
+  /** The most recent of the `givenCount` sockets sent to it, which it may not have adopted yet. */
   readonly given: number[];
   givenCount: number;
-  /** Connections of each door. */
+  /** Connections per listener. */
   readonly loads: number[];
   load: number;
 };
@@ -54,7 +54,7 @@ export class TlsThreads {
   readonly #options: TlsThreadsOptions;
   readonly #listeners: AcceptorEvents[] = [];
   readonly #threads: Thread[] = [];
-  /** No more than could be started. */
+  /** Lowered if a thread fails to start. */
   #threadsMax: number;
   #isClosed = false;
   #onIdle: () => void = () => {};
@@ -65,26 +65,26 @@ export class TlsThreads {
     this.#threadsMax = options.threads;
   }
 
-  /** Undefined where the system calls are not there. */
+  /** Undefined if the system calls are unavailable. */
   static async open(options: TlsThreadsOptions): Promise<TlsThreads | undefined> {
     const calls = await systemCalls();
     return calls === undefined ? undefined : new TlsThreads(calls, options);
   }
 
-  /** Of all doors. */
+  /** Over all listeners. */
   get connectionCount(): number {
     return this.#threads.reduce((count, { load }) => count + load, 0);
   }
 
   addListener(events: AcceptorEvents): ThreadListener {
-    const door = this.#listeners.push(events) - 1;
+    const listener = this.#listeners.push(events) - 1;
     return {
-      accept: (socket, greeting, settings) => this.#accept(door, socket, greeting, settings),
-      connectionCount: () => this.#threads.reduce((count, { loads }) => count + (loads[door] ?? 0), 0),
+      accept: (socket, greeting, settings) => this.#accept(listener, socket, greeting, settings),
+      connectionCount: () => this.#threads.reduce((count, { loads }) => count + (loads[listener] ?? 0), 0),
     };
   }
 
-  /** After the servers: their last answers have `graceMs` to leave. */
+  /** Call after closing the servers; their last responses get `graceMs` to be sent. */
   async close(graceMs: number): Promise<void> {
     this.#isClosed = true;
     if (this.connectionCount > 0) {
@@ -97,18 +97,18 @@ export class TlsThreads {
     await Promise.all(this.#threads.map(({ worker }) => worker.terminate()));
   }
 
-  #accept(door: number, socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean {
+  #accept(listener: number, socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean {
     const descriptor = this.#isClosed ? undefined : descriptorOf(socket);
     const thread = descriptor === undefined ? undefined : this.#pickThread();
     const duplicate = descriptor === undefined || thread === undefined ? -1 : this.#calls.duplicate(descriptor);
     if (thread === undefined || duplicate < 0) return false;
-    // In this turn: nothing more is read here.
+    // Destroy it in this tick, so that this thread reads nothing more.
     socket.destroy();
     forgetTaken(thread).push(duplicate);
     thread.givenCount++;
-    count(thread, door, 1);
-    // A copy: all the memory that it lies in would be posted.
-    tell(thread, { kind: "accept", door, settings, socket: duplicate, greeting: Uint8Array.from(greeting) });
+    count(thread, listener, 1);
+    // Copy it, or its whole backing buffer would be posted.
+    tell(thread, { kind: "accept", listener, settings, socket: duplicate, greeting: Uint8Array.from(greeting) });
     return true;
   }
 
@@ -117,11 +117,11 @@ export class TlsThreads {
     return idle ?? (this.#threads.length < this.#threadsMax ? this.#start() : undefined) ?? leastBusy(this.#threads);
   }
 
-  /** Undefined: the system gives no thread. */
+  /** Undefined if the thread cannot be created. */
   #start(): Thread | undefined {
     const taken = new Int32Array(new SharedArrayBuffer(4));
     const data: TlsThreadData = { taken, lingerMs: this.#options.lingerMs ?? lingerMsDefault };
-    // The file that runs lies beside this one, in the same language: TypeScript, or what was built of it.
+    // The thread's entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
     let worker: Worker;
     try {
@@ -134,7 +134,7 @@ export class TlsThreads {
     let failure: unknown;
     worker.on("message", (report: TlsReport) => this.#hear(thread, report));
     worker.on("error", (error) => (failure = error));
-    // Only then it has stopped, and everything that it said has been heard.
+    // Only at "exit" has the thread stopped and delivered all its messages.
     worker.on("exit", () => {
       this.#threads.splice(this.#threads.indexOf(thread), 1);
       for (const socket of forgetTaken(thread)) this.#calls.close(socket);
@@ -148,14 +148,14 @@ export class TlsThreads {
 
   #noteFailure(error: unknown, wasStarted: boolean): void {
     if (this.#isClosed) return;
-    // A machine may have no room for one more: who tried again and again would let nobody in.
+    // The machine may be at its thread limit. Stop trying, or every connection would fail.
     if (!wasStarted) this.#threadsMax = this.#threads.length;
     const threads = this.#threadsMax;
-    this.#options.logger.error("a thread that speaks TLS has failed: others take its place", { error, threads });
+    this.#options.logger.error("a TLS thread has failed: other threads take over", { error, threads });
   }
 
   #hear(thread: Thread, report: TlsReport): void {
-    const events = this.#listeners[report.door] as AcceptorEvents;
+    const events = this.#listeners[report.listener] as AcceptorEvents;
     switch (report.kind) {
       case "secure": {
         const socket = new net.Socket({ fd: report.socket });
@@ -169,7 +169,7 @@ export class TlsThreads {
         events.onFailed(report.remote, report.reason);
         break;
       case "ended":
-        count(thread, report.door, -1);
+        count(thread, report.listener, -1);
         if (this.connectionCount === 0) this.#onIdle();
         break;
       default:
@@ -182,12 +182,12 @@ function tell({ worker }: Thread, order: TlsOrder): void {
   worker.postMessage(order);
 }
 
-function count(thread: Thread, door: number, change: number): void {
+function count(thread: Thread, listener: number, change: number): void {
   thread.load += change;
-  thread.loads[door] = (thread.loads[door] ?? 0) + change;
+  thread.loads[listener] = (thread.loads[listener] ?? 0) + change;
 }
 
-/** Returns the sockets that are left: those that the thread has not taken over. */
+/** Returns the sockets that the thread has not adopted yet. */
 function forgetTaken({ given, givenCount, taken }: Thread): number[] {
   // The thread's count has 32 bits.
   const leftCount = (givenCount - Atomics.load(taken, 0)) | 0;
