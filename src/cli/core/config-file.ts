@@ -1,8 +1,9 @@
-/** Finds and decodes the configuration file. Accepts UTF-8, with or without a byte order mark, and UTF-16. */
+/** Finds and parses the configuration file. */
 
 import { readFileSync } from "node:fs";
 import { parse as parseYaml } from "yaml";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 
 export type ConfigFile = {
   readonly path: string;
@@ -23,26 +24,9 @@ export function readConfigFile(named: string | undefined): ConfigFile | undefine
       if (named === undefined && errnoOf(error) === "ENOENT") continue;
       throw wrongFile(path, (error as Error).message, error);
     }
-    return { path, content: parseText(path, decodeText(path, bytes)) };
+    return { path, content: parseText(path, decodeTextFile(bytes, `configuration file ${path}`)) };
   }
   return undefined;
-}
-
-function decodeText(path: string, bytes: Buffer): string {
-  const encoding = encodingOf(bytes);
-  try {
-    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
-  } catch (error) {
-    throw wrongFile(path, "it is not UTF-8 text: save it as UTF-8 in your editor", error);
-  }
-}
-
-/** Detects the encoding by the byte order mark, or by the zero bytes of ASCII text in UTF-16. */
-function encodingOf(bytes: Buffer): string {
-  const [first, second] = bytes;
-  if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return "utf-16le";
-  if ((first === 0xfe && second === 0xff) || (first === 0 && second !== 0)) return "utf-16be";
-  return "utf-8";
 }
 
 function parseText(path: string, text: string): unknown {
