@@ -1,16 +1,20 @@
-/** `npm run bench`: what is measured is the program as users get it. It starts in half of the time of the sources, and each of its threads, too. */
+/** `npm run bench`: installs missing peers, builds the bundle that users get, and runs a benchmark against it. */
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buildProgram } from "./build.mjs";
+import { installPrograms } from "./debian.mjs";
 import { run } from "./run.mjs";
 import { setup } from "./setup.mjs";
 
+const args = process.argv.slice(2);
+const onlyLists = args.length === 0 || args.includes("--help") || args.includes("-h");
 setup();
-if (process.env.HEADPOND_PROGRAM === undefined) {
+if (!onlyLists) await installPrograms(["bench"]);
+if (!onlyLists && process.env.HEADPOND_PROGRAM === undefined) {
   const directory = mkdtempSync(join(tmpdir(), "headpond-program-"));
   process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
   process.env.HEADPOND_PROGRAM = await buildProgram(directory);
 }
-run("bench/run.ts", process.argv.slice(2));
+run("bench/run.ts", args);

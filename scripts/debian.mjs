@@ -1,6 +1,6 @@
 /**
- * Programs from Debian that tests and benchmarks compare with or talk to: one list, installed where we may (as root), and
- * named where we may not. Nothing of the product needs them.
+ * Debian packages that tests and benchmarks use. As root the scripts install them; otherwise they print the command.
+ * The product needs none of them.
  */
 
 import { spawn, spawnSync } from "node:child_process";
@@ -8,7 +8,7 @@ import { accessSync, constants, existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { pathToFileURL } from "node:url";
 
-/** What each program is for; `gates` that cannot run without it. */
+/** `gates` lists the gates that use the program. */
 const programs = [
   {
     package: "nginx-light",
@@ -21,11 +21,21 @@ const programs = [
     package: "zookeeper",
     program: "/usr/share/java/zookeeper.jar",
     purpose: "elects masters over a shared store; a peer of the benchmarks",
-    gates: ["bench", "integration", "e2e"],
+    gates: ["bench", "integration", "e2e", "system"],
   },
-  { package: "iproute2", program: "ip", purpose: "masters in network namespaces", gates: ["e2e", "bench"] },
-  { package: "nftables", program: "nft", purpose: "networks that are cut", gates: ["e2e", "bench"] },
-  { package: "curl", program: "curl", purpose: "copies compared by what is served", gates: ["e2e", "bench"] },
+  {
+    package: "iproute2",
+    program: "ip",
+    purpose: "masters in network namespaces",
+    gates: ["e2e", "system", "soak", "bench"],
+  },
+  { package: "nftables", program: "nft", purpose: "networks that are cut", gates: ["e2e", "system", "soak", "bench"] },
+  {
+    package: "curl",
+    program: "curl",
+    purpose: "copies compared by what is served",
+    gates: ["e2e", "system", "soak", "bench"],
+  },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the status page in a browser", gates: ["browser"] },
   { package: "faketime", program: "faketime", purpose: "wall clocks that jump", gates: ["e2e"] },
@@ -33,7 +43,7 @@ const programs = [
     package: "python3-venv",
     program: "python3",
     purpose: "stock clients of Hub and S3",
-    gates: ["integration", "e2e", "bench"],
+    gates: ["system", "soak", "bench"],
   },
 ];
 
@@ -43,8 +53,7 @@ export function missingPrograms(gates) {
 }
 
 /**
- * Installs what the gates need. As root it does so without asking; otherwise it prints the command. The answer: what is
- * still missing, with its purpose.
+ * Installs the programs of these gates as root, or prints the command. Returns the programs that are still missing.
  */
 export async function installPrograms(gates) {
   const missing = missingPrograms(gates);
@@ -52,7 +61,9 @@ export async function installPrograms(gates) {
   const names = missing.map((entry) => entry.package);
   const command = `apt-get install --yes --no-install-recommends ${names.join(" ")}`;
   if (process.getuid?.() !== 0 || findProgram("apt-get") === undefined) {
-    console.error(`some tests need programs that are not installed. On Debian or Ubuntu: sudo ${command}`);
+    console.error(
+      `some tests and benchmarks need programs that are not installed. On Debian or Ubuntu: sudo ${command}`,
+    );
     return missing;
   }
   console.error(`installing ${names.join(", ")}`);
@@ -67,7 +78,7 @@ export async function installPrograms(gates) {
   return missingPrograms(gates);
 }
 
-/** However it ends: what is missing afterwards is looked at. */
+/** Ignores the exit status: the caller checks what is missing afterwards. */
 function aptGet(args, env) {
   return new Promise((resolve) => {
     const child = spawn("apt-get", args, { stdio: ["ignore", "ignore", "inherit"], env });
@@ -97,7 +108,7 @@ function findProgram(name) {
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) {
   const gates = process.argv.slice(2);
-  const missing = await installPrograms(gates.length > 0 ? gates : ["bench", "integration", "e2e"]);
+  const missing = await installPrograms(gates.length > 0 ? gates : ["bench", "integration", "e2e", "system"]);
   for (const entry of missing) console.log(`missing: ${entry.package}, ${entry.purpose}`);
   process.exit(missing.length > 0 ? 1 : 0);
 }

@@ -1,7 +1,6 @@
 /**
- * Loaded into the process of each test file by `test-runner.mjs`. At its end it writes down how long it lived, and what processor time it took with
- * all processes that it had started and seen end: a JSON line in the file that HEADPOND_TEST_USAGE names. Only Linux tells that; elsewhere
- * nothing is written.
+ * Records the wall time and CPU time of a test file, including its reaped child processes. `test-runner.mjs` loads it into
+ * each test process; it appends one JSON line to the file that HEADPOND_TEST_USAGE names. Linux only.
  */
 
 import { appendFileSync, readFileSync } from "node:fs";
@@ -16,8 +15,8 @@ function noteUsage() {
   try {
     // The name of the program, in parentheses, may hold blanks. After it, the 12th to 15th: user and system, ours and of the children.
     const fields = readFileSync("/proc/self/stat", "latin1").split(") ").at(-1).split(" ");
-    const processorSeconds = fields.slice(11, 15).reduce((sum, ticks) => sum + Number(ticks) / ticksPerSecond, 0);
-    const usage = { file: process.argv[1], seconds: process.uptime(), processorSeconds };
+    const cpuSeconds = fields.slice(11, 15).reduce((sum, ticks) => sum + Number(ticks) / ticksPerSecond, 0);
+    const usage = { file: process.argv[1], seconds: process.uptime(), cpuSeconds };
     appendFileSync(process.env.HEADPOND_TEST_USAGE, `${JSON.stringify(usage)}\n`);
   } catch {
     // One line less in a table; no test fails for it.

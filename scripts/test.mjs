@@ -1,13 +1,14 @@
 /**
- * Every gate with its result: format, lint, types, dead code, then the tests of all kinds, and beside them each benchmark at
- * smoke size. The last line says `N passed, N failed`, and the exit code is 0 only if nothing failed. A kind without
- * files is "none yet", which is not a pass.
+ * Runs one tier of gates and closes with `N passed, N failed`. The exit code is 0 only if something passed and nothing
+ * failed. CONTRIBUTING.md describes the tiers.
  *
- *   npm test                         everything
- *   npm test -- --static             what needs nothing to run
- *   npm test -- --only unit,types    some gates
- *   npm test -- --only unit src/io   tests of some paths
- *   npm test -- --only soak          fault runs of minutes each, which `npm test` leaves out (docs/verification.md)
+ *   npm run test:quick               static checks and unit tests
+ *   npm test                         those, and the simulation, integration and end-to-end tests
+ *   npm run test:system              third-party clients and servers, the browser, each benchmark at smoke size
+ *   npm test -- --static             static checks only
+ *   npm test -- --only unit,types    chosen gates, of any tier
+ *   npm test -- --only unit src/io   tests below some paths
+ *   npm test -- --only soak          fault runs of several minutes each, which no tier includes
  */
 
 import { existsSync, mkdtempSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
@@ -28,22 +29,28 @@ const staticGates = [
   { name: "dead-code", command: "knip", args: ["--no-config-hints", "--no-progress"] },
 ];
 
-/** Kinds of tests by what the names of their files end with; the rest are unit tests. */
+/** Kinds of tests by file suffix; all other files are unit tests. */
 const suffixes = {
   unit: undefined,
   simulation: ".sim.test.ts",
   integration: ".integration.test.ts",
   e2e: ".e2e.test.ts",
+  system: ".system.test.ts",
   browser: ".browser.test.ts",
   soak: ".soak.test.ts",
 };
 const testKinds = Object.keys(suffixes);
-/** Of several processes, which wait for half of their time. */
-const waitingFiles = /\.(integration|e2e)\.test\.ts$/;
-/** Short files that run longest: what they run is elsewhere. */
+/** Multi-process tests, which are idle for about half of their time. */
+const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
+/** Small files that run longest; for the others, file size predicts run time. */
 const longFiles = /\.sim\.test\.ts$|masters-faults\.e2e\.test\.ts$/;
-const gateNames = [...staticGates.map(({ name }) => name), "audit", ...testKinds, "bench"];
-const onDemand = ["soak"];
+const staticNames = staticGates.map(({ name }) => name);
+const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
+const tiers = {
+  quick: [...staticNames, "unit"],
+  main: [...staticNames, "audit", "unit", "simulation", "integration", "e2e"],
+  system: ["system", "browser", "bench"],
+};
 
 const { wanted, paths } = parseArguments(process.argv.slice(2));
 const node = setup();
@@ -51,22 +58,22 @@ const builtDirectory = mkdtempSync(join(tmpdir(), "headpond-built-"));
 process.on("exit", () => rmSync(builtDirectory, { recursive: true, force: true }));
 const environment = {
   ...projectEnvironment(),
-  // What one test file had compiled serves all that follow. Anew each run: planted bugs leave copies that nobody asks for again.
+  // Test files share compiled code. Each run starts empty, because planted bugs leave entries that are never used again.
   NODE_COMPILE_CACHE: join(builtDirectory, "compiled"),
 };
 const total = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [], usages: [] };
 const lines = [];
 
-// Beside the first gates, which need none of them.
+// Installs while the static gates run, which need none of these programs.
 const programs = installPrograms(wanted);
 
 for (const { name, command, args } of staticGates) {
   await gate(name, [name], () => runProgram({ command, args, cwd: root, env: environment }));
 }
 await gate("audit", ["audit"], () => auditPackages({ cwd: root, env: environment }));
-const kindsAtOnce = testKinds.filter((kind) => !onDemand.includes(kind));
+const kindsAtOnce = testKinds.filter((kind) => kind !== "soak");
 const endOfBenches = await startBenches();
-// In one run, so that some compute while others wait.
+// All kinds share one run, so that CPU-bound files overlap with idle ones.
 await testGate("tests", kindsAtOnce, {
   atOnceMin: Math.min(4, 2 * availableParallelism()),
   atOnceMax: Math.min(16, 4 * availableParallelism()),
@@ -76,7 +83,7 @@ await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_00
 await gate("bench", ["bench"], () => endOfBenches?.());
 
 console.log(`\n${lines.join("\n")}\n`);
-// Here again, because what comes last is what a log of many pages shows.
+// Repeated here, because CI shows only the end of a long log.
 if (total.failures.length > 0) {
   console.log("failed:");
   for (const { gate, name, file } of total.failures)
@@ -89,7 +96,7 @@ if (total.skipped.length > 0) {
   console.log("");
 }
 if (total.unsteady.length > 0) {
-  console.log("unsteady (failed beside others, passed alone; to be mended):");
+  console.log("unsteady (failed beside others, passed alone; to be fixed):");
   for (const { name, file } of total.unsteady) console.log(`  ${name} (${file})`);
   console.log("");
 }
@@ -99,25 +106,35 @@ if (total.slowest.length > 0) {
     console.log(`  ${seconds.toFixed(1).padStart(6)} s  ${name} (${file})`);
   console.log("");
 }
-if (total.usages.length > 0) {
-  const sum = total.usages.reduce((seconds, usage) => seconds + usage.processorSeconds, 0);
-  console.log(`most processor time, of ${sum.toFixed(0)} s of all test files:`);
-  const most = total.usages.sort((a, b) => b.processorSeconds - a.processorSeconds).slice(0, 20);
-  for (const { file, seconds, processorSeconds } of most) {
-    const name = file.slice(root.length + 1);
-    console.log(`  ${processorSeconds.toFixed(1).padStart(6)} s  ${name}, which took ${seconds.toFixed(0)} s`);
-  }
-  console.log("");
+if (total.usages.length > 0) printCpuTimes(total.usages);
+for (const [tier, command] of [
+  ["main", "npm test"],
+  ["system", "npm run test:system"],
+]) {
+  const left = tiers[tier].filter((name) => !wanted.includes(name));
+  if (left.length > 0) console.log(`not run: ${left.join(", ")} (${command})`);
 }
-for (const name of onDemand) if (!wanted.includes(name)) console.log(`not run: ${name} (npm test -- --only ${name})`);
+if (!wanted.includes("soak")) console.log("not run: soak (npm test -- --only soak)");
 const skippedText = total.skipped.length > 0 ? `, ${total.skipped.length} skipped` : "";
 console.log(`${total.passed} passed, ${total.failures.length} failed${skippedText}`);
 process.exitCode = total.failures.length === 0 && total.passed > 0 ? 0 : 1;
 
-/**
- * What tests and benchmarks need beside the packages. The processes that they start run the program as users get it, which starts in half
- * of the time of the sources.
- */
+function printCpuTimes(usages) {
+  console.log("CPU time by kind:");
+  for (const kind of testKinds) {
+    const files = usages.filter(({ file }) => kindOf(file) === kind);
+    const seconds = files.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, 0);
+    if (files.length > 0) console.log(`  ${seconds.toFixed(1).padStart(6)} s  ${kind}, ${files.length} files`);
+  }
+  console.log("\nmost CPU time:");
+  for (const { file, seconds, cpuSeconds } of usages.sort((a, b) => b.cpuSeconds - a.cpuSeconds).slice(0, 20)) {
+    const name = file.slice(root.length + 1);
+    console.log(`  ${cpuSeconds.toFixed(1).padStart(6)} s  ${name}, which took ${seconds.toFixed(0)} s`);
+  }
+  console.log("");
+}
+
+/** Builds the program once. Tests and benchmarks start the bundle that users get, which starts twice as fast as the sources. */
 async function prepare() {
   if (environment.HEADPOND_PROGRAM !== undefined) return;
   await programs;
@@ -129,8 +146,8 @@ async function prepare() {
 }
 
 /**
- * Their figures do not count here, and most of their time is waiting: they run beside the tests, if there are any, one by one, and are heard after them.
- * The answer waits for their end.
+ * Smoke runs judge no figures and are mostly idle, so they run beside the tests, one at a time.
+ * Returns a function that waits for them and prints their output.
  */
 async function startBenches() {
   const program = { command: node, args: ["bench/run.ts", "--smoke"], cwd: root, env: environment };
@@ -189,7 +206,7 @@ async function gate(name, parts, run) {
   lines.push(`${name.padEnd(12)} ${seconds}  ${counts}`);
 }
 
-/** Those that wait are spread among those that compute. Of both, the longest come first: none is left to run alone at the end. */
+/** Interleaves idle and CPU-bound files, longest first, so that no long file runs alone at the end. */
 function inOrder(files) {
   const sizes = new Map(files.map((file) => [file, longFiles.test(file) ? Infinity : statSync(join(root, file)).size]));
   const places = new Map();
@@ -197,25 +214,28 @@ function inOrder(files) {
     const alike = files
       .filter((file) => waitingFiles.test(file) === waits)
       .sort((a, b) => sizes.get(b) - sizes.get(a) || 0);
-    // What waits cannot be hurried when nothing else is left.
+    // Idle files start earlier: a free CPU at the end would not speed them up.
     for (const [i, file] of alike.entries()) places.set(file, ((i + 0.5) / alike.length) * (waits ? 0.85 : 1));
   }
   return files.sort((a, b) => places.get(a) - places.get(b));
 }
 
 function testFiles(kind) {
-  const others = Object.values(suffixes).filter((suffix) => suffix !== undefined);
-  return findFiles(root, "src", (file) => {
-    if (!file.endsWith(".test.ts") || (paths.length > 0 && !paths.some((path) => file.startsWith(path)))) return false;
-    return kind === "unit" ? !others.some((other) => file.endsWith(other)) : file.endsWith(suffixes[kind]);
-  });
+  const isChosen = (file) => paths.length === 0 || paths.some((path) => file.startsWith(path));
+  return findFiles(root, "src", (file) => file.endsWith(".test.ts") && kindOf(file) === kind && isChosen(file));
+}
+
+function kindOf(file) {
+  return testKinds.find((kind) => suffixes[kind] !== undefined && file.endsWith(suffixes[kind])) ?? "unit";
 }
 
 function parseArguments(args) {
-  let wanted = gateNames.filter((name) => !onDemand.includes(name));
+  let wanted = tiers.main;
   const paths = [];
   for (let i = 0; i < args.length; i++) {
-    if (args[i] === "--static") wanted = staticGates.map(({ name }) => name);
+    if (args[i] === "--static") wanted = staticNames;
+    else if (args[i] === "--quick") wanted = tiers.quick;
+    else if (args[i] === "--system") wanted = tiers.system;
     else if (args[i] === "--only") wanted = (args[++i] ?? "").split(",");
     else if (args[i].startsWith("-")) usage(`unknown option ${args[i]}`);
     else paths.push(args[i]);
@@ -226,7 +246,9 @@ function parseArguments(args) {
 }
 
 function usage(problem) {
-  console.error(`${problem}\nusage: node scripts/test.mjs [--static | --only ${gateNames.join(",")}] [PATH...]`);
+  console.error(
+    `${problem}\nusage: node scripts/test.mjs [--static | --quick | --system | --only ${gateNames.join(",")}] [PATH...]`,
+  );
   process.exit(2);
 }
 

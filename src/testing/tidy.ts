@@ -59,7 +59,7 @@ const packageHomes: Readonly<Record<string, RegExp>> = {
   pino: /^src\/io\//,
   "prom-client": /^src\/io\//,
   "hash-wasm": /^src\/io\//,
-  commander: /^src\/cli\//,
+  commander: /^src\/(cli|testing\/docs)\//,
   pkijs: /^src\/io\/tls\//,
   jose: /^src\/io\/http\//,
 };

@@ -1,4 +1,4 @@
-/** What only the memory disk does: crash and fill up. The contract it shares with the real one is in `io/disk/disk.test.ts`. */
+/** What only the memory disk does: crash and fill up. The contract it shares with the real one is in `io/disk/disk.integration.test.ts`. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** The pool's budget, its order, and that its memory is fit for O_DIRECT (`io/disk/disk.test.ts` writes with it). */
+/** The pool's budget, its order, and that its memory is fit for O_DIRECT (`io/disk/disk.integration.test.ts` writes with it). */
 
 import assert from "node:assert/strict";
 import fs from "node:fs";

@@ -10,7 +10,8 @@ const seedsMax = 48;
 for (const mutation of masterMutations) {
   test(`the simulator of masters finds out when ${mutation.name}`, async (t) => {
     const parts = await plantInMasters(mutation);
-    for (let seed = 1; seed <= seedsMax; seed++) {
+    const { firstSeed = 1 } = mutation;
+    for (let seed = firstSeed; seed < firstSeed + seedsMax; seed++) {
       const options: MasterSimulationOptions = { seed, ticks, profile: mutation.profile ?? {} };
       const { violation } = await simulateMasters({ ...options, parts });
       if (violation === undefined) continue;

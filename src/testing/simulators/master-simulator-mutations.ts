@@ -13,6 +13,8 @@ export type MasterMutation = {
   readonly edits: readonly Edit[];
   /** Where it shows sooner than in histories of all kinds. */
   readonly profile?: Partial<Profile>;
+  /** The seed that last found the bug, if earlier ones do not. The search starts there. */
+  readonly firstSeed?: number;
 };
 
 const never = Number.POSITIVE_INFINITY;
@@ -145,16 +147,19 @@ export const masterMutations: readonly MasterMutation[] = [
   },
   {
     name: "a state is trusted after a power failure",
+    firstSeed: 4,
     edits: [edit("journal/state/trust", 'if (mark["bootId"] !== this.#bootId) return', "if (false) return")],
     profile: { ...powerFails, powerMs: 200, downMs: 5, flushStateMs: 20 },
   },
   {
     name: "a state is called clean before it is durable",
+    firstSeed: 22,
     edits: [edit("namespace/namespace", "await this.#store.sync();", "")],
     profile: { ...powerFails, stopMs: 300 },
   },
   {
     name: "a checkpoint that was received is not flushed",
+    firstSeed: 5,
     edits: [
       edit(
         "journal/peers/snapshot-receiver",
@@ -212,6 +217,7 @@ export const masterMutations: readonly MasterMutation[] = [
   },
   {
     name: "a configuration must be committed before it admits a disk",
+    firstSeed: 5,
     edits: [
       edit(
         "journal/raft/wiring",

@@ -1,4 +1,4 @@
-/** The process that `killed.test.ts` kills: a worker that fills its cache from a slow origin. Arguments: directory, size, seed. */
+/** The process that `killed.integration.test.ts` kills: a worker that fills its cache from a slow origin. Arguments: directory, size, seed. */
 
 import { TestCluster } from "../cluster.test-support.ts";
 
