@@ -4,6 +4,7 @@
  * must sync the data before it appends "durable" records.
  */
 
+import { Mutex } from "../../base/mutex.ts";
 import { KiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { IndexEncoder, type IndexRecord, type IndexState } from "./block-index.ts";
@@ -24,8 +25,7 @@ export class IndexFile {
   /** Where the next record goes; undefined: the file does not exist, or must be rewritten. */
   #end: IndexFilePosition | undefined;
   #appends = 0;
-  /** Tail of the chain of changes. Never rejects. */
-  #last: Promise<void> = Promise.resolve();
+  readonly #changes = new Mutex();
 
   constructor(options: {
     readonly disk: Disk;
@@ -54,31 +54,27 @@ export class IndexFile {
    * is written when it returns nothing.
    */
   change(state: IndexState, prepare: () => Promise<readonly IndexRecord[]>): Promise<void> {
-    const work = this.#last.then(async () => {
+    return this.#changes.run(async () => {
       const records = await prepare();
       if (records.length === 0) return;
       const compacts = records.some((record) => record.kind === "complete") || this.#appends >= appendsMax;
       if (this.#end === undefined || compacts) await this.#rewrite(state);
       else await this.#append(this.#end, records);
     });
-    this.#last = work.catch(() => {});
-    return work;
   }
 
   /** Resolves when all changes so far have finished or failed. */
   async settle(): Promise<void> {
-    await this.#last;
+    await this.#changes.run(() => {});
   }
 
   /** Queued like a change; the next change reopens the file. */
   close(): Promise<void> {
-    const work = this.#last.then(async () => {
+    return this.#changes.run(async () => {
       const file = this.#file;
       this.#file = undefined;
       await file?.close();
     });
-    this.#last = work.catch(() => {});
-    return work;
   }
 
   async remove(): Promise<void> {

@@ -11,6 +11,7 @@ import type { ShownModel } from "../../base/cluster.ts";
 import { errnoOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -103,8 +104,7 @@ export class ModelFiles implements CacheExports {
   #onShown: () => void = () => {};
   #telling: Timer | undefined;
   #catalogue: { readonly of: ModelCatalogue; readonly reported: () => Promise<void> } | undefined;
-  /** One thing after another. Never rejects. */
-  #work: Promise<unknown> = Promise.resolve();
+  readonly #work = new Mutex();
   /** One look after another. Never rejects. */
   #looking: Promise<void> = Promise.resolve();
   #changedMs = Number.NEGATIVE_INFINITY;
@@ -208,7 +208,7 @@ export class ModelFiles implements CacheExports {
   }
 
   release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
-    return this.#inTurn(async () => {
+    return this.#work.run(async () => {
       const kept = new Set<FileVersionId>();
       const touched = new Set(files.flatMap(({ id }) => [...(this.#byFile.get(id) ?? [])]));
       for (const tree of touched) {
@@ -233,13 +233,7 @@ export class ModelFiles implements CacheExports {
     this.#telling?.clear();
     await this.#looking;
     await this.#around;
-    await this.#work;
-  }
-
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#work.then(work);
-    this.#work = done.catch(() => {});
-    return done;
+    await this.#work.drained();
   }
 
   #lookIn(delayMs: number): void {
@@ -315,7 +309,7 @@ export class ModelFiles implements CacheExports {
       }
       if (known.commit === undefined) {
         mounted.add(name);
-        if (this.#names.get(name) !== tree) await this.#inTurn(() => this.#point(tree));
+        if (this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
       } else if (fromHub.has(name)) fromHub.get(name)?.commits.push(commit);
       else fromHub.set(name, { path, commits: [commit] });
     }
@@ -326,7 +320,7 @@ export class ModelFiles implements CacheExports {
       const main = await catalogue.main(path);
       this.#asked.set(name, asked);
       const tree = main === undefined ? undefined : this.#trees.get(keyOf(name, main));
-      if (tree !== undefined) await this.#inTurn(() => this.#point(tree));
+      if (tree !== undefined) await this.#work.run(() => this.#point(tree));
     }
     for (const name of this.#asked.keys()) if (!fromHub.has(name)) this.#asked.delete(name);
     for (const tree of await this.#followAliases(catalogue, byPath)) current.add(tree);
@@ -351,7 +345,7 @@ export class ModelFiles implements CacheExports {
             (await this.#show({ name: model.name, commit, root: path }, commit)));
       if (tree !== undefined) led.set(name, tree);
     }
-    await this.#inTurn(async () => {
+    await this.#work.run(async () => {
       for (const name of [...this.#aliases]) if (!led.has(name)) await this.#unpoint(name);
       for (const [name, tree] of led) {
         this.#aliases.add(name);
@@ -373,7 +367,7 @@ export class ModelFiles implements CacheExports {
   async #known(name: string, commit: string): Promise<Tree | undefined> {
     const tree = this.#trees.get(keyOf(name, commit));
     if (tree === undefined || [...tree.held].every(([id, file]) => this.#deps.cache.get(id) === file)) return tree;
-    return (await this.#inTurn(() => this.#takeAway(tree))) ? undefined : tree;
+    return (await this.#work.run(() => this.#takeAway(tree))) ? undefined : tree;
   }
 
   /** Undefined: it is not whole after all, or cannot be shown; that is said. */
@@ -384,7 +378,7 @@ export class ModelFiles implements CacheExports {
       return undefined;
     });
     if (files === undefined || files.length === 0) return undefined;
-    return this.#inTurn(() => this.#make({ format: 1, ...model, files }));
+    return this.#work.run(() => this.#make({ format: 1, ...model, files }));
   }
 
   async #make(record: TreeRecord): Promise<Tree | undefined> {
@@ -491,14 +485,14 @@ export class ModelFiles implements CacheExports {
   async #lookAround(): Promise<void> {
     for (const tree of [...this.#trees.values()]) {
       if (this.#isClosed) return;
-      await this.#inTurn(async () => {
+      await this.#work.run(async () => {
         if (this.#trees.get(keyOf(tree.record.name, tree.record.commit)) !== tree) return;
         await this.#lookAtUse(tree);
         // The last one that was whole keeps its name until the next one is, or its space is needed.
         if (tree.replacedMs !== undefined && tree.names.size === 0 && !this.#isHeld(tree)) await this.#takeAway(tree);
       });
     }
-    await this.#inTurn(async () => {
+    await this.#work.run(async () => {
       for (const id of [...this.#linkedElsewhere]) {
         const file = this.#deps.cache.get(id);
         if (file !== undefined && (await this.#isLinkedElsewhere(file))) continue;

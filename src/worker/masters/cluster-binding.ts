@@ -4,6 +4,7 @@ import { shareLineage } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import { hasSameContent } from "../cache/former-cluster.ts";
 import type { Descriptors } from "./descriptors.ts";
@@ -20,7 +21,7 @@ export class ClusterBinding {
   readonly #descriptors: Pick<Descriptors, "forgetAll">;
   readonly #onRestored: (error: HeadpondError) => void;
   #clusterId: string | undefined;
-  #binding: Promise<void> = Promise.resolve();
+  readonly #binding = new Mutex();
 
   constructor(dependencies: {
     readonly cache: Pick<BlockCache, "bindCluster" | "hasLeft">;
@@ -38,9 +39,7 @@ export class ClusterBinding {
    * too. Throws `invalid` for another cluster.
    */
   bind(clusterId: string, greeting: Greeting): Promise<void> {
-    const bound = this.#binding.then(() => this.#bindOnce(clusterId, greeting));
-    this.#binding = bound.catch(() => {});
-    return bound;
+    return this.#binding.run(() => this.#bindOnce(clusterId, greeting));
   }
 
   async #bindOnce(clusterId: string, { describe, hasOthers }: Greeting): Promise<void> {

@@ -5,6 +5,7 @@
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { hashText } from "../../base/rendezvous.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -54,8 +55,8 @@ type Elsewhere = { held: Promise<Held>; readonly named: Promise<readonly WorkerI
 
 export class Holders {
   readonly #deps: HoldersDependencies;
-  readonly #answers = new Map<FileVersionId, Answer>();
-  readonly #elsewhere = new Map<FileVersionId, Elsewhere>();
+  readonly #answers = new BoundedMap<FileVersionId, Answer>({ entriesMax: filesMax });
+  readonly #elsewhere = new BoundedMap<FileVersionId, Elsewhere>({ entriesMax: filesMax });
 
   constructor(dependencies: HoldersDependencies) {
     this.#deps = dependencies;
@@ -90,10 +91,7 @@ export class Holders {
     const answer = { held: known?.held ?? asked, named, askedMs: nowMs };
     // A domain that is away answers nobody for a while: what was known counts meanwhile.
     void asked.then(() => (answer.held = asked));
-    this.#elsewhere.delete(file.id);
     this.#elsewhere.set(file.id, answer);
-    const oldest = this.#elsewhere.keys().next().value;
-    if (this.#elsewhere.size > filesMax && oldest !== undefined) this.#elsewhere.delete(oldest);
     return answer.held;
   }
 
@@ -130,10 +128,7 @@ export class Holders {
     }
     const named = this.#deps.ask(file.id);
     const answer = { listVersion: members.version, askedMs: now, usedMs: now, named, maps: this.#askAll(file, named) };
-    this.#answers.delete(file.id);
     this.#answers.set(file.id, answer);
-    const oldest = this.#answers.keys().next().value;
-    if (this.#answers.size > filesMax && oldest !== undefined) this.#answers.delete(oldest);
     return answer;
   }
 

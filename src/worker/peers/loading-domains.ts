@@ -1,5 +1,6 @@
 /** Which egress domains load a file at the same time, as load orders say: they bring in its blocks together. */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
 
@@ -9,7 +10,10 @@ const heardMax = 1000;
 
 export class LoadingDomains {
   readonly #nowMs: () => number;
-  readonly #heard = new Map<FileVersionId, { readonly domains: readonly PriceLocation[]; readonly untilMs: number }>();
+  readonly #heard = new BoundedMap<
+    FileVersionId,
+    { readonly domains: readonly PriceLocation[]; readonly untilMs: number }
+  >({ entriesMax: heardMax });
   readonly #byJob = new Map<JobId, readonly PriceLocation[]>();
   readonly #jobs = new Map<FileVersionId, Set<JobId>>();
 
@@ -20,10 +24,7 @@ export class LoadingDomains {
   /** A worker of another domain asks for a block of the file, which these load. */
   hear(id: FileVersionId, domains: readonly string[]): void {
     if (domains.length < 2 || this.#jobs.has(id)) return;
-    this.#heard.delete(id);
     this.#heard.set(id, { domains: domains as readonly PriceLocation[], untilMs: this.#nowMs() + heardMs });
-    const oldest = this.#heard.keys().next().value;
-    if (this.#heard.size > heardMax && oldest !== undefined) this.#heard.delete(oldest);
   }
 
   /** An order names files of a job, and the domains of all its workers. */
