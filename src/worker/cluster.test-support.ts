@@ -72,9 +72,9 @@ export class FakeMaster {
   readonly holdings = new Map<WorkerId, Held>();
   /** What a worker may take from an under store; nothing said: as much as it likes. */
   lease: (worker: WorkerId, demand: OriginDemand) => OriginLease | undefined = () => undefined;
-  /** Who copies what is written through a worker. */
+  /** The workers that copy a write. */
   copiers: (writer: WorkerId) => WorkerId[] = () => [];
-  /** Who may keep a file that is nowhere else. */
+  /** The workers that may store a `workers://` file. */
   keepers: (writer: WorkerId) => Keepers = () => ({ workers: [], needed: 0, wanted: 0 });
   clusterId = "cluster-1" as ClusterId;
   prices = defaultTable;

@@ -1,4 +1,4 @@
-/** What a worker counts: `headpond_worker_*`. Totals are also kept here, for status and heartbeats. */
+/** The worker's metrics, `headpond_worker_*`. Totals are also kept here, for status and heartbeats. */
 
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
@@ -40,23 +40,21 @@ export class WorkerMetrics {
     const origin = metrics.counter(name("origin_bytes_total"), "Bytes read from under stores.", ["mount"]);
     const originWaits = metrics.counter(
       name("origin_wait_seconds_total"),
-      "Time that reads of under stores were held back to keep to the share of this worker, summed over reads.",
+      "Time that reads of under stores waited for this worker's origin rate limit, summed over reads.",
       ["mount"],
     );
     const askedAnew = metrics.counter(
       name("origin_late_reads_total"),
-      "Reads of under stores that took far longer than the others, so that their rest was asked for anew.",
+      "Reads of under stores that were restarted because they were far slower than the others.",
       ["mount"],
     );
-    const peerIn = metrics.counter(name("peer_received_bytes_total"), "Bytes taken from other workers.");
-    const peerOut = metrics.counter(name("peer_sent_bytes_total"), "Bytes given to other workers.");
-    const read = metrics.counter(
-      name("read_bytes_total"),
-      "Bytes given to readers: held already, or fetched for them.",
-      ["result"],
-    );
-    const fills = metrics.counter(name("fills_total"), "Blocks brought in.", ["source"]);
-    const evictions = metrics.counter(name("evictions_total"), "File versions dropped to make room.");
+    const peerIn = metrics.counter(name("peer_received_bytes_total"), "Bytes received from other workers.");
+    const peerOut = metrics.counter(name("peer_sent_bytes_total"), "Bytes sent to other workers.");
+    const read = metrics.counter(name("read_bytes_total"), "Bytes served to readers, by cache hit or miss.", [
+      "result",
+    ]);
+    const fills = metrics.counter(name("fills_total"), "Blocks fetched, by source.", ["source"]);
+    const evictions = metrics.counter(name("evictions_total"), "File versions evicted to free space.");
     const damaged = metrics.counter(
       name("damaged_total"),
       "Blocks that did not match their checksum, on disk or from a peer, and whole files that did not match their digest.",
@@ -91,7 +89,7 @@ export class WorkerMetrics {
     this.stale = () => stale();
     this.sentOn = metrics.counter(
       name("peer_sent_on_total"),
-      "Workers that asked for a block when others got it already, and were sent to one of them.",
+      "Block requests from peers that were redirected to another peer already receiving the block.",
     );
   }
 
@@ -105,7 +103,7 @@ export class WorkerMetrics {
     return this.#originBytesOf.get(file) ?? 0;
   }
 
-  /** It is gone from the cache: masters count anew, too. */
+  /** The version has left the cache; the masters reset their count too. */
   forgetFile(file: FileVersionId): void {
     this.#originBytesOf.delete(file);
   }
@@ -123,28 +121,28 @@ export type MeasuredParts = {
 
 export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   const { cache, files, server, fetcher, pace, links, tlsThreads } = parts;
-  metrics.gauge(name("used_bytes"), "Bytes held.", () => cache.usage().usedBytes);
+  metrics.gauge(name("used_bytes"), "Bytes cached.", () => cache.usage().usedBytes);
   metrics.gauge(
     name("capacity_bytes"),
     "Capacity of the cache directories in service.",
     () => cache.usage().capacityBytes,
   );
-  metrics.gauge(name("files"), "File versions of which something is held.", () => cache.usage().files);
+  metrics.gauge(name("files"), "File versions that are fully or partly cached.", () => cache.usage().files);
   metrics.gauge(
     name("shown_models"),
-    "Commits of models that are there as ordinary files.",
+    "Model commits that are exported as ordinary files.",
     () => files?.shown().length ?? 0,
   );
   metrics.gauge(
     name("shown_models_in_use"),
-    "Those of them that are not evicted, because a program has them open or they are linked elsewhere.",
+    "Exported model commits that cannot be evicted, because a program has them open or they are linked elsewhere.",
     () => files?.shown().filter(({ inUse }) => inUse !== undefined).length ?? 0,
   );
-  metrics.gauge(name("open_streams"), "Bodies on their way to readers and peers.", () => server.openStreams);
-  metrics.gauge(name("active_fills"), "Blocks on their way in.", () => fetcher.activeFills);
+  metrics.gauge(name("open_streams"), "Response bodies being sent to readers and peers.", () => server.openStreams);
+  metrics.gauge(name("active_fills"), "Blocks being fetched.", () => fetcher.activeFills);
   metrics.gauge(
     name("tls_thread_connections"),
-    "Connections whose TLS is on threads of their own.",
+    "Connections whose TLS runs on dedicated threads.",
     () => tlsThreads?.connectionCount ?? 0,
   );
   metrics.gauge(
@@ -152,8 +150,10 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
     "Deprecated, always 0. Workers no longer pin threads and buffers to NUMA nodes.",
     () => 0,
   );
-  metrics.gauge(name("slow"), "1 while others get blocks much faster: none pass through here.", () =>
-    Number(pace.isSlow),
+  metrics.gauge(
+    name("slow"),
+    "1 while this worker receives blocks much more slowly than its peers, which then bypass it.",
+    () => Number(pace.isSlow),
   );
   metrics.gauge(name("masters_attached"), "Masters that this worker is attached to.", () => links.attached().length);
 }

@@ -118,7 +118,7 @@ test("an urgent load does not wait for files of others to be whole", async () =>
   });
 });
 
-test("a load that is ordered anew while its cancelled run still ends is done", async () => {
+test("a load that is ordered again while its cancelled run is still ending completes", async () => {
   await withCluster(async (cluster) => {
     await cluster.addWorker("w1");
     const { file } = cluster.addFile(20 * testBlockBytes);
@@ -133,7 +133,7 @@ test("a load that is ordered anew while its cancelled run still ends is done", a
   });
 });
 
-test("of two files that do not fit together the one that came first stays with whoever opened it", async () => {
+test("of two files that do not fit together, the one opened first stays", async () => {
   await withCluster(async (cluster) => {
     const { cache } = await cluster.addWorker("w1", { capacityBytes: 10 * testBlockBytes });
     const files = [8, 8].map((blocks) => cluster.addFile(blocks * testBlockBytes).file);

@@ -20,7 +20,7 @@ async function overwrite(path: string, position: number, text: string): Promise<
   await file.close();
 }
 
-test("what somebody writes into a cached file through a link is never served, and is soon put right", async () => {
+test("a foreign write into a cached file through a link is never served, and is soon repaired", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits: { scrub } });
     const { file, bytes } = cluster.addFile(sizeBytes);

@@ -12,7 +12,7 @@ function endOf(isClaimant: boolean): { readonly verdict: AttemptVerdict; readonl
   }
 }
 
-test("a neighbour that gives nothing is passed over, and who brings the block in is asked anew after a while", () => {
+test("a silent neighbour is skipped, and the claimant is asked again after a while", () => {
   const { lookMs, stallMs, claimantStallMs } = attemptLimits;
   assert.deepEqual(endOf(false), { verdict: "stalled", atMs: stallMs + lookMs });
   assert.deepEqual(endOf(true), { verdict: "reroute", atMs: claimantStallMs + lookMs });

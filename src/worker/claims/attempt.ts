@@ -1,18 +1,18 @@
 /**
- * When an attempt to get a claimed block from a neighbour is given up; pure. A neighbour that gives nothing for a while may wait for somebody who
- * waits for us, because all learn of a new order of the workers at different times; or it is stuck.
+ * Decides when to abandon an attempt to get a claimed block from a neighbour; pure. A silent neighbour may be stuck, or
+ * may be waiting for this worker in a cycle, because workers learn a new ring order at different times.
  */
 
 export const attemptLimits = {
-  /** How often an attempt is looked at. */
+  /** Interval between checks of an attempt. */
   lookMs: 100,
   /** So long without a byte, and the next neighbour is asked. */
   stallMs: 1000,
-  /** The same of who brings the block in: he may wait for the origin, or live again and know nothing of us. He is asked anew. */
+  /** The same for the claimant, which may be waiting for the origin or may have restarted. It is asked again. */
   claimantStallMs: 5000,
 } as const;
 
-/** Until the next look. All attempts are looked at in the same moments: each time that the process wakes for one of them costs as much as the looks. */
+/** Time until the next check. All attempts are checked together, because a wake-up costs as much as the checks. */
 export function untilLookMs(nowMs: number): number {
   const { lookMs } = attemptLimits;
   const restMs = lookMs - (nowMs % lookMs);
@@ -24,11 +24,11 @@ export type AttemptVerdict = "go-on" | "stalled" | "reroute";
 export type AttemptPlace = {
   /** The workers' order is as it was when the attempt began, or names the same neighbour first. */
   readonly isBest: boolean;
-  /** Who is asked brings the block in himself, and is waited for as long as he lives: nobody else has it. */
+  /** The peer is the claimant and the only source, so it is awaited as long as it is alive. */
   readonly isClaimant: boolean;
-  /** Who is asked feeds nobody any more, because he is slow. */
+  /** The peer was taken out of the ring because it is slow. */
   readonly isApart: boolean;
-  /** We feed nobody any more: whoever fed us has others to feed now, and all together have more to give. */
+  /** This worker was taken out of the ring: its neighbour now feeds another, and the whole ring has more capacity. */
   readonly areApart: boolean;
 };
 
@@ -45,7 +45,7 @@ export class AttemptWatch {
 
   look(bytes: number, nowMs: number, { isBest, isClaimant, isApart, areApart }: AttemptPlace): AttemptVerdict {
     const { lookMs, stallMs, claimantStallMs } = attemptLimits;
-    // A look that comes late tells of this process: the bytes may lie in the socket.
+    // A late check means that this process was starved: the bytes may be in the socket.
     if (nowMs - this.#lookedMs > 2 * lookMs) this.#changedMs = nowMs;
     this.#lookedMs = nowMs;
     if (!isBest && (areApart || (isApart && !isClaimant))) return "reroute";

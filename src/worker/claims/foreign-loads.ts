@@ -1,6 +1,7 @@
 /**
- * Loads that other workers take part in and this one does not. It may own blocks of the file for readers outside of the load; before it reads one from
- * the under store it asks the file's coordinator, so that no byte leaves there once for the load and once for the readers.
+ * Observes loads that this worker takes no part in. It may own blocks of such a file for other readers, so it asks the
+ * file's coordinator before it reads one from the under store. No byte is then read once for the load and once for
+ * readers.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -8,11 +9,11 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "./session.ts";
 
 export type ForeignLoadsLimits = {
-  /** That nobody loads a file is believed for so long. */
+  /** How long the response "not being loaded" is cached. */
   readonly believedMs: number;
   /** How long the coordinator's first answer is waited for. */
   readonly answerMs: number;
-  /** Nobody has asked for a block of the file for so long: its load is not watched any more. */
+  /** A load is no longer observed after this long without a request for its file. */
   readonly idleMs: number;
   /** Files watched at once; of more it is not known whether they are loaded. */
   readonly filesMax: number;
@@ -40,7 +41,7 @@ export class ForeignLoads {
   readonly #watches = new Map<CachedFile, Watch>();
   readonly #endings = new Set<Promise<void>>();
 
-  /** `begin`: a session that only asks, and closes itself if nobody loads the file. */
+  /** `begin` starts a query-only session, which closes itself if the file is not being loaded. */
   constructor(options: {
     readonly clock: Clock;
     readonly limits: ForeignLoadsLimits;
@@ -51,7 +52,7 @@ export class ForeignLoads {
     this.#begin = options.begin;
   }
 
-  /** What is known of the load; undefined: nobody loads the file, or nobody can tell. Never rejects. */
+  /** The load's session; undefined if the file is not being loaded or that is unknown. Never rejects. */
   async find(file: CachedFile): Promise<ClaimSession | undefined> {
     const { believedMs, filesMax } = this.#limits;
     let watch = this.#watches.get(file);

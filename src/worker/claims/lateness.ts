@@ -1,4 +1,4 @@
-/** How late reports are these days, on machines without turns or behind full lines; pure. Counts for less and less. */
+/** A decaying estimate of how late reports arrive from starved machines or over saturated links; pure. */
 
 const halvesMs = 5000;
 

@@ -1,29 +1,29 @@
 /**
- * How far what a load has brought in is ahead of its workers; pure. An origin that is faster than their links fills them with its own bytes first, and they have none
- * left to pass on what they got: all of the file would be there early, at one worker each, and its last blocks would then go round one after
- * the other while most links are idle. So no block is begun while the worker in the middle is far behind.
+ * Limits how far a load's origin reads run ahead of its workers; pure. An origin that is faster than their links would
+ * saturate them and leave no bandwidth for forwarding: each block would reach one worker early, and the last blocks
+ * would then circulate while most links are idle. So no block starts while the median worker is far behind.
  */
 
 import { noteProgress, type Participant, type Progress, recentRate, timeBehind } from "./participant.ts";
 import { ringsFor } from "./ring.ts";
 
-/** On a fast network many blocks are on their way for a short time: only what takes longer is far. */
+/** On a fast network many blocks are briefly in flight; only a longer lag counts. */
 const farMs = 500;
-/** What a block takes from one worker to the next: in a long row it is on its way for longer, and nobody is slow. */
+/** Allowance per hop: in a long row a block takes longer without any worker being slow. */
 const hopMs = 10;
-/** Over so long its rate is taken. */
+/** Window for the median worker's rate. */
 const rateMs = 150;
 
 export class ClaimLead {
   readonly #brought: Progress = { marks: [], progress: 0, progressMs: 0 };
-  /** Blocks that the worker in the middle has, with fractions. */
+  /** Blocks that the median worker has, with fractions. */
   middle = 0;
   /** Blocks that it gets in a millisecond; 0: not known yet. */
   middleRate = 0;
   #behindMs = 0;
   #farMs = farMs;
 
-  /** `feeding`: workers that have not got everything yet, and keep up. `broughtBlocks`: that somebody of the load holds. */
+  /** `feeding`: unfinished workers that keep up. `broughtBlocks`: blocks that any participant has. */
   look(feeding: readonly Participant[], broughtBlocks: number, nowMs: number): void {
     noteProgress(this.#brought, broughtBlocks, nowMs);
     const middle = feeding.toSorted((a, b) => a.progress - b.progress)[feeding.length >> 1];
@@ -33,7 +33,7 @@ export class ClaimLead {
     this.#behindMs = middle === undefined ? 0 : timeBehind(this.#brought, middle);
   }
 
-  /** `begunBlocks`: that somebody holds or has claimed. */
+  /** `begunBlocks`: blocks that any participant has or has claimed. */
   isFar(begunBlocks: number, blocksMax: number): boolean {
     return this.#behindMs > this.#farMs && begunBlocks - this.middle >= blocksMax;
   }

@@ -1,10 +1,11 @@
 /**
- * How many blocks of a load are claimed at once; pure. What arrives goes to all workers at the same time, so few claims fill their links if the origin fills
- * them, and more would only take up room. But an object store takes its time to begin, and gives each connection a fraction of a link: then the
- * workers get more by more claims (`base/adaptive-concurrency.ts`). What counts is how fast the worker in the middle gets on.
+ * Sizes the claim window of a load; pure. Arriving blocks go to all workers at once, so with a fast origin a few claims
+ * saturate their links and more would only use memory. An object store, however, has a high latency and a low
+ * per-connection throughput, so the window grows while that speeds up the median worker
+ * (`base/adaptive-concurrency.ts`).
  *
- * A claim is a run of blocks that follow each other, and come one after the other: to decide costs processor time each time. A run is as long as takes
- * a fixed time, so where a block takes long it is one block.
+ * A claim is a run of consecutive blocks, because each decision costs CPU time. A run is sized to take a fixed time, so
+ * on slow links it is one block.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -12,7 +13,7 @@ import { ClaimLead } from "./lead.ts";
 import type { Participant } from "./participant.ts";
 
 export type PaceLimits = {
-  /** Claims at once, to begin with; and in a long ring, whose blocks are at more workers at a time. */
+  /** Initial number of concurrent claims, and that for a long ring, whose blocks are in flight at more workers. */
   readonly claimsMax: number;
   readonly claimsInLongRingMax: number;
   /** The same of one worker. */
@@ -26,7 +27,7 @@ export type PaceLimits = {
 
 /** Rings with more workers are long. */
 const longRing = 32;
-/** Claims are not even among the workers: each may have so much more than its share. */
+/** Claims are uneven: a worker may exceed its share by this factor. */
 const unevenness = 1.25;
 
 export class ClaimPace {
@@ -54,12 +55,12 @@ export class ClaimPace {
     return Math.max(claimsPerWorkerMax, Math.min(readsPerWorkerMax, share)) * runBlocks;
   }
 
-  /** Blocks of the next claim. `left`: blocks that nobody has claimed; the last ones are for many workers. */
+  /** Blocks in the next claim. `left`: unclaimed blocks; the last ones are spread over many workers. */
   runBlocks(left: number): number {
     return Math.max(1, Math.min(this.#runBlocks, Math.floor(left / this.#climb.atOnce)));
   }
 
-  /** `held`: blocks that somebody of the load holds; `left`: that nobody has claimed. */
+  /** `held`: blocks that any participant has. `left`: unclaimed blocks. */
   look(participants: Iterable<Participant>, held: number, left: number, nowMs: number): void {
     const feeding = [...participants].filter(({ done, apart, quiet }) => !done && !apart && !quiet);
     if (feeding.length === 0) return;
@@ -75,7 +76,7 @@ export class ClaimPace {
     this.#climb.look(this.#lead.middle, left, nowMs);
   }
 
-  /** Whether one more run of so many blocks may be begun. `begun`: blocks that somebody holds or has claimed. */
+  /** Whether another run of this length may start. `begun`: blocks that any participant has or has claimed. */
   mayBegin(begun: number, runBlocks: number): boolean {
     return !this.#lead.isFar(begun, this.claimsMax(runBlocks));
   }

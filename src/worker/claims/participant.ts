@@ -1,4 +1,4 @@
-/** A worker that takes part in a load, as the coordinator knows it; pure. */
+/** The coordinator's record of one worker in a load; pure. */
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -7,7 +7,7 @@ import type { WorkerId } from "../../base/ids.ts";
 type Mark = { readonly atMs: number; readonly progress: number };
 
 export type Progress = {
-  /** Blocks, with fractions, that there were at the last look, and when that was. */
+  /** Progress in blocks, with fractions, at the last report, and the time of that report. */
   progress: number;
   progressMs: number;
   /** The same lately, the oldest first. */
@@ -24,22 +24,22 @@ export type Participant = Progress & {
   arriving: ReadonlyMap<number, number>;
   session: string;
   sequence: number;
-  /** When it last reported; time in which the coordinator itself had no turn does not count. */
+  /** When it last reported, not counting time in which the coordinator was starved. */
   reportedMs: number;
-  /** It was silent when it was asked for a sign of life, but its system accepts connections: a process that is starved, or stopped. */
+  /** It did not answer a liveness probe, but its kernel accepts connections: the process is starved or stopped. */
   excused: boolean;
   done: boolean;
   /** Blocks that it claimed, ever. */
   granted: number;
-  /** Feeds nobody because it is slow, or came late. */
+  /** Out of the ring, because it is slow or joined late. */
   apart: boolean;
-  /** Feeds nobody and claims nothing because nothing is heard of it. */
+  /** Out of the ring and without claims, because it is silent. */
   quiet: boolean;
   apartUntilMs: number;
   apartCount: number;
   /** Least time that a report of this session took to arrive, plus the difference of the clocks. */
   clockOffsetMs: number;
-  /** The one that feeds it, since when, and the least time that it was behind him. */
+  /** Its upstream neighbour, since when, and its smallest lag behind that neighbour. */
   fedBy: WorkerId | undefined;
   fedSinceMs: number;
   lagMinMs: number;
@@ -83,13 +83,13 @@ export function noteProgress(participant: Progress, progress: number, atMs: numb
   participant.progressMs = atMs;
   const { marks } = participant;
   const last = marks.at(-1);
-  // While nothing comes, nothing is told of where it was.
+  // Record no marks while there is no progress.
   if (last !== undefined && (progress <= last.progress || atMs - last.atMs < markGapMs)) return;
   marks.push({ atMs, progress });
   if (marks.length > marksMax) marks.splice(0, marksMax / 2);
 }
 
-/** For how long, at its last report, the worker had not had what the other one had already; 0: it is not behind. */
+/** The second worker's time lag behind the first, at its last report; 0 if it is not behind. */
 export function timeBehind({ marks }: Progress, { progress, progressMs }: Progress): number {
   let later: Mark | undefined;
   for (let at = marks.length - 1; at >= 0; at--) {
@@ -101,7 +101,7 @@ export function timeBehind({ marks }: Progress, { progress, progressMs }: Progre
     }
     later = mark;
   }
-  // It had more from the first: only what it got since tells of time.
+  // The first worker started ahead, so only its later progress measures time.
   const lastMs = marks.at(-1)?.atMs ?? 0;
   return later === undefined ? 0 : Math.max(0, Math.min(progressMs, lastMs) - later.atMs);
 }

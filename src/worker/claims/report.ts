@@ -1,4 +1,4 @@
-/** What a worker tells the coordinator of a file, and what it is told. */
+/** The reports that workers send to a file's coordinator, and the updates that they receive. */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -6,28 +6,28 @@ import type { RingPlan } from "./route.ts";
 
 export type ClaimReport = {
   readonly worker: WorkerId;
-  /** Grows with each report of one session. Reports overtake each other: what an older one holds is out of date. */
+  /** Reports of a session are numbered, because they can arrive out of order. */
   readonly session: string;
   readonly sequence: number;
-  /** When it was made, by the worker's own clock: a full line may hold it up for longer than a slow worker is behind. */
+  /** By the worker's clock: a saturated link may delay a report by more than a slow worker's lag. */
   readonly madeMs: number;
   /** What it holds, checked. */
   readonly have: BlockBitmap;
-  /** Blocks that it reads from the origin now, or may begin to read at any time, because it takes them for its own. */
+  /** Blocks that it is reading from the origin, or may start to read because it believes that they are its claims. */
   readonly reading: readonly number[];
   /** Up to which claims of this table it knew. */
   readonly knows: number;
   /** Blocks of which it has some bytes, and how many. */
   readonly arriving: readonly (readonly [block: number, bytes: number])[];
-  /** Blocks that it could get from nobody, and who claimed them as far as it knows. */
+  /** Blocks that no peer delivered, with their claimants as far as it knows. */
   readonly lost: readonly (readonly [block: number, claimant: WorkerId])[];
-  /** Blocks that somebody waits for. */
+  /** Blocks that a reader or peer waits for. */
   readonly wanted: readonly number[];
-  /** Blocks that another egress domain waits for, which may itself be waited for: they are claimed however many are. */
+  /** Blocks that another region waits for. They are claimed regardless of the window, to avoid a deadlock. */
   readonly wantedElsewhere: readonly number[];
   /** It has everything, and reports no more: what it holds stays there. */
   readonly done: boolean;
-  /** It loads nothing, and asks who brings the blocks in that its readers want. */
+  /** It takes no part in the load, and only asks for the claimants of blocks that its readers want. */
   readonly asks: boolean;
   /** It loads the file no more. */
   readonly leaves: boolean;
@@ -36,19 +36,19 @@ export type ClaimReport = {
   readonly peers: readonly WorkerId[];
 };
 
-/** What has changed since the version that the asker knew. */
+/** The changes since the version that the requester knew. */
 export type ClaimUpdate = {
   /** Of everything. */
   readonly version: number;
-  /** Of the claims alone: what the asker says next time. */
+  /** Version of the claims alone, which the requester sends next time. */
   readonly claimsVersion: number;
   /** Runs of blocks and their claimants, in the order of the claims. */
   readonly claims: readonly (readonly [first: number, count: number, claimant: WorkerId])[];
-  /** Claimed blocks that must not be read from the origin yet: somebody else may still do. All of them. */
+  /** All claimed blocks that must not be read from the origin yet, because another worker may still be reading them. */
   readonly waits: readonly number[];
   readonly plan: RingPlan;
-  /** Who takes part and is in no ring. */
+  /** Participants that are in no ring. */
   readonly outside: readonly WorkerId[];
-  /** So many blocks that follow each other and have one claimant come one after the other. */
+  /** Run length: this many consecutive blocks of one claimant are transferred in sequence. */
   readonly runBlocks: number;
 };

@@ -1,7 +1,7 @@
 /**
- * Who of a load feeds whom; pure. All take part in the rings but those that hold up others: who is slow, came late, fell behind or fell silent
- * stands apart, takes blocks from all in turn and feeds nobody until it has caught up. If two neighbours in a row fall behind the same worker,
- * it is that worker which does not give: it goes, and they come back.
+ * Decides the ring membership of a load; pure. A worker that is slow, late or silent is set apart: it takes blocks from
+ * all members in rotation and forwards none until it has caught up. If two successive neighbours fall behind the same
+ * worker, that worker is the slow sender: it is set apart, and they return.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -9,7 +9,7 @@ import { blocksBehind, type Participant, recentRate, timeBehind } from "./partic
 import type { RingPlan } from "./route.ts";
 
 export type LagLimits = {
-  /** A worker that gets what the one before it has so much later stands apart. */
+  /** A worker that lags its upstream neighbour by this much is set apart. */
   readonly lagMs: number;
   /** It must be at least so many blocks behind as well: small files have no time to measure. */
   readonly lagBlocks: number;
@@ -17,13 +17,14 @@ export type LagLimits = {
   readonly apartMs: number;
 };
 
-/** When more than that fall behind, it is not theirs to answer for: the rings stay as they are. */
+/** If a larger fraction falls behind, the cause is elsewhere and the rings stay unchanged. */
 const apartShareMax = 0.35;
-/** Who stands apart and gets so much of the rate of the one that fed it is not slow: the other one did not give. */
+/** A worker set apart that reaches this fraction of its former neighbour's rate is not slow: the neighbour was. */
 const fastShare = 0.7;
 /**
- * Who lost time once, and now gets so much of the rate of the one before it, would not be faster elsewhere. To stand apart costs all of them
- * time, so who is a little slow is watched for longer: connections that have just begun are uneven.
+ * A worker that lost time once but now reaches this fraction of its neighbour's rate would not be faster elsewhere.
+ * Setting it apart costs all workers time, and new connections are uneven, so a slightly slow one is observed for
+ * longer.
  */
 const steady = [
   { windowMs: 800, share: 0.35 },
@@ -31,7 +32,10 @@ const steady = [
 ] as const;
 const fastWindowMs = 1000;
 
-/** Judges the worker that has just reported against the one that feeds it. `lateMs`: how late reports are just now, as a rule. Returns whether places changed. */
+/**
+ * Compares the worker that just reported with its upstream neighbour. `lateMs`: the current typical report delay.
+ * Returns whether the rings changed.
+ */
 export function judge(
   participants: ReadonlyMap<WorkerId, Participant>,
   plan: RingPlan,
@@ -49,7 +53,7 @@ export function judge(
     judged.fedSinceMs = nowMs;
     judged.lagMinMs = lagMs;
   }
-  // What it lacked before it came here is not this neighbour's doing: only what was added counts.
+  // Lag from before it joined this neighbour does not count.
   judged.lagMinMs = Math.min(judged.lagMinMs, lagMs);
   const isBehind = blocksBehind(before, judged) > limits.lagBlocks;
   if (!isBehind || lagMs - judged.lagMinMs < limits.lagMs + lateMs) return false;
@@ -106,7 +110,7 @@ function comeBack(
   let front: Participant = judged;
   for (const other of participants.values()) if (other.progress > front.progress) front = other;
   const isNear = blocksBehind(front, judged) <= limits.lagBlocks;
-  // In a new table nobody knows yet how long ago the first one was where this one is.
+  // A new table does not know yet when the first worker was at this one's position.
   const isKnown = (front.marks[0]?.progress ?? Number.POSITIVE_INFINITY) <= judged.progress;
   if (!judged.done && !isNear && (!isKnown || timeBehind(front, judged) > limits.lagMs / 2)) return false;
   judged.apart = false;
@@ -115,8 +119,8 @@ function comeBack(
 }
 
 /**
- * When a table begins: whoever lacks more than `blocksMax` blocks that half of the others hold has come late, or back, and would hold up those behind
- * him. Returns whether there is anybody.
+ * When a table starts, sets apart workers that lack more than `blocksMax` blocks that half of the others have: they
+ * would delay their successors. Returns whether there were any.
  */
 export function leaveLateOnesApart(participants: Iterable<Participant>, blocksMax: number): boolean {
   const loading = [...participants].filter(({ done }) => !done).sort((a, b) => a.progress - b.progress);
@@ -126,7 +130,7 @@ export function leaveLateOnesApart(participants: Iterable<Participant>, blocksMa
   return late.length > 0;
 }
 
-/** Who feeds the worker, if that is always the same one. */
+/** The worker's upstream neighbour, if it is always the same one. */
 function neighbour(
   participants: ReadonlyMap<WorkerId, Participant>,
   { ring, rings }: RingPlan,
@@ -138,7 +142,7 @@ function neighbour(
   return participants.get(ring[before] as WorkerId);
 }
 
-/** The rings of those who feed: neighbours by rank, i.e. by place first, so that few blocks go far. */
+/** Builds the rings in rank order, which is by location first, so that few blocks travel far. */
 export function ringOf(participants: Iterable<Participant>): RingPlan {
   const all = [...participants];
   const feeding = all.filter(({ apart, quiet }) => !apart && !quiet);
@@ -147,14 +151,14 @@ export function ringOf(participants: Iterable<Participant>): RingPlan {
     .map(({ worker }) => worker);
   const rings = ringsFor(ring.length);
   if (rings === 1) return { ring, rings };
-  // One more than there are rows: each has to give a copy to every row, and something is left over.
+  // One feeder more than rows: each sends a copy to every row, and this leaves some headroom.
   const every = Math.floor(ring.length / (rings + 1));
   const feeders = Array.from({ length: rings + 1 }, (_, i) => ring[i * every] as WorkerId);
   const isFeeder = new Set(feeders);
   return { ring: ring.filter((worker) => !isFeeder.has(worker)), rings, feeders };
 }
 
-/** Beyond that length the last ones would get a block noticeably later, and rows stand side by side. */
+/** In a longer ring the last workers would get blocks noticeably later, so it is split into parallel rows. */
 const ringLengthMax = 128;
 /** A feeder gives so many copies of each block; with as many claims as there are at once, that is all of its uplink. */
 const ringsMax = 8;

@@ -9,7 +9,7 @@ function workers(count: number): WorkerId[] {
   return Array.from({ length: count }, (_, i) => `w${i}` as WorkerId);
 }
 
-test("whoever asks, each answer comes from a worker nearer to the claimant, in one ring and in several", () => {
+test("every source is nearer to the claimant than its requester, in one ring and in several", () => {
   for (const count of [1, 2, 3, 8, 17, 40]) {
     for (const rings of [1, 2, 3, 5]) {
       if (rings > count) continue;
@@ -63,7 +63,7 @@ test("with several rows a feeder gives one copy to each, nobody gives more than 
   for (const [source, count] of copies) if (source !== claimant) assert.equal(count, 1, `${source} gives ${count}`);
 });
 
-test("the claimant is the last one to be asked, and the only one that is asked by whoever does not know the rings", () => {
+test("the claimant is asked last, and is the only source for a worker that does not know the rings", () => {
   const ring = workers(12);
   const route = claimRoute({ ring, rings: 1 }, "w0" as WorkerId, "w6" as WorkerId, 0);
   assert.deepEqual(route, ["w11", "w10", "w9", "w6"]);

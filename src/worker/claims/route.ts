@@ -1,11 +1,11 @@
 /**
- * Where a worker takes a claimed block from; pure. The workers of a load stand in one or several rings, and a block goes from neighbour to
- * neighbour while it arrives: every uplink carries each block at most once, so that all of them are busy all the time and none is asked for more
- * than it receives.
+ * Routes a claimed block through the workers of a load; pure. They form one or more rings, and a block is forwarded
+ * from neighbour to neighbour while it arrives. Every uplink carries each block at most once, so all links stay busy
+ * and none is oversubscribed.
  *
- * In a single ring the claimant is where a block enters, wherever he stands. Where there are several, so that the way stays short, the claimants are
- * workers of their own, the feeders: each gives a block that it brings in to the first worker of every row, and takes the blocks of the other
- * feeders from the last ones, who have nobody else to give them to.
+ * In a single ring a block enters at its claimant. With several rows, which keep paths short, dedicated feeders claim
+ * the blocks. Each sends its blocks to the first worker of every row, and gets the other feeders' blocks from the last
+ * workers, whose uplinks are otherwise idle.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -15,7 +15,7 @@ export type RingPlan = {
   readonly ring: readonly WorkerId[];
   /** How many rows stand side by side; 1: the ring is closed. */
   readonly rings: number;
-  /** Who brings blocks in where there are several rows; they are in none of them. */
+  /** The claimants when there are several rows; they are in no row. */
   readonly feeders?: readonly WorkerId[];
 };
 
@@ -23,8 +23,8 @@ export type RingPlan = {
 const sourcesMax = 4;
 
 /**
- * Whom `self` asks for a block that `claimant` has or brings in, the best one first. Empty: `self` is the claimant. Asking in this
- * order can make no circle: each answer comes from a worker that is nearer to the claimant.
+ * The peers that `self` asks for a block of `claimant`, best first; empty if `self` is the claimant. Every source is
+ * nearer to the claimant, so this order cannot form a cycle.
  */
 export function claimRoute(plan: RingPlan, self: WorkerId, claimant: WorkerId, block: number): readonly WorkerId[] {
   if (self === claimant) return [];
@@ -34,9 +34,9 @@ export function claimRoute(plan: RingPlan, self: WorkerId, claimant: WorkerId, b
   if (rings > 1 && place !== -1) return upTheRow(plan, place, at, claimant);
   const feeder = plan.feeders?.indexOf(self) ?? -1;
   if (feeder !== -1) return fromTheLast(plan, feeder, claimant);
-  // Who feeds nobody takes blocks from all who do, in turn.
+  // A worker outside the rings takes blocks from all members in rotation.
   if (place === -1) return fromAll(ring, claimant, block);
-  // A claimant outside of the ring gives its block to one of it, in turn, who is its entry.
+  // A claimant outside the ring sends each block to one member, in rotation.
   const entry = at === -1 ? block % ring.length : at;
   const chain: WorkerId[] = [];
   for (let next = place; next !== entry && chain.length < sourcesMax; ) {
@@ -72,7 +72,7 @@ function upTheRow({ ring, rings }: RingPlan, place: number, entry: number, claim
   return endWith(chain, claimant);
 }
 
-/** The last workers of the rows: each feeder that does not bring the block in begins with another one. */
+/** The last workers of the rows; each feeder other than the claimant starts with a different one. */
 function fromTheLast(plan: RingPlan, feeder: number, claimant: WorkerId): readonly WorkerId[] {
   const { ring, rings, feeders = [] } = plan;
   const entry = placeOf(plan, claimant);
@@ -82,7 +82,7 @@ function fromTheLast(plan: RingPlan, feeder: number, claimant: WorkerId): readon
   for (let i = 0; i < rows && chain.length < sourcesMax - 1; i++) {
     const row = (first + i) % rows;
     const last = ring.length - 1 - ((ring.length - 1 - row) % rings);
-    // A claimant inside of a row gives to it himself.
+    // A claimant inside a row feeds that row itself.
     if (last !== entry) chain.push(ring[last] as WorkerId);
   }
   return endWith(chain, claimant);

@@ -1,7 +1,7 @@
 /**
- * The coordinator's side of claims: the tables of the files whose coordinator this worker is. The coordinator of a file is the first live
- * worker of its rendezvous order in the egress domain, like the owner of a block; it need not load the file itself.
- * When it dies the next one starts an empty table, which the workers fill with what they hold and have under way.
+ * The coordinator's side of claims: the tables of the files that this worker coordinates. A file's coordinator is the
+ * first live worker of its rendezvous order in the region, and need not load the file itself. If it dies, the next one
+ * starts an empty table, which the workers' reports rebuild.
  */
 
 import { blockCount } from "../../base/blocks.ts";
@@ -20,14 +20,14 @@ export type ClaimServiceLimits = {
   readonly table: ClaimLimits;
   readonly tablesMax: number;
   readonly tickMs: number;
-  /** A table of which nobody speaks any more. */
+  /** A table without reports for this long is dropped. */
   readonly idleMs: number;
   /** How long a worker waits at least between two reports: with many workers longer. */
   readonly gapMs: number;
   readonly gapPerWorkerMs: number;
   /** The same for each block of a run, where that has more than one: what is claimed lasts for longer. */
   readonly gapPerRunBlockMs: number;
-  /** How long a newer list of workers, which an asker has, is waited for. */
+  /** How long to wait for a newer worker list that the requester already has. */
   readonly listWaitMs: number;
   /** So long after a change of the list of workers, a file may have had another coordinator before. */
   readonly unsettledListMs: number;
@@ -50,7 +50,7 @@ export const coordinatorBlock = 0 as BlockIndex;
 type Entry = {
   readonly name: string;
   readonly table: ClaimTable;
-  /** Who waits for news. */
+  /** Long polls that wait for an update. */
   readonly waiters: Map<() => void, WorkerId>;
   spokenMs: number;
 };
@@ -91,8 +91,8 @@ export class ClaimService {
   }
 
   /**
-   * Takes a report and answers with what is new, at once or as soon as there is something. Throws `already-exists`, i.e. `409`, if another
-   * worker is the coordinator, and `not-found` to who only asks if the file is not loaded.
+   * Takes a report and responds with an update, at once or as soon as there is one. Throws `already-exists` (`409`) if
+   * another worker is the coordinator, and `not-found` for a query about a file that is not being loaded.
    */
   async report(file: FileDescriptor, asked: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     await this.#checkPlace(file.id, asked);
@@ -104,7 +104,7 @@ export class ClaimService {
     const before = entry.table.version;
     entry.table.report(reportOf(asked, entry.name, entry.table.blockCount), nowMs);
     for (const [, claimant] of asked.lost) this.#look(claimant);
-    // Who is answered at once hears the news by that: his other question goes on waiting.
+    // A worker that is answered at once gets the update that way, so its other request keeps waiting.
     if (entry.table.version !== before) wakeAll(entry, asked.waitMs === 0 ? asked.by : undefined);
     const knows = asked.table === entry.name ? asked.version : -1;
     if (knows === entry.table.version && asked.waitMs > 0) await this.#change(entry, asked, signal);
@@ -117,7 +117,7 @@ export class ClaimService {
     return replyOf(entry.name, entry.table.news(since), gapMs);
   }
 
-  /** A worker is silent, or others cannot reach it: it is dropped at once if it is really gone. */
+  /** Probes a silent or unreachable worker, and drops it at once if it is dead. */
   #look(worker: WorkerId): void {
     if (worker === this.#members.self || this.#looking.has(worker)) return;
     this.#looking.add(worker);
@@ -155,7 +155,7 @@ export class ClaimService {
     if (!takesItselfForOwner(members.self, order, new Set(skipped))) {
       throw new HeadpondError("already-exists", `another worker coordinates the load of ${id}`);
     }
-    // Two coordinators at a time claim each block twice: who was passed over must be gone, not only late for one of us.
+    // Two coordinators would claim each block twice, so a skipped worker must be dead, not only slow.
     for (const worker of order) {
       if (worker === members.self) return;
       if ((await this.#signs.look(worker)) === "gone") continue;
@@ -207,7 +207,7 @@ export class ClaimService {
     for (const [id, entry] of this.#tables) {
       const { table } = entry;
       const before = table.version;
-      // Who has everything reports no more: the list of workers says whether it is still there.
+      // A finished worker no longer reports, so the worker list decides whether it is still there.
       for (const { worker, done } of table.participants()) {
         if (done && this.#members.address(worker) === undefined) table.drop(worker);
       }

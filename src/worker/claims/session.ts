@@ -1,6 +1,6 @@
 /**
- * A worker's side of claims, for one file that it loads: reports to the coordinator what is here and on its way, learns who brings in what,
- * and goes to the next coordinator when one is gone. Keeps nothing that matters: a session may begin and end at any time.
+ * A worker's side of claims for one file: reports its progress to the coordinator, learns the claims, and fails over to
+ * the next coordinator. It has no essential state, so a session may begin and end at any time.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
@@ -17,19 +17,19 @@ import { ClaimView } from "./view.ts";
 import { type ClaimReply, type ClaimRequest, newsOf } from "./wire.ts";
 
 export type ClaimSessionLimits = {
-  /** How long a coordinator may keep a report when there is no news. */
+  /** How long a coordinator may hold a report while it has no update. */
   readonly pollMs: number;
   /** Before a coordinator that failed, or the next one, is asked again. */
   readonly retryMs: number;
-  /** How long somebody waits for a block that is lost to change hands before he tries again. */
+  /** How long to wait for a lost block to be reassigned before retrying. */
   readonly lostWaitMs: number;
-  /** How long a worker that hears of a claim before its coordinator has spoken waits for that. */
+  /** How long a worker that learns of a claim from a peer waits for its coordinator's first response. */
   readonly placeWaitMs: number;
-  /** How long what outsiders hold counts. */
+  /** How long the holdings of non-participants are cached. */
   readonly outsideMs: number;
   /** How long the coordinator is told that the load is over. */
   readonly farewellMs: number;
-  /** No coordinator has given a usable answer for so long, though one lives: the file comes without claims. */
+  /** After this long without a usable response from a live coordinator, the file is loaded without claims. */
   readonly giveUpMs: number;
 };
 
@@ -55,13 +55,13 @@ export type ClaimSessionDependencies = {
   readonly logger: Logger;
   readonly limits: ClaimSessionLimits;
   readonly underWay: () => readonly UnderWay[];
-  /** Begins to bring blocks in, one after the other. */
+  /** Starts fetching these blocks in sequence. */
   readonly start: (blocks: readonly BlockIndex[]) => void;
   readonly isStarted: (block: BlockIndex) => boolean;
   /** Asks a coordinator, this worker included. */
   readonly ask: (worker: WorkerId, request: ClaimRequest, signal: AbortSignal) => Promise<ClaimReply>;
   readonly signs: Liveness;
-  /** It takes no part, and only asks who brings in what; over as soon as nobody loads the file. */
+  /** A query-only session, which ends as soon as the file is not being loaded. */
   readonly asks?: boolean;
   /** Workers that hold some of the file, and what. */
   readonly holders: () => Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
@@ -109,7 +109,7 @@ export class ClaimSession {
     while (this.#told === 0 && !this.isClosed) await this.changed(this.#closing.signal).catch(() => {});
   }
 
-  /** Resolves at the next news, or rejects with the signal's reason. */
+  /** Resolves at the next update, or rejects with the signal's reason. */
   changed(signal: AbortSignal): Promise<void> {
     return untilAborted(this.#change.promise, signal, this.#closing.signal);
   }
@@ -127,7 +127,7 @@ export class ClaimSession {
     }
   }
 
-  /** Whose the block is; waits until it is somebody's. `isElsewhere`: another egress domain wants it, and may itself be waited for. */
+  /** Waits until the block is claimed and returns its claimant. `isElsewhere`: another region wants it. */
   async claimant(block: BlockIndex, signal: AbortSignal, isElsewhere = false): Promise<WorkerId> {
     const known = this.view.claimant(block);
     if (known !== undefined) return known;
@@ -146,7 +146,7 @@ export class ClaimSession {
     }
   }
 
-  /** Nobody on its way gave us the block. Resolves when something has changed, or after a while. */
+  /** No peer on the route delivered the block. Resolves when something has changed, or after a while. */
   async lost(block: BlockIndex, claimant: WorkerId, signal: AbortSignal): Promise<void> {
     this.#lost.set(block, claimant);
     this.hurry();
@@ -164,7 +164,7 @@ export class ClaimSession {
     }
   }
 
-  /** Our claim came to nothing: somebody else may have more luck. */
+  /** Returns a claim that failed here, so that another worker can try. */
   async failed(block: BlockIndex): Promise<void> {
     this.#failed.add(block);
     await this.#report(0).catch(() => {});
@@ -184,7 +184,7 @@ export class ClaimSession {
     return [...maps].filter(([worker, map]) => map.has(block) && !ring.includes(worker)).map(([worker]) => worker);
   }
 
-  /** A claim of ours is here. In the middle of a run nothing is to be decided: the next report tells of it. */
+  /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */
   brought(block: BlockIndex): void {
     if (!this.view.goesOn(block)) this.hurry();
   }
@@ -262,7 +262,7 @@ export class ClaimSession {
       this.#told = turn;
       if (reply.table !== this.view.table) {
         this.#version = 0;
-        // Who holds what may have been known to the old coordinator alone.
+        // Only the old coordinator may have known the holders.
         this.#outside = undefined;
       }
       if (reply.version < this.#version) return;
@@ -276,7 +276,7 @@ export class ClaimSession {
     }
   }
 
-  /** Everybody waits for what is ours to bring in: it does not wait behind what others bring in. */
+  /** All workers wait for this worker's claims, so they must not queue behind other blocks. */
   #startOwn(): void {
     if (this.#leaving) return;
     const { isStarted } = this.#deps;

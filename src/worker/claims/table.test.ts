@@ -103,7 +103,7 @@ test("nothing is claimed before all that are expected have come, or a while has 
   assert.equal(few.claimedCount, 2);
 });
 
-test("claims go round, are bounded in all and for each, and the next ones go to whoever has done his", () => {
+test("claims rotate, are bounded in total and per worker, and go next to workers that have finished theirs", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   assert.deepEqual([claimsOf(claims, a), claimsOf(claims, b), claimsOf(claims, c)], [[0, 3], [1], [2]]);
@@ -112,7 +112,7 @@ test("claims go round, are bounded in all and for each, and the next ones go to 
   assert.equal(claims.claimedCount, 4);
 });
 
-test("what somebody holds is never claimed; what he loses is claimed again", () => {
+test("a block that a worker holds is never claimed; one that it loses is claimed again", () => {
   const claims = table();
   claims.report(report(a, [0, 1, 2]), 0);
   for (const worker of [b, c]) claims.report(report(worker), 0);
@@ -125,7 +125,7 @@ test("what somebody holds is never claimed; what he loses is claimed again", () 
   assert.notEqual(claims.owner(1), undefined);
 });
 
-test("the claim of a worker that is gone goes to whoever has most of the block's bytes", () => {
+test("a dead worker's claim goes to the worker with most of the block's bytes", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   claims.report(report(b, [], { arriving: [[0, 30]] }), 100);
@@ -136,7 +136,7 @@ test("the claim of a worker that is gone goes to whoever has most of the block's
   assert.deepEqual(claims.plan.ring, [b, c]);
 });
 
-test("a block that a dead worker brought in belongs to somebody else who holds it", () => {
+test("a block that a dead worker fetched passes to another holder", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   claims.report(report(a, [0]), 10);
@@ -231,7 +231,7 @@ test("complaints about a living owner count when they last, and the next claiman
   assert.deepEqual(claims.news(0).waits, []);
 });
 
-test("who begins anew gives back what it had half; who leaves, everything", () => {
+test("a restarted worker returns its partial blocks; a leaving worker returns everything", () => {
   const claims = table(2);
   for (const worker of [a, b]) claims.report(report(worker), 0);
   assert.deepEqual(
@@ -299,7 +299,7 @@ test("a table that is made while workers come and go waits longer for those who 
   assert.ok(claims.claimedCount > 0);
 });
 
-test("what somebody waits for is claimed first", () => {
+test("awaited blocks are claimed first", () => {
   const claims = table();
   for (const worker of [a, b]) claims.report(report(worker), 0);
   claims.report(report(c, [], { wanted: [33] }), 0);

@@ -1,12 +1,14 @@
 /**
- * Who brings which block of one file version into one egress domain; pure, time comes as an argument. The coordinator of the file keeps
- * it while the file is loaded: workers report what they hold and what arrives, and are told their claims and those of the others.
- * A block is claimed by one worker at a time, and only the claimant reads the origin; claims go to whoever is ahead, a bounded number at
- * once. A block that somebody of the load holds belongs to him, and is never claimed again while he lives. A claim of a worker that is
- * gone goes to whoever has most of the block's bytes; one that is taken from a living worker waits until that one has said that it no longer reads.
- * Who is only silent keeps his claims: being wrong about the dead costs a wait, being wrong about the living costs the origin's bytes twice.
+ * The claim table: assigns each block of a file version to the one worker of a region that reads it from the origin;
+ * pure. The file's coordinator keeps it during a load. Workers report what they have and what is arriving, and receive
+ * all claims. A bounded number of claims goes to the workers that are ahead. A block that a participant has is not
+ * claimed again while that worker lives.
  *
- * Leaves out: that a table is lost with its coordinator. The next one starts empty and waits until the workers have reported.
+ * A dead worker's claim goes to the worker with most of the block's bytes. A claim taken from a live worker waits until
+ * that worker confirms that it has stopped reading. A worker that is only silent keeps its claims: waiting for a dead
+ * worker costs time, but replacing a live one doubles the origin traffic.
+ *
+ * The table is lost with its coordinator. The next one starts empty and waits for the workers' reports.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -22,7 +24,7 @@ import { ClaimWaits } from "./waits.ts";
 
 export type ClaimLimits = LagLimits &
   PaceLimits & {
-    /** A worker that has not reported for so long, and longer than reports are late just now, feeds nobody and gets no claims. */
+    /** A worker that is silent for this long, beyond the current report delay, leaves the ring and gets no claims. */
     readonly quietMs: number;
     /** After so long it is gone; after `excusedMs` if its system accepts connections. */
     readonly silentMs: number;
@@ -33,9 +35,9 @@ export type ClaimLimits = LagLimits &
     readonly settleMs: number;
     /** The same when workers have just come or gone. */
     readonly unsettledMs: number;
-    /** The same if it had a predecessor: all who took part there must have told what they hold and what they read. */
+    /** The same after a coordinator failover: all earlier participants must report what they have and are reading. */
     readonly succeedMs: number;
-    /** Somebody cannot get a block from its living owner: so long, and it is claimed by another. */
+    /** If a worker cannot get a block from its live owner for this long, the block is reassigned. */
     readonly complaintMs: number;
   };
 
@@ -59,14 +61,14 @@ export const claimLimits: ClaimLimits = {
   apartMs: 1500,
 };
 
-/** Reports come more often than that from a worker that has its turns. */
+/** A worker that is not starved reports more often than this. */
 const reportGapMs = 600;
 const scanGapMs = 50;
-/** Who comes so soon after the first claims has missed little. */
+/** A worker that joins this soon after the first claims has missed little. */
 const lateMs = 1000;
-/** A claim of a slow worker that will be there sooner stays. */
+/** A slow worker keeps a claim that will finish within this time. */
 const worthMovingMs = 700;
-/** Nothing has come to it for so long, and its claims move however near they are. */
+/** After this long without progress, a worker's claims move even if they are nearly finished. */
 const stuckMs = 600;
 const patienceMaxMs = 30_000;
 
@@ -92,11 +94,11 @@ export class ClaimTable {
   /** Blocks that had an owner and lost it. */
   readonly #again = new Set<number>();
   readonly #wanted = new Set<number>();
-  /** Blocks that other domains have waited for, and those of them that nobody has claimed. */
+  /** Blocks that other regions have waited for, and the unclaimed ones among them. */
   readonly #wantedElsewhere = new Set<number>();
   readonly #urgent = new Set<number>();
   readonly #waits = new ClaimWaits();
-  /** Blocks that somebody could not get from their owner, since when. */
+  /** Blocks that a worker could not get from their owner, and since when. */
   readonly #complaints = new Map<number, number>();
   #claimed = 0;
   /** Blocks that have an owner. */
@@ -114,7 +116,7 @@ export class ClaimTable {
     readonly nowMs: number;
     /** Workers that may take part. */
     readonly expected: number;
-    /** Workers came or went just now: the file may have had another coordinator, and those who know of it may come late. */
+    /** The worker list just changed: the file may have had another coordinator, whose participants may report late. */
     readonly isUnsettled?: boolean;
     /** Neighbours in this order feed each other: by place first, then at random. */
     readonly rankOf: (worker: WorkerId) => string;
@@ -163,13 +165,13 @@ export class ClaimTable {
     return this.#participants.values();
   }
 
-  /** Of whom a sign of life is wanted: those who are silent, and those who should have told a new table what they read. */
+  /** Workers to probe: the silent ones, and those that still owe a new table their report. */
   doubtful(): WorkerId[] {
     const silent = [...this.#participants.values()].filter(({ quiet, done }) => quiet && !done);
     return [...silent.map(({ worker }) => worker), ...(this.#awaited ?? [])];
   }
 
-  /** Everybody who takes part has everything, or is gone. */
+  /** Every participant has finished or is gone. */
   get isDone(): boolean {
     for (const { done } of this.#participants.values()) if (!done) return false;
     return true;
@@ -195,7 +197,7 @@ export class ClaimTable {
     this.tick(nowMs);
   }
 
-  /** To be called now and then: judges who is silent, hands out claims. */
+  /** Call periodically: detects silent workers and hands out claims. */
   tick(nowMs: number): void {
     this.#passTime(nowMs);
     if (this.#awaited !== undefined ? this.#awaited.size === 0 : this.#participants.size >= this.#expected) {
@@ -228,13 +230,13 @@ export class ClaimTable {
     this.#replan();
   }
 
-  /** It gave no sign of life, but its system accepts connections. */
+  /** The worker did not answer a liveness probe, but its kernel accepts connections. */
   excuse(worker: WorkerId): void {
     const participant = this.#participants.get(worker);
     if (participant !== undefined) participant.excused = true;
   }
 
-  /** What was claimed after the asker's version of the claims; 0: everything. */
+  /** The claims after the requester's version; 0: all. */
   news(since: number): ClaimUpdate {
     const runs: [number, number, WorkerId][] = [];
     const seen = new Set<number>();
@@ -258,7 +260,7 @@ export class ClaimTable {
     };
   }
 
-  /** Time in which nobody called is time in which this process had no turn: it counts against nobody. */
+  /** A gap between calls means that this process was starved; it counts against no worker. */
   #passTime(nowMs: number): void {
     const sinceMs = nowMs - this.#scannedMs;
     if (sinceMs < scanGapMs) return;
@@ -299,7 +301,7 @@ export class ClaimTable {
     const known = this.#participants.get(worker);
     if (known !== undefined) return known;
     const participant = newParticipant(worker, this.#rankOf(worker), this.blockCount, nowMs);
-    // Who comes late would hold up those behind him until he has caught up.
+    // A late worker would delay its successors until it has caught up.
     participant.apart = nowMs > this.#settledMs + lateMs;
     this.#participants.set(worker, participant);
     this.#replan();
@@ -311,7 +313,7 @@ export class ClaimTable {
     if (participant.session === report.session) {
       this.#lateness.note(nowMs - participant.reportedMs - reportGapMs, nowMs);
     } else if (participant.session !== "") {
-      // Its process, or its load, began anew: what it had half is gone.
+      // Its process or its load restarted, so its partial blocks are lost.
       for (const block of [...participant.claims.keys()]) {
         if (!reading.has(block) && !report.have.has(block as BlockIndex)) this.#giveBack(block, participant);
       }
@@ -332,7 +334,7 @@ export class ClaimTable {
     if (this.#waits.heard(participant.worker, isNewSession ? this.#log.length : report.knows, reading)) this.#version++;
     let arrivingBytes = 0;
     for (const [block, bytes] of report.arriving) if (!report.have.has(block as BlockIndex)) arrivingBytes += bytes;
-    // Clocks differ by what the fastest report of the session took; what others took longer, the line held them up.
+    // The session's fastest report estimates the clock offset; any excess in others is network delay.
     const offsetMs = nowMs - report.madeMs;
     participant.clockOffsetMs = isNewSession ? offsetMs : Math.min(participant.clockOffsetMs, offsetMs);
     const progress = report.have.count + arrivingBytes / this.#blockSizeBytes;
@@ -363,7 +365,7 @@ export class ClaimTable {
         participant.have.add(block);
         if (participant.claims.delete(block)) this.#claimed--;
         const owner = this.#owners[block];
-        // Who waited for the worker that held the claim before need not read at all.
+        // A claimant that waited for the previous one need not read the block at all.
         const isMissing = owner === undefined || (owner !== participant.worker && this.#waits.has(block));
         if (isMissing) this.#setOwner(block, participant.worker);
         else if (owner === participant.worker) this.#waits.delete(block);
@@ -383,7 +385,7 @@ export class ClaimTable {
     const owner = this.#participants.get(claimant);
     if (owner === undefined) return;
     if (owner === requester) return this.#giveBack(block, owner);
-    // Of the silent it is known, and the others report, so they live. For a while that may be an accident.
+    // Silent workers are handled elsewhere, so this owner is alive. A short failure may be transient.
     const sinceMs = this.#complaints.get(block) ?? nowMs;
     this.#complaints.set(block, sinceMs);
     if (owner.quiet || nowMs - sinceMs < this.#limits.complaintMs + 2 * this.#lateness.at(nowMs)) return;
@@ -429,7 +431,7 @@ export class ClaimTable {
     this.#version++;
   }
 
-  /** `from`: who may still read it. */
+  /** `from`: the previous claimant, which may still be reading it. */
   #claim(block: number, participant: Participant, nowMs: number, from?: Participant): void {
     const readers = from === undefined ? [] : [from.worker, ...this.#waits.readers(block)];
     this.#setOwner(block, participant.worker);
@@ -442,7 +444,7 @@ export class ClaimTable {
   }
 
   #grant(): void {
-    // Domains may wait for each other's blocks: no number of claims may stand between them.
+    // Regions may wait for each other's blocks, so these claims ignore the window.
     for (const block of this.#urgent) {
       const participant = this.#claimantFor(block, 1, Number.POSITIVE_INFINITY);
       if (participant === undefined) break;
@@ -470,7 +472,7 @@ export class ClaimTable {
     return this.#wanted.has(block) || this.#again.has(block);
   }
 
-  /** What somebody waits for, then what has been lost, then the first one that nobody has claimed. */
+  /** Awaited blocks first, then lost ones, then the first unclaimed one. */
   #nextBlock(): number | undefined {
     for (const block of this.#wanted) return block;
     for (const block of this.#again) return block;
@@ -478,7 +480,7 @@ export class ClaimTable {
     return this.#next < this.blockCount ? this.#next : undefined;
   }
 
-  /** Who has most of the block's bytes already, even if he has much to do; else who has least to do. `runBlocks`: of a claim. */
+  /** Prefers the worker that has most of the block's bytes, even if it is busy; else the least busy one. */
   #claimantFor(block: number, runBlocks = 1, most = this.#pace.claimsPerWorkerMax(runBlocks)): Participant | undefined {
     const feeders = this.#feeders;
     let best: Participant | undefined;
@@ -495,7 +497,7 @@ export class ClaimTable {
     return best;
   }
 
-  /** Claims of one who stands apart go to others, who go on where they are. */
+  /** Moves the claims of a worker that was set apart to others, which resume from the bytes that they have. */
   #relieve(slow: Participant, nowMs: number): void {
     if (!slow.apart || slow.claims.size === 0) return;
     const isStuck = slow.progressMs - (slow.marks.at(-1)?.atMs ?? 0) > stuckMs + 3 * this.#lateness.at(nowMs);

@@ -1,4 +1,4 @@
-/** What one worker knows of the claims on a file version that it loads; pure. May be behind its coordinator at any time. */
+/** One worker's view of the claims on a file version; pure. It may lag behind the coordinator. */
 
 import type { WorkerId } from "../../base/ids.ts";
 import type { ClaimUpdate } from "./report.ts";
@@ -7,7 +7,7 @@ import { claimRoute, type RingPlan } from "./route.ts";
 export class ClaimView {
   readonly self: WorkerId;
   readonly #claimants = new Map<number, WorkerId>();
-  /** Claimed blocks in the order of their claims, as far as known: the order in which to bring them in. */
+  /** Claimed blocks in claim order, which is the order in which to fetch them. */
   readonly #order: number[] = [];
   readonly #ordered = new Set<number>();
   readonly #own = new Set<number>();
@@ -41,17 +41,17 @@ export class ClaimView {
     return this.#plan;
   }
 
-  /** The coordinator has told of claims, and hands them out only when it knows who takes part: the rings are whole. */
+  /** The coordinator has sent claims, which it does only once the rings are complete. */
   get isPlaced(): boolean {
     return this.#claimsVersion > 0;
   }
 
-  /** Blocks that somebody has claimed or holds, the oldest claims first. */
+  /** Blocks that any participant has or has claimed, oldest claim first. */
   get claimed(): readonly number[] {
     return this.#order;
   }
 
-  /** All who take part and do not hold everything, and some who do. */
+  /** All unfinished participants, and some finished ones. */
   get participants(): readonly WorkerId[] {
     return [...this.#plan.ring, ...(this.#plan.feeders ?? []), ...this.#outside];
   }
@@ -86,12 +86,12 @@ export class ClaimView {
     if (run.length > 0) yield run;
   }
 
-  /** The claim is ours, and nobody else reads it any more. */
+  /** The claim is this worker's, and no other worker still reads the block. */
   mayRead(block: number): boolean {
     return this.#claimants.get(block) === this.self && !this.#waits.has(block);
   }
 
-  /** `table`: which one the news are of; those of another one than before take the place of all that was known. */
+  /** Applies an update from `table`. An update from a new table replaces everything known. */
   learn(table: string, news: ClaimUpdate): void {
     if (this.#table !== table) {
       this.#table = table;
@@ -113,18 +113,18 @@ export class ClaimView {
     }
   }
 
-  /** What a neighbour said who asked for the block: it may know more than we do. */
+  /** Records the claimant named in a neighbour's request, which may be newer than this view. */
   hear(block: number, claimant: WorkerId): void {
     if (!this.#claimants.has(block) && claimant !== this.self) this.#set(block, claimant);
   }
 
-  /** Our claim came to nothing: whose the block is will be told. */
+  /** This worker's claim failed; the coordinator will name the next claimant. */
   forget(block: number): void {
     this.#claimants.delete(block);
     this.#own.delete(block);
   }
 
-  /** Whom to ask for a claimed block, in this order; empty: the origin, the claim is ours. Undefined: nobody has claimed it, as far as we know. */
+  /** The peers to ask for a block, in order. Empty if the claim is this worker's; undefined if no claim is known. */
   route(block: number): readonly WorkerId[] | undefined {
     const claimant = this.#claimants.get(block);
     return claimant === undefined ? undefined : claimRoute(this.#plan, this.self, claimant, block);

@@ -1,10 +1,13 @@
-/** Claimed blocks that others may still be reading from the origin; pure. A block leaves when all of them have said that they do not, are gone, or have had time enough. */
+/**
+ * Tracks reassigned blocks that a previous claimant may still be reading from the origin; pure. A wait ends when all of
+ * those workers have confirmed that they are not, are gone, or have timed out.
+ */
 
 import type { WorkerId } from "../../base/ids.ts";
 
 type Wait = {
   readonly readers: Set<WorkerId>;
-  /** Whoever knows the claims up to here knows that the block is not his. */
+  /** A worker that knows the claims up to this version knows that it has lost the block. */
   readonly claimsVersion: number;
   readonly untilMs: number;
 };

@@ -1,4 +1,6 @@
-/** `POST /v1/claims/<fileVersionId>`: what workers report to the coordinator of a file that they load, and what it answers. docs/formats/claims.md. */
+/**
+ * Wire format of `POST /v1/claims/<fileVersionId>`: reports to a coordinator, and its replies (docs/formats/claims.md).
+ */
 
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
@@ -16,7 +18,7 @@ const BlockList = Type.Array(Count, { maxItems: listedMax });
 
 export const ClaimRequest = Type.Object({
   by: WorkerIdSchema,
-  /** Of the list of workers by which the asked one is the coordinator. */
+  /** Version of the worker list under which the recipient is the coordinator. */
   workers: Count,
   /** Better coordinators that could not be reached. */
   skipped: Type.Array(WorkerIdSchema, { maxItems: 64 }),
@@ -32,15 +34,15 @@ export const ClaimRequest = Type.Object({
   /** `BlockBitmap.toBytes`, base64. */
   have: Type.String({ maxLength: 1024 * 1024 }),
   reading: BlockList,
-  /** Who took part in the table before this one, as far as known. */
+  /** Participants of the previous table, as far as known. */
   peers: Type.Optional(Type.Array(WorkerIdSchema, { maxItems: participantsMax })),
   arriving: Type.Array(Type.Tuple([Count, Count]), { maxItems: listedMax }),
   lost: Type.Array(Type.Tuple([Count, WorkerIdSchema]), { maxItems: listedMax }),
   wanted: BlockList,
-  /** The same for other egress domains. */
+  /** The same for other regions. */
   wantedElsewhere: Type.Optional(BlockList),
   done: Type.Boolean(),
-  /** The asked one makes no table for it: `404` if the file is not loaded. */
+  /** A query that creates no table: `404` if the file is not being loaded. */
   asks: Type.Optional(Type.Boolean()),
   leaves: Type.Optional(Type.Boolean()),
   /** How long the answer may wait for something new. */
@@ -59,9 +61,9 @@ export const ClaimReply = Type.Object({
   waits: BlockList,
   ring: Type.Array(WorkerIdSchema),
   rings: Type.Integer({ minimum: 1 }),
-  /** Who brings blocks in, where there are several rings. */
+  /** The claimants, if there are several rings. */
   feeders: Type.Optional(Type.Array(WorkerIdSchema)),
-  /** Who takes part and is in no ring. */
+  /** Participants that are in no ring. */
   outside: Type.Array(WorkerIdSchema),
   /** So many blocks that follow each other and have one claimant come one after the other; absent: each by itself. */
   run: Type.Optional(Type.Integer({ minimum: 1 })),
@@ -75,12 +77,12 @@ const reply = Compile(ClaimReply);
 
 export function parseClaimRequest(document: unknown): ClaimRequest {
   if (request.Check(document)) return document;
-  throw new HeadpondError("invalid", "this is no report of a worker about a file that it loads");
+  throw new HeadpondError("invalid", "the body is not a valid claim report");
 }
 
 /** Throws `corrupt`. */
 export function parseClaimReply(document: unknown, blockCount: number): ClaimReply {
-  if (!reply.Check(document)) throw new HeadpondError("corrupt", "a coordinator answered something else than claims");
+  if (!reply.Check(document)) throw new HeadpondError("corrupt", "a coordinator sent an invalid claim reply");
   for (const [first, count, index] of document.claims) {
     if (first + count > blockCount || document.workers[index] === undefined) {
       throw new HeadpondError("corrupt", `a coordinator told of blocks ${first} + ${count} of ${blockCount}`);

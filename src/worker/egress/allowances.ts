@@ -1,6 +1,7 @@
 /**
- * What this worker may still spend of hard budgets. Whoever is about to read from elsewhere enters here first: he waits a moment until enough is set aside by the
- * masters, or hears that the budget is spent. What has moved is taken off as it moves, so no allowance is used twice, whatever fails in between.
+ * Enforces hard egress budgets on this worker. Every cross-region read first calls `enter`, which waits briefly for an
+ * allowance from the masters or rejects because the budget is spent. Bytes are deducted as they move, so no allowance
+ * is used twice, whatever fails.
  */
 
 import {
@@ -20,13 +21,13 @@ import { type Priority, readerPriority } from "../slots.ts";
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
 export type AllowanceLimits = {
-  /** So long is waited until a master sets something aside. */
+  /** How long a read waits for an allowance. */
   readonly patienceMs: number;
-  /** What was not used for so long is given back. */
+  /** An allowance that is unused for this long is returned. */
   readonly idleMs: number;
-  /** A refusal is good for so long; then the masters are asked again. */
+  /** How long a refusal is cached before the masters are asked again. */
   readonly refusedMs: number;
-  /** So many times what is needed at once is asked for, so that reads rarely wait. */
+  /** Request this multiple of the immediate need, so that reads rarely wait. */
   readonly aheadFactor: number;
 };
 
@@ -43,33 +44,33 @@ export type AllowancesDependencies = {
   readonly self: PriceLocation;
   readonly mountPath: (id: CountedFile["mountId"]) => string;
   readonly limits: AllowanceLimits;
-  /** The masters are to be asked soon. */
+  /** Called when the masters should be asked soon. */
   readonly onDemand: () => void;
 };
 
-/** A read that runs: how much of what is reserved for it has not moved. */
+/** A running read, with the unused part of its reservation. */
 type Read = { left: number };
 
 type Account = {
   readonly budget: EgressBudget;
-  /** Set aside for this worker, less what has moved since. */
+  /** The allowance granted to this worker, less what has moved since. */
   left: number;
-  /** When that is void, by the cluster's time. */
+  /** Expiry of the allowance, in cluster time. */
   untilMs: number;
-  /** Of `left`: for reads that run. */
+  /** The part of `left` that running reads have reserved. */
   reserved: number;
   readonly reads: Map<object, Read>;
-  /** No master has heard yet that it is not needed any more. */
+  /** The masters have not been told yet that it is no longer needed. */
   isGivenBack: boolean;
-  /** Moved since the report was closed that masters reckon by. */
+  /** Moved since the close of the report that the masters' figures are based on. */
   movedSince: number;
-  /** The least that somebody waits for; 0: nobody does. */
+  /** The smallest amount that a read waits for; 0 if none waits. */
   least: number;
   usedMs: number;
   refusal: { readonly message: string; readonly atMs: number } | undefined;
 };
 
-/** Which of all accounts a movement counts for. */
+/** The accounts that a transfer is charged to. */
 type Found = {
   readonly all: readonly Account[];
   readonly from: PriceLocation;
@@ -81,13 +82,13 @@ export type Entry = {
   readonly file: CountedFile;
   readonly from: PriceLocation;
   readonly bytes: number;
-  /** What `moved` names the read by. */
+  /** Identifies the read in `moved`. */
   readonly read: object;
   readonly priority: () => Priority;
   readonly signal: AbortSignal;
 };
 
-/** Whether a read failed because its budget is spent: what waits for it goes on another day. */
+/** Whether a read failed because its budget is spent. It can succeed in a later period. */
 export function isOverBudget(error: HeadpondError): boolean {
   return error.details?.["budget"] !== undefined;
 }
@@ -105,7 +106,7 @@ export class Allowances {
     this.#deps = dependencies;
   }
 
-  /** The hard ones, all of them. */
+  /** Replaces all hard budgets. */
   setBudgets(budgets: readonly EgressBudget[]): void {
     const known = new Map(this.#accounts.map((account) => [JSON.stringify(account.budget), account]));
     this.#accounts = budgets.map((budget) => known.get(JSON.stringify(budget)) ?? newAccount(budget));
@@ -116,20 +117,20 @@ export class Allowances {
     this.#aheadMs = clusterMs - this.#deps.clock.wallMs();
   }
 
-  /** Whether reads of the file from there count for a hard budget. */
+  /** Whether reading the file from that location is charged to a hard budget. */
   concerns(file: CountedFile, from: PriceLocation): boolean {
     return this.#accounts.length > 0 && this.#of(file, from, this.#deps.self).length > 0;
   }
 
   /**
-   * Resolves with what to call when the read is over, whatever became of it; undefined: nothing has to be asked. Rejects with `denied` and
-   * `details.budget` when a budget is spent, or no master says that it is not.
+   * Resolves with a function to call when the read ends, however it ends; undefined if no budget applies. Rejects with
+   * `denied` and `details.budget` if a budget is spent or no master grants an allowance.
    */
   enter(entry: Entry): Promise<() => void> | undefined {
     return this.concerns(entry.file, entry.from) ? this.#enter(entry) : undefined;
   }
 
-  /** Bytes have moved; `read`: of a read that has entered. */
+  /** Charges transferred bytes; `read` identifies a read that has entered. */
   moved(file: CountedFile, from: PriceLocation, to: PriceLocation, bytes: number, read?: object): void {
     if (this.#accounts.length === 0) return;
     for (const account of this.#of(file, from, to)) {
@@ -141,12 +142,12 @@ export class Allowances {
     }
   }
 
-  /** A report was closed: what masters set aside from now on is for what moves after it. */
+  /** A report was closed: allowances granted from now on cover what moves after it. */
   cut(): void {
     for (const account of this.#accounts) account.movedSince = 0;
   }
 
-  /** What masters are to be asked for; what is not used is given back. */
+  /** The allowances to request from the masters. Unused ones are returned. */
   demands(): BudgetDemand[] {
     const { clock, limits } = this.#deps;
     return this.#accounts.flatMap((account) => {
@@ -169,7 +170,7 @@ export class Allowances {
     });
   }
 
-  /** Whether `demands` has something to say. */
+  /** Whether `demands` has anything to send. */
   get isDue(): boolean {
     const idleSinceMs = this.#deps.clock.monotonicMs() - this.#deps.limits.idleMs;
     return this.#accounts.some(
@@ -178,7 +179,7 @@ export class Allowances {
     );
   }
 
-  /** The answer to `demands`. */
+  /** Applies the response to `demands`. */
   allowed(allowances: readonly BudgetAllowance[]): void {
     const atMs = this.#deps.clock.monotonicMs();
     for (const account of this.#accounts) account.isGivenBack = false;
@@ -209,7 +210,7 @@ export class Allowances {
         const { name } = (short[0] as Account).budget;
         throw overBudget(
           name,
-          `budget ${name}: no master has set anything of it aside for this worker: look whether one leads`,
+          `budget ${name}: no master has granted this worker an allowance: check that the cluster has a leader`,
         );
       }
       for (const account of short) account.least = Math.max(account.least, this.#amount(account, from, self, bytes));
@@ -244,7 +245,7 @@ export class Allowances {
     return this.#deps.clock.wallMs() + this.#aheadMs < untilMs ? left - reserved : 0;
   }
 
-  /** Asked for each piece that comes. */
+  /** Called for every chunk. */
   #of(file: CountedFile, from: PriceLocation, to: PriceLocation): readonly Account[] {
     const last = this.#last.get(file);
     if (last?.all === this.#accounts && last.from === from && last.to === to) return last.accounts;

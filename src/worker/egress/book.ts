@@ -1,6 +1,6 @@
 /**
- * A small file in which a meter's numbers outlive the process. It holds two copies, written in turn, each with a checksum: a write that was cut short leaves
- * the other one. What is written is in the page cache, where no `kill -9` reaches it; `sync` makes it outlive a loss of power, too.
+ * A small file that persists the egress meter's counts. It has two checksummed copies that are written alternately, so
+ * a torn write leaves the other intact. A write survives `kill -9`; after `sync` it also survives a power loss.
  */
 
 import { errnoOf } from "../../base/errors.ts";
@@ -9,9 +9,9 @@ import { type Disk, type DiskFile, readFully } from "../../io/disk/disk.ts";
 import { crc32 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 
-/** Room for one copy. It is taken when the file is made: a full disk must not stop the counting. */
-export const bookCopyBytes = 320 * KiB;
-/** Magic, length of the text, checksum of what follows (4 bytes each), number of the write (6). */
+/** Space for one copy, preallocated so that a full disk cannot stop the accounting. */
+export const storeCopyBytes = 320 * KiB;
+/** Magic, text length, checksum of the rest (4 bytes each), and write sequence number (6). */
 const headerBytes = 18;
 const checkedFrom = 12;
 const magic = 0x48504547;
@@ -20,7 +20,7 @@ export class EgressStore {
   readonly #file: DiskFile | undefined;
   readonly #logger: Logger;
   readonly #onFailed: (error: unknown) => void;
-  /** Text of the newest copy that was found; undefined: there is none. */
+  /** Text of the newest valid copy at startup, if any. */
   readonly found: string | undefined;
   #writes: number;
   #isBroken = false;
@@ -38,7 +38,7 @@ export class EgressStore {
     this.#writes = found === undefined ? 0 : found.number + 1;
   }
 
-  /** Never rejects: without a file the numbers live as long as the process. `onFailed`: hears what the disk threw at a write. */
+  /** Never rejects: without a file, the counts stay in memory. `onFailed` receives write errors. */
   static async open(
     disk: Disk,
     path: string,
@@ -48,14 +48,14 @@ export class EgressStore {
     try {
       const file = await disk.open(path, "open-or-create");
       const { sizeBytes } = await file.stat();
-      if (sizeBytes < 2 * bookCopyBytes) {
-        await file.write(Buffer.alloc(2 * bookCopyBytes - sizeBytes), sizeBytes);
+      if (sizeBytes < 2 * storeCopyBytes) {
+        await file.write(Buffer.alloc(2 * storeCopyBytes - sizeBytes), sizeBytes);
         await disk.syncDirectory(path.slice(0, Math.max(1, path.lastIndexOf("/"))));
       }
       const copies = [await readCopy(file, 0), await readCopy(file, 1)].filter((copy) => copy !== undefined);
       return new EgressStore(file, copies.sort((a, b) => b.number - a.number)[0], logger, onFailed);
     } catch (error) {
-      logger.error("what comes from elsewhere is counted in memory only: the count would not outlive a crash", {
+      logger.error("egress is counted in memory only: a crash would lose the count", {
         path,
         code: errnoOf(error),
       });
@@ -63,15 +63,15 @@ export class EgressStore {
     }
   }
 
-  /** The disk did not take the last write: the numbers live as long as the process, until it takes one again. */
+  /** The last write failed, so the counts are only in memory until one succeeds. */
   get isBroken(): boolean {
     return this.#isBroken;
   }
 
-  /** In the place of what there was; one at a time. No `kill -9` forgets it once it resolves, unless the book `isBroken`. Never rejects. */
+  /** Replaces the content; calls must not overlap. Survives `kill -9` unless `isBroken`. Never rejects. */
   async write(text: string): Promise<void> {
     const body = Buffer.from(text);
-    if (body.length > bookCopyBytes - headerBytes) return;
+    if (body.length > storeCopyBytes - headerBytes) return;
     const copy = Buffer.alloc(headerBytes + body.length);
     copy.writeUInt32BE(magic, 0);
     copy.writeUInt32BE(body.length, 4);
@@ -79,21 +79,21 @@ export class EgressStore {
     body.copy(copy, headerBytes);
     copy.writeUInt32BE(crc32(copy.subarray(checkedFrom)), 8);
     try {
-      await this.#file?.write(copy, (this.#writes % 2) * bookCopyBytes);
-      // One that failed is written anew: the other copy is whole.
+      await this.#file?.write(copy, (this.#writes % 2) * storeCopyBytes);
+      // After a failure the same copy is written again, so the other stays intact.
       this.#writes++;
       this.#isBroken = false;
     } catch (error) {
-      if (!this.#isBroken) this.#logger.error("a count of what comes from elsewhere could not be written", { error });
+      if (!this.#isBroken) this.#logger.error("the egress count could not be written", { error });
       this.#isBroken = true;
       this.#onFailed(error);
     }
   }
 
-  /** What was written is on the disk when it resolves. Never rejects. */
+  /** Flushes to disk. Never rejects. */
   async sync(): Promise<void> {
     await this.#file?.datasync().catch((error: unknown) => {
-      this.#logger.warn("a count of what comes from elsewhere may not outlive a loss of power", { error });
+      this.#logger.warn("the egress count could not be synced and may not survive a power loss", { error });
     });
   }
 
@@ -106,10 +106,10 @@ export class EgressStore {
 type Copy = { readonly text: string; readonly number: number };
 
 async function readCopy(file: DiskFile, at: number): Promise<Copy | undefined> {
-  const copy = Buffer.alloc(bookCopyBytes);
-  await readFully(file, copy, at * bookCopyBytes);
+  const copy = Buffer.alloc(storeCopyBytes);
+  await readFully(file, copy, at * storeCopyBytes);
   const length = copy.readUInt32BE(4);
-  if (copy.readUInt32BE(0) !== magic || length > bookCopyBytes - headerBytes) return undefined;
+  if (copy.readUInt32BE(0) !== magic || length > storeCopyBytes - headerBytes) return undefined;
   const end = headerBytes + length;
   if (copy.readUInt32BE(8) !== crc32(copy.subarray(checkedFrom, end))) return undefined;
   return { text: copy.toString("utf8", headerBytes, end), number: copy.readUIntBE(checkedFrom, 6) };

@@ -1,4 +1,4 @@
-/** Prices between places as masters told them last; the defaults until then. */
+/** The latest egress prices received from the masters; the defaults until then. */
 
 import { defaultTable, Prices, type PriceTable, type PriceView } from "../../base/egress/prices.ts";
 

@@ -1,11 +1,12 @@
 /**
- * Counts every byte that comes into this worker from outside of its egress domain, when it arrives: also of reads that fail, are repeated or given up.
- * Telling it costs an addition.
+ * Counts every byte that enters this worker from outside its region, on arrival, including failed, repeated and aborted
+ * reads. Counting a chunk costs one addition.
  *
- * What the book has of a row is an upper bound, ahead of the count by a little, and by all that is still to come of reads that run: how much of that had
- * crossed the link and was not read, nobody knows after a crash. So a crash makes a row larger, and never smaller. Whoever wants more than the book has waits
- * until it has that, too; nobody else waits for the disk. If it hangs, they are refused after a while, and others may bring in what they wanted. Reports are closed in
- * the book before they are told, and told until the masters have them: they count each one once.
+ * The persisted value of a row is an upper bound: the count, a margin, and the outstanding bytes of running reads,
+ * which may have crossed the link unread. A crash can therefore overcount but never undercount. Only a read that would
+ * exceed the persisted value waits for the disk; if the disk hangs, that read is refused after a while so that another
+ * worker can fetch the data. A report is persisted before it is sent, and resent until acknowledged; the masters count
+ * each report once.
  */
 
 import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress/egress.ts";
@@ -23,23 +24,23 @@ type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
 export type Movement = {
   readonly file: CountedFile;
-  /** An egress domain (`aws/us-east-1`), or the place of a store. */
+  /** A region (`aws/us-east-1`), or the location of a store. */
   readonly from: PriceLocation;
-  /** Whether it came from the under store of the file's mount, and not from a worker elsewhere. */
+  /** True if the bytes came from the file's under store, false if from a worker in another region. */
   readonly store: boolean;
   readonly bytes: number;
-  /** Of which read that was begun; absent: of none, or beside what it had asked for. */
+  /** The read passed to `begin`; absent for bytes that no read requested. */
   readonly read?: object;
 };
 
 export type MeterLimits = {
-  /** Rows beyond are summed up by mount and places; beyond twice as many, by places. */
+  /** Further rows are aggregated by mount and locations; beyond twice as many, by locations only. */
   readonly rowsMax: number;
-  /** How far the book is ahead of a row: a part of what the row has had, within these. */
+  /** The persisted margin of a row: this fraction of its past traffic, within the following bounds. */
   readonly aheadPart: number;
   readonly aheadBytesMin: number;
   readonly aheadBytesMax: number;
-  /** A disk that has not taken the book for so long hangs. */
+  /** A write that takes this long means that the disk hangs. */
   readonly hangMs: number;
 };
 
@@ -51,21 +52,21 @@ export const meterLimits: MeterLimits = {
   hangMs: 10_000,
 };
 
-/** Longer names are not told apart: all rows have to fit into the book. */
+/** Longer names are not distinguished, because all rows must fit in the store. */
 const nameLengthMax = 300;
 
 export type MeterDependencies = {
   readonly book: EgressStore;
   readonly clock: Clock;
   readonly prices: PriceView;
-  /** The egress domain of this worker. */
+  /** This worker's region. */
   readonly self: PriceLocation;
   readonly stores: {
     spot(id: MountId): PriceLocation;
-    /** Undefined: no master has told of it. */
+    /** Undefined if no master has sent the mount. */
     mount(id: MountId): { readonly path: string; readonly uri: string } | undefined;
   };
-  /** Names the meter, if the book is new. */
+  /** The meter's name, if the store is new. */
   readonly name: string;
   readonly allowances: Pick<Allowances, "moved" | "cut">;
   readonly limits?: Partial<MeterLimits>;
@@ -87,13 +88,13 @@ type Subject = {
 type Row = Subject & {
   bytes: number;
   copyBytes: number;
-  /** Still to come of reads that run. */
+  /** Outstanding bytes of running reads. */
   openBytes: number;
-  /** What the last write has as `bytes`, also while it is on its way. */
+  /** `bytes` in the latest write, which may still be running. */
   writtenBytes: number;
-  /** What the book has, whatever becomes of that write. */
+  /** The persisted value, whether or not that write succeeds. */
   keptBytes: number;
-  /** Since the process began, also what was reported. */
+  /** Total since the process started, including reported bytes. */
   pastBytes: number;
 };
 
@@ -108,7 +109,7 @@ type Kept = {
 
 type OpenRead = { readonly row: Row; leftBytes: number };
 
-/** The row that a file's bytes went to last. */
+/** Caches the row that a file's bytes were last counted in. */
 type Last = { readonly epoch: number; readonly from: PriceLocation; readonly way: EgressWay; readonly row: Row };
 
 export class EgressMeter {
@@ -120,18 +121,18 @@ export class EgressMeter {
   readonly #reads = new Map<object, OpenRead>();
   #sequence = 0;
   #closed: EgressReport | undefined;
-  /** Raised when rows begin anew: what was remembered of them is void. */
+  /** Incremented when the rows are reset, which invalidates cached rows. */
   #epoch = 0;
   #hourMs = 0;
   #pricesVersion = -1;
-  /** The cluster's time, less this machine's. */
+  /** Cluster time minus local time. */
   #aheadMs = 0;
   #totalBytes = 0;
-  /** All writes until now; never rejects. */
+  /** All writes so far; never rejects. */
   #writes = Promise.resolve();
-  /** The one that runs, or ran last. */
+  /** The running or latest write. */
   #running = Promise.resolve();
-  /** The one that begins then. */
+  /** The write queued behind it. */
   #next: Promise<void> | undefined;
   #isClosed = false;
 
@@ -149,7 +150,7 @@ export class EgressMeter {
     }
   }
 
-  /** By which masters know it. */
+  /** Identifies the meter to the masters. */
   get name(): string {
     return this.#name;
   }
@@ -159,14 +160,14 @@ export class EgressMeter {
     return this.#totalBytes;
   }
 
-  /** Whether masters have not been told of everything. */
+  /** Whether there are unreported counts. */
   get hasNews(): boolean {
     return this.#closed !== undefined || [...this.#rows.values()].some(isNews);
   }
 
   /**
-   * So many bytes are about to come. Resolves when they may, for no crash forgets them any more, with what to call when the read is over. Rejects with `unavailable`
-   * when the disk hangs.
+   * Announces a read. Resolves once its bytes are persisted as an upper bound, with a function to call when the read
+   * ends. Rejects with `unavailable` if the disk hangs.
    */
   async begin({ file, from, store, bytes, read }: Movement & { readonly read: object }): Promise<() => void> {
     const row = this.#row(file, from, store ? "store" : "region");
@@ -187,7 +188,7 @@ export class EgressMeter {
     return end;
   }
 
-  /** Bytes have come from elsewhere. */
+  /** Counts received bytes. */
   moved({ file, from, store, bytes, read }: Movement): void {
     this.#totalBytes += bytes;
     this.#deps.allowances.moved(file, from, this.#deps.self, bytes, read);
@@ -200,7 +201,7 @@ export class EgressMeter {
     void this.#add(this.#row(file, from, store ? "store" : "region"), bytes);
   }
 
-  /** Bytes are about to go into the under store: they may when it resolves, if there is anything to wait for. Rejects as `begin`. */
+  /** Announces an upload to the under store, which must await the result, if any. Rejects like `begin`. */
   uploaded(file: CountedFile, bytes: number): Promise<void> | undefined {
     const { stores, self, allowances } = this.#deps;
     const to = stores.spot(file.mountId);
@@ -208,18 +209,18 @@ export class EgressMeter {
     return this.#add(this.#row(file, to, "upload"), bytes);
   }
 
-  /** Bytes have come onto this machine, from wherever: a copy of its own would have come from the store. */
+  /** Counts bytes that arrived from any source: without a cache they would have come from the store. */
   copied(file: CountedFile, bytes: number): void {
     this.#row(file, this.#deps.stores.spot(file.mountId), "store").copyBytes += bytes;
     this.#deps.onNews?.();
   }
 
-  /** What the cluster's time is now: hours are its hours. */
+  /** Sets the cluster time, which defines the hourly buckets. */
   learnTime(clusterMs: number): void {
     this.#aheadMs = clusterMs - this.#deps.clock.wallMs();
   }
 
-  /** What masters have to be told next; the same until it was `told`. Undefined: nothing. Once it resolves, no crash changes it. */
+  /** The next report, if any; the same one until it is acknowledged. Persisted before this resolves. */
   async report(): Promise<EgressReport | undefined> {
     if (this.#closed === undefined) {
       const news = [...this.#rows.values()].filter(isNews);
@@ -241,14 +242,14 @@ export class EgressMeter {
     return this.#closed;
   }
 
-  /** The masters have it. */
+  /** The masters have acknowledged the report. */
   told({ sequence }: Pick<EgressReport, "sequence">): void {
     if (this.#closed?.sequence !== sequence) return;
     this.#closed = undefined;
     void this.#write();
   }
 
-  /** The book has what came, and no more. */
+  /** Persists the exact counts, without the margin. */
   async close(): Promise<void> {
     void this.#write();
     this.#isClosed = true;
@@ -262,7 +263,10 @@ export class EgressMeter {
     return this.#keepAhead(row);
   }
 
-  /** Half of what the book is ahead stays: for what comes while it is written. Returns the write that has to be waited for; undefined: none. */
+  /**
+   * Writes when half of the margin is used; the rest covers bytes that arrive meanwhile. Returns a write to wait for,
+   * if any.
+   */
   #keepAhead(row: Row): Promise<void> | undefined {
     const mostBytes = mostOf(row);
     const written = mostBytes + this.#aheadOf(row) / 2 > row.writtenBytes ? this.#write() : this.#running;
@@ -274,15 +278,17 @@ export class EgressMeter {
     return Math.min(aheadBytesMax, Math.max(aheadBytesMin, Math.ceil(pastBytes * aheadPart)));
   }
 
-  /** Resolves when the book has all that there is now: one write for all who ask while another one runs. Rejects when the disk hangs. */
+  /**
+   * Resolves when the current state is persisted. Callers that arrive during a write share the next. Rejects on a hang.
+   */
   #write(): Promise<void> {
-    // An answer that comes now is for nobody: the report is told again after the next start.
+    // Ignore a late acknowledgement: the report is resent after the next start.
     if (this.#isClosed) return this.#running;
     const { clock, onNews } = this.#deps;
     onNews?.();
     if (this.#next !== undefined) return this.#next;
     const { promise, resolve, reject } = Promise.withResolvers<void>();
-    // Most of what is written nobody waits for.
+    // Most writes are not awaited.
     promise.catch(() => {});
     const timer = clock.timer(this.#limits.hangMs, () => reject(hanging()));
     this.#next = promise;
@@ -348,7 +354,7 @@ export class EgressMeter {
     return row;
   }
 
-  /** No master has taken a report for long: another row between these places has to do. */
+  /** No report was accepted for a long time and rows have run out: use another row with the same locations. */
   #alike({ from, to, way, dollarsPerGb }: Subject): Row | undefined {
     if (this.#rows.size < 2 * this.#limits.rowsMax) return undefined;
     return [...this.#rows.values()].find(
@@ -358,7 +364,7 @@ export class EgressMeter {
 }
 
 function hanging(): HeadpondError {
-  const message = "the disk of this worker hangs: nothing comes from elsewhere until it takes the count of that";
+  const message = "the disk of this worker hangs: cross-region reads are refused until the egress count can be written";
   return new HeadpondError("unavailable", message);
 }
 
@@ -366,7 +372,7 @@ function emptyRow(subject: Subject): Row {
   return { ...subject, bytes: 0, copyBytes: 0, openBytes: 0, writtenBytes: 0, keptBytes: 0, pastBytes: 0 };
 }
 
-/** What a row may have by now, if all came that was asked for. */
+/** The row's value if all requested bytes have arrived. */
 function mostOf({ bytes, openBytes }: Row): number {
   return bytes + openBytes;
 }

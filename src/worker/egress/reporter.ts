@@ -1,6 +1,6 @@
 /**
- * Tells the masters what the meter has counted, soon after there is something, and then once in a while as long as there is more. A master that cannot take it
- * is asked again; nothing is lost by that, and nothing counted twice.
+ * Sends the meter's counts to the masters: soon after the first traffic, then periodically while there is more. Failed
+ * reports are retried; nothing is lost or counted twice.
  */
 
 import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
@@ -12,13 +12,13 @@ import type { Allowances } from "./allowances.ts";
 import type { EgressMeter } from "./meter.ts";
 
 export type ReporterLimits = {
-  /** From the first news to the report. */
+  /** Delay from the first new count to its report. */
   readonly gatherMs: number;
-  /** From one report to the next, unless masters want fewer or somebody waits for it. */
+  /** Interval between reports, unless the masters ask for fewer or a read waits for an allowance. */
   readonly everyMs: number;
-  /** Of masters that do not know of the ledger yet. */
+  /** Retry interval for masters that predate the egress ledger. */
   readonly oldMastersRetryMs: number;
-  /** A worker that stops waits so long for its last report. */
+  /** How long a stopping worker waits for its last report. */
   readonly closeMs: number;
 };
 
@@ -55,7 +55,7 @@ export class EgressReporter {
   constructor(options: {
     readonly meter: EgressMeter;
     readonly allowances: Allowances;
-    /** Throws when no master takes it. */
+    /** Throws if no master accepts the report. */
     readonly tell: TellEgress;
     readonly clock: Clock;
     readonly logger: Logger;
@@ -70,24 +70,27 @@ export class EgressReporter {
     this.#loop = this.#run(this.#closing.signal);
   }
 
-  /** There is something to tell. */
+  /** There are new counts. */
   noteNews(): void {
     if (!this.#wake.signal.aborted) this.#wake.abort();
   }
 
-  /** Somebody is about to look: a load has ended. Masters are told as soon as they want to hear, for thousands of workers may end it together. */
+  /**
+   * A load has ended, and its cost may be queried. Reports as soon as the masters allow, since thousands of workers may
+   * finish together.
+   */
   hurry(): void {
     this.#hurry.abort();
     this.noteNews();
   }
 
-  /** Somebody waits for an allowance. */
+  /** A read waits for an allowance. */
   demand(): void {
     this.#demand.abort();
     this.hurry();
   }
 
-  /** Tells what there is, once, if a master takes it soon; the rest waits for the next start. */
+  /** Tries one last report; what is not accepted in time is sent after the next start. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("cancelled", "the worker is stopping"));
     const told = new AbortController();
@@ -117,7 +120,7 @@ export class EgressReporter {
     return this.#meter.hasNews || this.#allowances.isDue;
   }
 
-  /** Returns after how long the next one is welcome. */
+  /** Returns the delay that the masters request before the next report. */
   async #report(): Promise<number> {
     const report = await this.#meter.report();
     const demands = this.#allowances.demands();
@@ -132,7 +135,7 @@ export class EgressReporter {
       return nextMs;
     } catch (error) {
       const { message } = toHeadpondError(error);
-      this.#logger.debug("no master took the report of what came from elsewhere", { error: message });
+      this.#logger.debug("no master accepted the egress report", { error: message });
       return isHeadpondError(error, "unsupported") ? this.#limits.oldMastersRetryMs : 0;
     }
   }
@@ -142,5 +145,5 @@ export class EgressReporter {
   }
 }
 
-/** The meter is looked at again so often, whoever forgot to say something. */
+/** The meter is polled at this interval in case a notification was missed. */
 const idleMs = 60_000;

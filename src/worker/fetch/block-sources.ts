@@ -1,4 +1,6 @@
-/** The sources of a block, one attempt each: a peer, somebody who holds it, the under store. What a failure means is decided by who asked. */
+/**
+ * Single fetch attempts from each kind of source: a peer, a holder, or the under store. The caller handles failures.
+ */
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -28,17 +30,17 @@ import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
-/** A holder that did not give what it holds is not asked for that again for so long. */
+/** How long a holder that failed to deliver a cached block is not asked for it again. */
 const stuckMs = 60_000;
-/** So long is a block waited for that workers hold and do not give, if it has no store; and between two rounds. */
-const busyPatienceMs = 15_000;
+/** For a file without an under store: how long busy holders are retried, and the delay between rounds. */
+const busyTimeoutMs = 15_000;
 const busyPauseMs = 200;
-/** What the kernel takes from a connection that nobody reads: `net.ipv4.tcp_rmem` of most systems. */
+/** The kernel receive buffer of an unread connection: `net.ipv4.tcp_rmem` of most systems. */
 const receiveBytesMax = 6 * MiB;
 
 export type SourceEvents = {
   readonly onOriginBlock: (fill: Fill) => void;
-  /** `domain`: the other egress domain that it came from. */
+  /** `domain`: the other region that it came from. */
   readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
   /** A peer's bytes did not match its checksum. */
   readonly onLie: (fill: Fill, worker: WorkerId) => void;
@@ -90,9 +92,9 @@ export class BlockSources {
   }
 
   /** Takes the block, or what is missing of it, from a peer. */
-  async fromPeer(reception: FillResources, question: PeerQuestion): Promise<void> {
+  async fromPeer(resources: FillResources, question: PeerQuestion): Promise<void> {
     const { members, events, peers } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     const { worker } = question;
     const address = members.blockAddress(worker, fill.block);
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
@@ -101,46 +103,46 @@ export class BlockSources {
     }
     const mayWait = question.claimant !== undefined || question.elsewhere !== undefined;
     const slots = question.isOwn === true ? this.#deps.room.ownReads : this.#deps.room.peerReads;
-    if (!mayWait) await this.#makeRoom(reception, slots);
+    if (!mayWait) await this.#makeRoom(resources, slots);
     askAgainForTheLastByte(fill);
     const domain = question.elsewhere?.domain;
     let end: (() => void) | undefined;
-    // Until then the peer may wait itself, for long.
+    // Until the head arrives, the peer may itself be waiting for a long time.
     const onHead = async (): Promise<void> => {
       if (domain !== undefined) end = await this.#beginCount(fill, domain, false);
-      await this.#makeRoom(reception, slots);
+      await this.#makeRoom(resources, slots);
     };
     let checksum: Uint8Array = new Uint8Array(0);
     await this.#ask([fill], address, question, async (request, signal) => {
       const waiting = mayWait ? { onHead } : {};
       checksum = this.#checked(fill, worker, await peers.readBlock({ ...request, ...waiting }, fill, signal));
     }).finally(() => end?.());
-    await reception.store(checksum);
+    await resources.store(checksum);
     events.onPeerBlock(fill, worker, domain);
   }
 
   /** Takes claimed blocks that follow each other from a peer. `onBlock` is told of each that is whole and right, and when it is stored. Rejects if not all came. */
   async runFromPeer(
-    receptions: readonly FillResources[],
+    runResources: readonly FillResources[],
     question: PeerQuestion,
-    onBlock: (reception: FillResources, stored: Promise<void>) => void,
+    onBlock: (resources: FillResources, stored: Promise<void>) => void,
   ): Promise<void> {
     const { members, peers, events } = this.#deps;
     const { worker } = question;
-    const fills: readonly Fill[] = receptions.map(({ fill }) => fill);
+    const fills: readonly Fill[] = runResources.map(({ fill }) => fill);
     const [first] = fills as readonly [Fill];
     const address = members.blockAddress(worker, first.block);
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
     await this.#ask(fills, address, question, (request, signal) =>
       peers.readRun(request, fills, signal, {
-        onComing: (at) => this.#makeRoom(receptions[at] as FillResources, this.#deps.room.peerReads),
+        onComing: (at) => this.#makeRoom(runResources[at] as FillResources, this.#deps.room.peerReads),
         onBlock: (at, claimed) => {
-          const reception = receptions[at] as FillResources;
-          const { fill } = reception;
-          const stored = reception.store(this.#checked(fill, worker, claimed));
+          const resources = runResources[at] as FillResources;
+          const { fill } = resources;
+          const stored = resources.store(this.#checked(fill, worker, claimed));
           fill.asking = undefined;
           onBlock(
-            reception,
+            resources,
             stored.then(() => events.onPeerBlock(fill, worker)),
           );
         },
@@ -148,29 +150,29 @@ export class BlockSources {
     );
   }
 
-  async #makeRoom(reception: FillResources, slots: Slots): Promise<void> {
-    const { fill } = reception;
+  async #makeRoom(resources: FillResources, slots: Slots): Promise<void> {
+    const { fill } = resources;
     fill.awaitsRoom = true;
     try {
-      await reception.takeSlot(slots);
-      await reception.takeBuffer();
+      await resources.takeSlot(slots);
+      await resources.takeBuffer();
     } finally {
       fill.awaitsRoom = false;
     }
   }
 
   /**
-   * Brings the block into this domain: from its under store, or from another domain where that is cheaper. `signal`: ends this attempt; what has come
-   * stays.
+   * Fetches the block into this region, from its under store or a cheaper region. `signal` aborts the attempt; received
+   * bytes stay.
    */
-  async fromOutside(reception: FillResources, signal?: AbortSignal): Promise<void> {
-    const { fill } = reception;
+  async fromOutside(resources: FillResources, signal?: AbortSignal): Promise<void> {
+    const { fill } = resources;
     const { signal: end } = this.#deps.room;
     const attempt = new AbortController();
     const endWatch = watchCutOff(fill, this.#cutOff, attempt);
     try {
       await this.#fromSources(
-        reception,
+        resources,
         AbortSignal.any([end, attempt.signal, ...(signal === undefined ? [] : [signal])]),
       );
     } catch (error) {
@@ -181,12 +183,12 @@ export class BlockSources {
     }
   }
 
-  async #fromSources(reception: FillResources, signal: AbortSignal): Promise<void> {
-    const { fill } = reception;
-    if (this.#deps.isNowhereElse(fill.file) && (await this.#fromBusyHolder(reception, signal))) return;
+  async #fromSources(resources: FillResources, signal: AbortSignal): Promise<void> {
+    const { fill } = resources;
+    if (this.#deps.isNowhereElse(fill.file) && (await this.#fromBusyHolder(resources, signal))) return;
     const sources = await this.#deps.outside.of(fill.file, fill.block);
-    if (sources.length === 1) return this.#fromOrigin(reception, signal);
-    return fetchFromOutside(reception, {
+    if (sources.length === 1) return this.#fromOrigin(resources, signal);
+    return fetchFromOutside(resources, {
       ...this.#deps,
       pace: this.#outsidePace,
       sources,
@@ -195,25 +197,25 @@ export class BlockSources {
       fromPeer: async (question) => {
         const domain = question.elsewhere?.domain;
         const leave = domain === undefined ? undefined : await this.#enter(fill, domain, signal);
-        await this.fromPeer(reception, question).finally(leave);
+        await this.fromPeer(resources, question).finally(leave);
       },
-      fromOrigin: (ending) => this.#fromOrigin(reception, ending),
+      fromOrigin: (ending) => this.#fromOrigin(resources, ending),
     });
   }
 
   /**
-   * Who holds the block and did not give it, or any answer, may have had too much to do: where no store gives it instead, that is waited for. False: nobody here
-   * holds the file as far as masters know, or all of them failed for too long.
+   * Retries holders that may only have been busy, for a file without an under store. False if the masters know no
+   * holder in this region, or all failed for too long.
    */
-  async #fromBusyHolder(reception: FillResources, signal: AbortSignal): Promise<boolean> {
+  async #fromBusyHolder(resources: FillResources, signal: AbortSignal): Promise<boolean> {
     const { clock, holders } = this.#deps;
-    const { fill } = reception;
-    for (const endMs = clock.monotonicMs() + busyPatienceMs; clock.monotonicMs() < endMs; ) {
+    const { fill } = resources;
+    for (const endMs = clock.monotonicMs() + busyTimeoutMs; clock.monotonicMs() < endMs; ) {
       const workers = await holders.find(fill.file, fill.block, true);
       if (workers.length === 0 && !(await holders.areSilent(fill.file))) return false;
       for (const worker of workers) {
         try {
-          await this.fromPeer(reception, { worker, skipped: [], heldOnly: true, isOwn: true, signal });
+          await this.fromPeer(resources, { worker, skipped: [], heldOnly: true, isOwn: true, signal });
           return true;
         } catch (error) {
           if (signal.aborted || fill.phase !== "filling") throw error;
@@ -231,34 +233,34 @@ export class BlockSources {
     return { domain: members.domain, away, hasMaster: origin.hasMaster(), store };
   }
 
-  async #fromOrigin(reception: FillResources, signal: AbortSignal): Promise<void> {
-    const { file } = reception.fill;
+  async #fromOrigin(resources: FillResources, signal: AbortSignal): Promise<void> {
+    const { file } = resources.fill;
     for (;;) {
       const place = file.descriptor;
       try {
-        return await this.#fromPlace(reception, signal);
+        return await this.#fromPlace(resources, signal);
       } catch (error) {
         if (signal.aborted || !(await this.#otherPlaces.move(file, place, error))) throw error;
-        // What has come is of the other place.
-        reception.giveUp();
+        // The received bytes are from the previous path.
+        resources.giveUp();
       }
     }
   }
 
-  async #fromPlace(reception: FillResources, both: AbortSignal): Promise<void> {
-    const { fill } = reception;
+  async #fromPlace(resources: FillResources, both: AbortSignal): Promise<void> {
+    const { fill } = resources;
     // By mount: an under store that hangs keeps its own slots only.
     const share = this.#deps.origin.shares.of(fill.file.descriptor.mountId);
     for (;;) {
       const leave = await this.#enter(fill, this.#deps.placeOf(fill.file.descriptor.mountId), both);
       try {
-        if (await this.#fromStore(reception, share, both)) break;
+        if (await this.#fromStore(resources, share, both)) break;
       } finally {
         leave?.();
       }
       await untilAborted(this.#quiet.end(fill.file), both);
     }
-    await reception.store(fill.digest());
+    await resources.store(fill.digest());
     this.#deps.events.onOriginBlock(fill);
   }
 
@@ -270,7 +272,7 @@ export class BlockSources {
     return this.#deps.allowances.enter({ file: file.descriptor, from, bytes, read: fill, priority, signal });
   }
 
-  /** What is missing of the block is about to come. Resolves when it may, with what to call when the read is over. */
+  /** Announces the rest of the block to the egress meter. Resolves with a function to call when the read ends. */
   async #beginCount(fill: Fill, from: PriceLocation, store: boolean): Promise<() => void> {
     const { file, filledBytes, length, aheadBytes } = fill;
     // What comes behind it by the same request may be on this machine before it is read.
@@ -283,35 +285,35 @@ export class BlockSources {
     }
   }
 
-  /** False: nothing came, and the read made room for others. */
-  async #fromStore(reception: FillResources, share: OriginShare, both: AbortSignal): Promise<boolean> {
-    const { fill } = reception;
+  /** False if the read received nothing and yielded its slot. */
+  async #fromStore(resources: FillResources, share: OriginShare, both: AbortSignal): Promise<boolean> {
+    const { fill } = resources;
     share.want();
-    await reception.takeSlot(share.slots);
-    await reception.takeBuffer();
+    await resources.takeSlot(share.slots);
+    await resources.takeBuffer();
     if (fill.file.isStale) throw changedContent(fill);
     askAgainForTheLastByte(fill);
-    return this.#readOrigin(reception, both);
+    return this.#readOrigin(resources, both);
   }
 
   /** How long the file's under store may give nothing before it is given up, all attempts together. */
   async silenceMs({ fill }: FillResources): Promise<number> {
     const { underStore, limits } = this.#deps.origin;
-    // Whoever cannot open it learns so when it reads there.
+    // A failure to open the store surfaces in the read itself.
     const store = await underStore(fill.file.descriptor.mountId).catch(() => undefined);
     return silentAttemptsMax * (store?.traits.silenceMsMax ?? limits.stallTimeoutMs);
   }
 
-  /** False: nothing came, and the read made room for others. */
-  async #readOrigin(reception: FillResources, signal: AbortSignal): Promise<boolean> {
-    const { fill } = reception;
+  /** False if the read received nothing and yielded its slot. */
+  async #readOrigin(resources: FillResources, signal: AbortSignal): Promise<boolean> {
+    const { fill } = resources;
     const { mountId } = fill.file.descriptor;
     const late = this.#lateReads.get(mountId) ?? new StragglerReads();
     this.#lateReads.set(mountId, late);
     const patience = {
       late,
       standsAside: (silentMs: number) =>
-        this.#quiet.isSecond(fill, silentMs, this.#deps.origin.limits.quietMs) && reception.isCrowding,
+        this.#quiet.isSecond(fill, silentMs, this.#deps.origin.limits.quietMs) && resources.isCrowding,
       onFirstBytes: (afterMs: number) => this.#quiet.firstBytes(fill, afterMs),
     };
     const end = await this.#beginCount(fill, this.#deps.placeOf(mountId), true);
@@ -319,10 +321,10 @@ export class BlockSources {
       await readOrigin(fill, this.#deps.origin, patience, signal);
       return true;
     } catch (error) {
-      // Who only gave this attempt up says nothing about the store.
+      // An aborted attempt says nothing about the store.
       this.#quiet.failed(fill, signal.aborted ? undefined : error);
       if (!(error instanceof StoodAside)) throw error;
-      reception.giveUp();
+      resources.giveUp();
       return false;
     } finally {
       end();
@@ -361,11 +363,11 @@ export class BlockSources {
       const isStuck = question.heldOnly && isHeadpondError(error, "timeout");
       if (isStuck) this.#stuckUntilMs.set(worker, this.#deps.clock.monotonicMs() + stuckMs);
       const broken = fills.find(({ phase }) => phase === "filling");
-      // Wrong bytes are wrong from somewhere on, and those of a disk that hangs may be: none of them counts.
+      // Discard all bytes: it is unknown where corruption starts, and a hanging disk may have sent bad ones.
       if (isStuck || isHeadpondError(error, "corrupt")) broken?.rewind(0);
-      // A broken stream may be one block's trouble: only who shows no sign of life is passed over by all.
+      // A broken stream may concern one block only: skip the peer for all blocks only if it fails a liveness probe.
       const isBroken = broken !== undefined && isHeadpondError(error, "unavailable", "timeout");
-      if (isBroken && !(await peers.isAlive(address)) && !members.passOverCard(worker, address))
+      if (isBroken && !(await peers.isAlive(address)) && !members.skipInterface(worker, address))
         members.suspect(worker);
       throw error;
     } finally {
@@ -381,13 +383,13 @@ export class BlockSources {
     if (equalBytes(checksum, claimed)) return checksum;
     const { id } = fill.file;
     const what = { id, block: fill.block, worker };
-    logger.error("a peer gave a block that does not match its checksum: it is taken from elsewhere", what);
+    logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
     events.onLie(fill, worker);
     throw new HeadpondError("corrupt", `block ${fill.block} of ${id} from ${worker} is damaged`);
   }
 }
 
-/** All bytes came, and then the stream broke before the checksum: nobody gives an empty rest. */
+/** The stream broke after the last byte but before the checksum, and peers do not serve an empty range. */
 function askAgainForTheLastByte(fill: Fill): void {
   if (fill.filledBytes > 0 && fill.filledBytes === fill.length) fill.rewind(fill.length - 1);
 }

@@ -38,12 +38,12 @@ test("a neighbour is asked for blocks without a gap: its answer has each from th
     const sources = {
       fromPeer: () => assert.fail(),
       fromOutside: () => assert.fail(),
-      runFromPeer: async (receptions: readonly ClaimedReception[]) => {
-        questions.push(receptions.map(({ fill }) => fill.block));
+      runFromPeer: async (runResources: readonly ClaimedReception[]) => {
+        questions.push(runResources.map(({ fill }) => fill.block));
       },
     };
-    const receptions = (run as number[]).map(receptionOf);
-    await fetchRun(receptions, { clock, session, members, sources, signal, logger: silentLogger }, () => {});
+    const runResources = (run as number[]).map(receptionOf);
+    await fetchRun(runResources, { clock, session, members, sources, signal, logger: silentLogger }, () => {});
     assert.deepEqual(questions, asked);
   }
 });

@@ -1,6 +1,6 @@
 /**
- * One block of a file that several workers load: from the neighbour that gets it before us, or from the under store if the claim is ours.
- * A neighbour that fails is passed over for the one before it, and the bytes that have come stay: the next source goes on behind them.
+ * Fetches one block of a file that several workers load: from the upstream neighbour, or from the under store if this
+ * worker has the claim. If a neighbour fails, the one before it is asked and resumes at the last byte.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -16,13 +16,13 @@ import { isStoreSilent } from "../origin/source.ts";
 import type { Members } from "../peers/members.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
-/** So long without a byte or another claimant, and the block counts as not to be had now: a store that throttles, or a small budget, takes its time. */
-const patienceMsMin = 120_000;
+/** The fetch fails after this long without a byte or a new claimant. Long, because of throttling and small quotas. */
+const timeoutMsMin = 120_000;
 
 const stalled = new HeadpondError("timeout", "a neighbour gave nothing for too long");
 const reroute = new HeadpondError("cancelled", "the order of the workers has changed");
 
-/** What is needed of a fill and its reception: simulations have others than the worker. */
+/** The parts of a fill and its resources that are needed here; simulators have their own implementations. */
 export type ClaimedFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "readsOrigin"> & {
   readonly file: Pick<CachedFile, "id" | "isGone" | "goneError">;
 };
@@ -33,17 +33,17 @@ export type ClaimedReception = {
   giveUp(): void;
 };
 export type ClaimedSources<R extends ClaimedReception> = {
-  fromPeer(reception: R, question: PeerQuestion): Promise<void>;
+  fromPeer(resources: R, question: PeerQuestion): Promise<void>;
   /** Blocks that follow each other, by one request; `onBlock` is told of each that is whole, and when it is stored. Rejects if not all came. */
   runFromPeer?(
-    receptions: readonly R[],
+    runResources: readonly R[],
     question: PeerQuestion,
-    onBlock: (reception: R, stored: Promise<void>) => void,
+    onBlock: (resources: R, stored: Promise<void>) => void,
   ): Promise<void>;
   /** From the under store, or another domain. */
-  fromOutside(reception: R, signal?: AbortSignal): Promise<void>;
+  fromOutside(resources: R, signal?: AbortSignal): Promise<void>;
   /** How long a claimant may hear nothing of the under store. Absent: not for long. */
-  silenceMs?(reception: R): Promise<number>;
+  silenceMs?(resources: R): Promise<number>;
 };
 
 export type ClaimedFetchDependencies<R extends ClaimedReception> = {
@@ -58,22 +58,22 @@ export type ClaimedFetchDependencies<R extends ClaimedReception> = {
 };
 
 /**
- * Blocks that have one claimant, in ascending order, by one request to the neighbour who gets them first. What does not come this way has come as far as
- * it has, and goes on by itself: resolves with the neighbour if it is to be passed over then. Never rejects.
+ * Fetches ascending blocks of one claimant in one request to the upstream neighbour. Blocks that do not arrive keep
+ * their bytes and continue individually. Resolves with the neighbour if it should be skipped then. Never rejects.
  */
 export async function fetchRun<R extends ClaimedReception>(
   run: readonly R[],
   dependencies: ClaimedFetchDependencies<R>,
-  onBlock: (reception: R, stored: Promise<void>) => void,
+  onBlock: (resources: R, stored: Promise<void>) => void,
 ): Promise<WorkerId | undefined> {
   const { session, members, sources, logger } = dependencies;
   const { view } = session;
   const { block, file } = (run[0] as R).fill;
-  // The answer has every block from the first one on: one that is here already, or comes by itself, ends what can come together.
+  // The response has consecutive blocks, so a block that is cached or fetched separately ends the run.
   const gap = run.findIndex(({ fill }, at) => fill.block !== block + at);
-  const receptions = gap < 0 ? run : run.slice(0, gap);
-  if (receptions.length < 2) return undefined;
-  const fills = receptions.map(({ fill }) => fill);
+  const runResources = gap < 0 ? run : run.slice(0, gap);
+  if (runResources.length < 2) return undefined;
+  const fills = runResources.map(({ fill }) => fill);
   const claimant = view.claimant(block);
   const worker = view.route(block)?.[0];
   if (claimant === undefined || worker === undefined || !view.isPlaced || members.isSuspected(worker)) return undefined;
@@ -81,7 +81,7 @@ export async function fetchRun<R extends ClaimedReception>(
   const watch = watchAttempt(dependencies, fills, worker, claimant, attempt);
   const question = { worker, skipped: [], heldOnly: false, claimant, signal: attempt.signal };
   try {
-    await sources.runFromPeer?.(receptions, question, onBlock);
+    await sources.runFromPeer?.(runResources, question, onBlock);
     return undefined;
   } catch (thrown) {
     const error = toHeadpondError(thrown).message;
@@ -93,27 +93,27 @@ export async function fetchRun<R extends ClaimedReception>(
 }
 
 export async function fetchClaimed<R extends ClaimedReception>(
-  reception: R,
+  resources: R,
   dependencies: ClaimedFetchDependencies<R>,
 ): Promise<void> {
   const { session, members, sources, signal, clock } = dependencies;
-  const { fill } = reception;
+  const { fill } = resources;
   const { file, block } = fill;
   let lastError: HeadpondError | undefined;
   let lastClaimant: WorkerId | undefined;
   let { passOver } = dependencies;
-  const patienceMs = Math.max(patienceMsMin, 2 * ((await sources.silenceMs?.(reception)) ?? 0));
+  const patienceMs = Math.max(timeoutMsMin, 2 * ((await sources.silenceMs?.(resources)) ?? 0));
   let hopefulMs = clock.monotonicMs();
   for (let bytes = fill.filledBytes; clock.monotonicMs() - hopefulMs < patienceMs; bytes = fill.filledBytes) {
     if (file.isGone) throw file.goneError();
     const claimant = await session.claimant(block, signal);
     if (fill.filledBytes !== bytes || claimant !== lastClaimant) hopefulMs = clock.monotonicMs();
     lastClaimant = claimant;
-    // Heard from a neighbour, before any news came: without the rings everybody would ask the claimant.
+    // The claim came from a neighbour before any update; without the rings, all workers would ask the claimant.
     if (!session.view.isPlaced) await session.placed(signal);
     const route = session.view.route(block) ?? [];
     if (claimant === members.self) {
-      if (await fromOriginOrOutside(reception, dependencies)) return;
+      if (await fromOriginOrOutside(resources, dependencies)) return;
       continue;
     }
     let rerouted = false;
@@ -125,7 +125,7 @@ export async function fetchClaimed<R extends ClaimedReception>(
       const attempt = new AbortController();
       const watch = watchAttempt(dependencies, [fill], worker, claimant, attempt);
       try {
-        await sources.fromPeer(reception, {
+        await sources.fromPeer(resources, {
           worker,
           skipped: [],
           heldOnly: false,
@@ -140,7 +140,7 @@ export async function fetchClaimed<R extends ClaimedReception>(
         if (signal.aborted || fill.phase !== "filling") throw error;
         if (error.details?.["gone"] === true || isStoreSilent(error)) throw error;
         lastError = error;
-        if (attempt.signal.reason === stalled) makeRoom(reception);
+        if (attempt.signal.reason === stalled) makeRoom(resources);
         dependencies.logger.debug("a neighbour did not give a block", {
           id: file.id,
           block,
@@ -153,19 +153,19 @@ export async function fetchClaimed<R extends ClaimedReception>(
       }
     }
     if (rerouted) continue;
-    makeRoom(reception);
+    makeRoom(resources);
     await session.lost(block, claimant, signal);
   }
   if (lastError !== undefined) throw lastError;
-  throw new HeadpondError("unavailable", `block ${block} of ${file.id} went from hand to hand`);
+  throw new HeadpondError("unavailable", `timed out fetching block ${block} of ${file.id}: no peer delivered it`);
 }
 
 /**
- * Room is for bytes that come: workers whose room is taken by blocks that they wait for from each other would wait for ever. What has come stays
- * as long as nobody waits for its room: it may be all that is left of the block.
+ * Releases slot and buffer while waiting, or workers that wait for each other's blocks could deadlock. Received bytes
+ * stay unless another fill needs the resources: they may be all that is left of the block.
  */
-function makeRoom(reception: ClaimedReception): void {
-  if (reception.isCrowding || reception.fill.filledBytes === 0) reception.giveUp();
+function makeRoom(resources: ClaimedReception): void {
+  if (resources.isCrowding || resources.fill.filledBytes === 0) resources.giveUp();
 }
 
 function watchAttempt(
@@ -181,7 +181,7 @@ function watchAttempt(
   const look = (): void => {
     // Of a run the one that comes now.
     const { block, awaitsRoom } = fills.find(({ phase }) => phase === "filling") ?? (fills[0] as ClaimedFill);
-    // It is we who are not ready, not the neighbour.
+    // This worker is not ready, so the neighbour is not at fault.
     if (awaitsRoom) attemptWatch = new AttemptWatch(bytesSoFar(), clock.monotonicMs());
     const isSame = session.view.plan === plan && session.view.claimant(block) === claimant;
     const isBest = isSame || session.view.route(block)?.[0] === worker;
@@ -198,12 +198,12 @@ function watchAttempt(
   return { end: () => timer.clear() };
 }
 
-/** A worker that takes no part in the load may hold it. False: the claim has gone to somebody else, who goes on where we are. */
+/** A non-participant may have the block. False if the claim moved to another worker, which resumes from these bytes. */
 async function fromOriginOrOutside<R extends ClaimedReception>(
-  reception: R,
+  resources: R,
   { session, members, sources, signal, clock }: ClaimedFetchDependencies<R>,
 ): Promise<boolean> {
-  const { fill } = reception;
+  const { fill } = resources;
   while (!session.view.mayRead(fill.block)) {
     if (session.view.claimant(fill.block) !== members.self) return false;
     await session.changed(signal);
@@ -213,7 +213,7 @@ async function fromOriginOrOutside<R extends ClaimedReception>(
   for (const worker of await session.outsideHolders(fill.block)) {
     if (failed.has(worker) || members.isSuspected(worker)) continue;
     try {
-      await sources.fromPeer(reception, { worker, skipped: [], heldOnly: true });
+      await sources.fromPeer(resources, { worker, skipped: [], heldOnly: true });
       session.brought(fill.block);
       return true;
     } catch (error) {
@@ -228,7 +228,7 @@ async function fromOriginOrOutside<R extends ClaimedReception>(
   };
   let timer = clock.timer(untilLookMs(clock.monotonicMs()), look);
   try {
-    await sources.fromOutside(reception, attempt.signal);
+    await sources.fromOutside(resources, attempt.signal);
     session.brought(fill.block);
     return true;
   } catch (error) {

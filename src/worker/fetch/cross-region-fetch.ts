@@ -1,9 +1,10 @@
 /**
- * One block on its way into an egress domain, by whoever brings it in for all others there: from the best source that gives it (`cross-region-sources.ts`), another domain or
- * the under store. What one has given stays, and the next goes on behind it.
+ * Fetches one block into a region, on the worker that does so for all others there. Tries the sources (other regions
+ * and the under store) in the order of cross-region-sources.ts; each resumes at the last byte.
  *
- * A domain is asked through the block's owner there, who gives what he has and names the worker that holds the block or brings it in. Domains may wait for each
- * other, and never in a circle: see `peers/domain-waits.ts`. Whoever waits takes up no slot and no buffer.
+ * A region is asked through the block's owner there, which serves it or redirects to the worker that has or is fetching
+ * it. Regions may wait for each other, but never in a cycle (`peers/domain-waits.ts`). A waiting fetch holds no slot or
+ * buffer.
  */
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
@@ -21,20 +22,23 @@ import type { OutsideFile, OutsideSource } from "./cross-region-sources.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
 export const outsideFetchLimits = {
-  /** How often it is looked whether bytes come. */
+  /** Interval between progress checks. */
   lookMs: 500,
-  /** So long without a byte, and the domain is asked anew: who brings the block in there, or who waits for it, may have changed. */
+  /**
+   * After this long without a byte the region is asked again, since its fetching worker or its waiters may have
+   * changed.
+   */
   askAgainMs: 5000,
-  /** The same once bytes have come: what is on its way would come twice. Who is dead is found out sooner, by signs of life. */
+  /** The same in mid-transfer, where bytes in flight would be sent twice. Liveness probes detect a dead peer sooner. */
   askAgainMidwayMs: 20_000,
-  /** So long without a byte in all, though the domain lives. */
+  /** Total time without a byte from a live region. */
   patienceMs: 120_000,
   /** A load tries all sources again after `roundMs`, until no byte has come for so long. */
   loadPatienceMs: 30_000,
   roundMs: 1000,
   /** Of a domain so many workers are tried: each that is silent takes some seconds. */
   workersMax: 2,
-  /** After so long it is known how fast a block comes; one that takes no longer than `blockMs` in all may. */
+  /** Time needed to measure a block's throughput. A block that takes at most `blockMs` in total is never slow. */
   paceMs: 3000,
   blockMs: 10_000,
   /** So long no block is wanted of a source that did not answer, or was slow. */
@@ -42,7 +46,7 @@ export const outsideFetchLimits = {
   slowMs: 30_000,
 } as const;
 
-/** What says that nothing is to be had of a source now; and what is one worker's trouble, so that the next one is asked. */
+/** Errors that make a source unavailable for now, and errors of a single worker, after which the next one is asked. */
 const awayCodes: ReadonlySet<ErrorCode> = new Set(["unavailable", "timeout", "under-store"]);
 const workerCodes: ReadonlySet<ErrorCode> = new Set(["unavailable", "timeout", "corrupt", "overloaded"]);
 
@@ -50,7 +54,7 @@ const circle = new HeadpondError("cancelled", "the block is waited for where it 
 const askAgain = new HeadpondError("cancelled", "another domain gave nothing for too long");
 const slow = new HeadpondError("cancelled", "others give blocks much faster than this domain");
 
-/** What is needed of a fill and its reception: simulations have others than the worker. */
+/** The parts of a fill and its resources that are needed here; simulators have their own implementations. */
 export type OutsideFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "priority"> & {
   readonly file: OutsideFile;
   readonly waits: DomainWaits;
@@ -71,45 +75,45 @@ export type OutsideFetchDependencies = {
 };
 
 /** Throws what the under store said if no source gives the block, or the signal's reason. */
-export async function fetchFromOutside(reception: OutsideReception, given: OutsideFetchDependencies): Promise<void> {
+export async function fetchFromOutside(resources: OutsideReception, given: OutsideFetchDependencies): Promise<void> {
   const { clock, signal } = given;
-  const { fill } = reception;
+  const { fill } = resources;
   const { loadPatienceMs, roundMs } = outsideFetchLimits;
   let hopefulMs = clock.monotonicMs();
   for (;;) {
     const { filledBytes } = fill;
-    const error = await fromEach(reception, given);
+    const error = await fromEach(resources, given);
     if (error === undefined) return;
     if (fill.filledBytes > filledBytes) hopefulMs = clock.monotonicMs();
-    // All may be away because this region is. A reader is told; for a load what has come is worth the wait.
+    // This region may be the one that is cut off. A reader gets the error; a load keeps waiting.
     const isHopeful = error.retryable && clock.monotonicMs() - hopefulMs < loadPatienceMs;
     if (fill.priority === readerPriority || !isHopeful) throw error;
-    makeRoom(reception);
+    makeRoom(resources);
     await clock.sleep(roundMs, signal);
   }
 }
 
-/** One source after the other. Resolves with the error of the under store if none gives the block: that another domain has not got it says nothing of the block. */
+/** Tries each source. If all fail, resolves with the under store's error: a miss in another region says nothing. */
 async function fromEach(
-  reception: OutsideReception,
+  resources: OutsideReception,
   given: OutsideFetchDependencies,
 ): Promise<HeadpondError | undefined> {
   const { clock, pace, sources, fromOrigin, signal, logger } = given;
-  const { fill } = reception;
+  const { fill } = resources;
   const nowMs = clock.monotonicMs();
   const isPassedOver = ({ from }: OutsideSource): boolean => pace.isPassedOver(from, nowMs);
   const order = [...sources.filter((source) => !isPassedOver(source)), ...sources.filter(isPassedOver)];
   let originError: HeadpondError | undefined;
   for (const source of order) {
     const { from, holders } = source;
-    // Who holds the block waits for nobody.
+    // A holder does not wait, so it cannot form a cycle.
     if (holders.length === 0 && fill.waits.domains.has(from)) continue;
     const attempt = new AbortController();
     const both = AbortSignal.any([signal, attempt.signal]);
     const watch = new SourceWatch(fill, from, given, attempt);
     try {
       if (from === "origin") await fromOrigin(both);
-      else await fromDomain(reception, { from, holders }, { ...given, signal: both });
+      else await fromDomain(resources, { from, holders }, { ...given, signal: both });
       watch.succeeded();
       return undefined;
     } catch (thrown) {
@@ -131,9 +135,9 @@ async function fromEach(
   );
 }
 
-/** Room is for bytes that come. What has come stays as long as nobody waits for its room. */
-function makeRoom(reception: OutsideReception): void {
-  if (reception.isCrowding || reception.fill.filledBytes === 0) reception.giveUp();
+/** Releases slot and buffer while waiting. Received bytes stay unless another fill needs the resources. */
+function makeRoom(resources: OutsideReception): void {
+  if (resources.isCrowding || resources.fill.filledBytes === 0) resources.giveUp();
 }
 
 /** What the under store says of the content, no other domain would say otherwise. */
@@ -144,11 +148,11 @@ function isFinal(error: HeadpondError): boolean {
 type Domain = { readonly from: PriceLocation; readonly holders: readonly WorkerId[] };
 
 async function fromDomain(
-  reception: OutsideReception,
+  resources: OutsideReception,
   { from, holders }: Domain,
   { members, clock, pace, fromPeer, signal, together }: OutsideFetchDependencies,
 ): Promise<void> {
-  const { fill } = reception;
+  const { fill } = resources;
   const { file, block } = fill;
   const { workersMax, patienceMs } = outsideFetchLimits;
   const failed = new Set<WorkerId>();
@@ -182,9 +186,9 @@ async function fromDomain(
       upstream = undefined;
       if (fill.filledBytes !== filledBytes) hopefulMs = clock.monotonicMs();
       if (thrown === askAgain) {
-        // Only who brings the block in there can tell whom he waits for: he may have been cut off for a moment.
+        // Only the worker that fetches the block there knows what it waits for; it may have been briefly unreachable.
         failed.clear();
-        makeRoom(reception);
+        makeRoom(resources);
         continue;
       }
       const error = toHeadpondError(thrown);
@@ -200,12 +204,12 @@ async function fromDomain(
       end();
     }
   }
-  // Who holds it no more is not away.
+  // A holder that has dropped the block is still reachable.
   if (isHeadpondError(lastError, "not-found")) throw lastError;
   throw new HeadpondError("unavailable", `${from} does not give block ${block} of ${file.id}`, { cause: lastError });
 }
 
-/** Calls back when no byte has come for a while, unless it is we who are not ready. */
+/** Calls back after a period without bytes, unless this worker is the one that is not ready. */
 class SilenceWatch {
   readonly #clock: Clock;
   #timer: { clear(): void };
@@ -216,7 +220,7 @@ class SilenceWatch {
     const first = fill.filledBytes;
     let bytes = first;
     let silentMs = 0;
-    // Counted by looks: time in which this process had no turn is nobody's silence.
+    // Counted in checks, so that time in which this process was not scheduled does not count as silence.
     const look = (): void => {
       silentMs = fill.filledBytes === bytes && !fill.awaitsRoom ? silentMs + lookMs : 0;
       bytes = fill.filledBytes;
@@ -231,7 +235,7 @@ class SilenceWatch {
   }
 }
 
-/** Takes the pace of a source, and leaves it when others are much faster. */
+/** Measures a source's throughput, and abandons it if others are much faster. */
 class SourceWatch {
   readonly #fill: OutsideFill;
   readonly #from: string;
@@ -252,7 +256,7 @@ class SourceWatch {
     const look = (): void => {
       const nowMs = clock.monotonicMs();
       if (fill.filledBytes <= this.#firstBytes) {
-        // Before its first byte a source may itself wait: that says nothing of its pace.
+        // Before its first byte a source may itself be waiting, which says nothing about its throughput.
         this.#firstBytes = fill.filledBytes;
         this.#firstMs = nowMs;
       } else if (from !== "origin" && nowMs - this.#firstMs >= paceMs && this.#isSlow(others)) {

@@ -1,6 +1,6 @@
 /**
- * Where a block can come from when it is to come into an egress domain: from workers of another domain, or from its under store. The cheapest first, by
- * the table of prices. Where the under store costs nothing there is nothing else, and nobody is asked anything.
+ * Ranks the sources from which a block can enter a region, cheapest first: workers of other regions, and the under
+ * store. If the under store is free, it is the only source and no other worker is queried.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
@@ -14,7 +14,7 @@ import type { Members } from "../peers/members.ts";
 
 export type OutsideSource = {
   readonly from: PriceLocation | "origin";
-  /** Workers there that hold the block; empty: it is brought in there, too. */
+  /** Workers there that have the block; empty if that region is still fetching it. */
   readonly holders: readonly WorkerId[];
 };
 
@@ -54,7 +54,7 @@ export class CrossRegionSources {
     this.#deps.loading.hear(file.id, domains);
   }
 
-  /** The best first. Behind `origin` stand those that are dearer, should it not give the block. */
+  /** Best first. More expensive sources follow `origin`, as fallbacks. */
   async of(file: OutsideFile, block: BlockIndex): Promise<readonly OutsideSource[]> {
     const { members, prices, placeOf, loading } = this.#deps;
     const { domain: to, isAlone } = members;
@@ -63,7 +63,7 @@ export class CrossRegionSources {
     if (!isAlone && !this.#deps.hasStore(file.descriptor.mountId)) {
       const held = [...(await this.#holders(file, block))].map(([from, workers]) => ({ from, holders: workers }));
       const cost = ({ from }: OutsideSource): number => (from === "origin" ? 0 : current.dollarsPerGb(from, to));
-      // Who finds nobody there hears why from what stands in for the store.
+      // If no holder delivers, the placeholder store supplies the error.
       return [...held.sort((a, b) => cost(a) - cost(b)), origin];
     }
     if (isAlone || current.dollarsPerGb(store, to) === 0) return onlyOrigin;
@@ -73,7 +73,7 @@ export class CrossRegionSources {
     const holders = await this.#holders(file, block);
     const cost = (from: PriceLocation | "origin"): number => current.dollarsPerGb(from === "origin" ? store : from, to);
     const [first = "origin"] = tree;
-    // What is held need not be waited for, and costs nobody else anything.
+    // A cached block needs no wait and causes no further cost.
     const held = [...holders.keys()].filter((from) => cost(from) <= cost("origin"));
     held.sort((a, b) => cost(a) - cost(b) || hashText(a, block) - hashText(b, block));
     const order = new Set([
@@ -87,8 +87,8 @@ export class CrossRegionSources {
   }
 
   /**
-   * The domain that reads a small file from its under store for all that load it together, and gives it to them: ours, unless it comes cheaper from another one. All who
-   * have heard the same say the same.
+   * The region that reads a small file from its under store for all regions that load it: this one, unless another is
+   * cheaper. Workers with the same information agree.
    */
   readerOf(file: OutsideFile): PriceLocation {
     const { members, prices, placeOf, loading } = this.#deps;

@@ -1,9 +1,8 @@
 /**
- * Brings missing blocks in: one fetch of a block at a time, however many ask. The owner of a block within its egress
- * domain is the first live worker of its rendezvous order; only the owner reads the under store, and before that it asks
- * workers that hold the block already. Everybody else takes it from the owner while it arrives; an owner that is dead is
- * passed over for the next. While a file is loaded by several workers, claims take the place of owners (`claimed-fetch.ts`). Nothing counts
- * before its checksum matches.
+ * Fetches missing blocks, single-flight per block. A block's owner in a region is the first live worker of its
+ * rendezvous order. Only the owner reads the under store, after checking for workers that already have the block. Other
+ * workers stream it from the owner, and skip a dead owner for the next. While several workers load a file, claims
+ * replace owners (claimed-fetch.ts). No block is used before its checksum matches.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -31,24 +30,26 @@ import { OwnedFetch } from "./owned-fetch.ts";
 import type { PeerClient } from "./peer-client.ts";
 
 export type FetcherLimits = FillLimits & {
-  /** Sources tried for one block before it counts as not to be had now. */
+  /** Sources tried for one block before it counts as unavailable. */
   readonly sourcesMax: number;
   /** How long a worker waits for a list of workers that a peer has and it has not. */
   readonly listWaitMs: number;
   /** How long a worker that has just started waits for its first list, once. */
   readonly firstListWaitMs: number;
-  /** How long an owner waits until somebody of a load claims the block that its readers want: behind a slow store others come first. */
+  /**
+   * How long an owner waits for a load to claim a block that its readers want; with a slow store, others come first.
+   */
   readonly claimWaitMs: number;
-  /** How long the order of a load is waited for that another egress domain knows already. */
+  /** How long to wait for a load order that another region has already received. */
   readonly loadBeginsMs: number;
-  /** How long a content that its store did not have is taken to be gone: the store may have been away, or get it back. */
+  /** How long content that its store did not have counts as gone; the store may recover it. */
   readonly staleMs: number;
 };
 
 export const fetcherLimits: FetcherLimits = {
   originReadsMax: 32,
   originReadsKept: 8,
-  // More than a load has claims under way, also when twice as many are tried: what waits for a slot leaves its source idle.
+  // Above a load's claim window, even while that probes at double size: waiting for a slot leaves the source idle.
   peerReadsMax: 32,
   peerReadsKept: 13,
   diskReadsMax: 2,
@@ -62,7 +63,7 @@ export const fetcherLimits: FetcherLimits = {
   staleMs: 10_000,
 };
 
-/** Times that a reader looks again for a block that came and went before it could copy it. */
+/** How often a reader retries a block that left memory before it could be copied. */
 const pieceAttemptsMax = 16;
 
 export type FetcherEvents = SourceEvents & {
@@ -73,8 +74,8 @@ export type FetcherEvents = SourceEvents & {
 };
 
 const loadLookMs = 50;
-/** So long an owner is waited for who gives nothing of a block that has become our claim. */
-const ownerPatienceMs = 1000;
+/** How long to wait for a silent owner of a block that has become this worker's claim. */
+const ownerTimeoutMs = 1000;
 
 const claimed = new HeadpondError("cancelled", "the block is ours to bring in for a load");
 
@@ -107,24 +108,22 @@ export type FetcherDependencies = {
   readonly pace: Pace;
   readonly limits: FetcherLimits;
   readonly events: FetcherEvents;
-  /** Who holds which of many files. */
   readonly holdersOf: GroupFetchDependencies["holders"];
 };
 
 export type FetchOptions = {
   readonly priority: Priority;
-  /** Workers that the asker found dead. */
+  /** Workers that the requester found dead. */
   readonly after?: ReadonlySet<WorkerId>;
-  /** Other egress domains that wait for the block. */
+  /** Other regions that wait for the block. */
   readonly waiting?: readonly string[];
 };
 
-/** How a block of a run comes: it has come with others, and is being stored; or by itself, and then not from this neighbour first. */
+/** A block of a run has either arrived with it and is being stored, or is fetched alone, first skipping `passOver`. */
 type Way = { readonly stored?: Promise<void>; readonly passOver?: WorkerId | undefined };
-type Turn = PromiseWithResolvers<Way> & { readonly reception: FillResources };
+type Turn = PromiseWithResolvers<Way> & { readonly resources: FillResources };
 
 export class Fetcher {
-  /** Who gets blocks from here through whom. */
   readonly chains: BlockChains;
   readonly #deps: FetcherDependencies;
   readonly #fills = new Map<string, Fill>();
@@ -139,7 +138,7 @@ export class Fetcher {
   readonly #owned: OwnedFetch;
   readonly #groups: GroupFetch;
   readonly #originOnly = new Set<CachedFile>();
-  /** Files of which another domain has said that they are loaded here, and until when that is waited for. */
+  /** Files that another region says are being loaded here, and the deadline for their order. */
   readonly #awaitedLoads = new WeakMap<CachedFile, number>();
   /** Until when a content is taken to be gone from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
@@ -166,15 +165,15 @@ export class Fetcher {
     });
   }
 
-  /** Brings in those of many small files that can come together; the others are not there afterwards. Never rejects. */
-  async bringInTogether(files: readonly CachedFile[]): Promise<void> {
+  /** Fetches as many small files as possible in groups; the others stay missing. Never rejects. */
+  async fetchGroup(files: readonly CachedFile[]): Promise<void> {
     await this.#deps.members.waitForFirst(this.#deps.limits.firstListWaitMs);
     await this.#groups.bringIn(files);
   }
 
-  /** The same for another worker, of those that are ours to bring in. `isElsewhere`: he is in another egress domain. */
-  bringInOwn(files: readonly CachedFile[], isElsewhere: boolean): Promise<void> {
-    return this.#groups.bringInOwn(files, isElsewhere);
+  /** The same for a peer, limited to files that this worker owns. `isElsewhere`: the peer is in another region. */
+  fetchOwned(files: readonly CachedFile[], isElsewhere: boolean): Promise<void> {
+    return this.#groups.fetchOwned(files, isElsewhere);
   }
 
   get activeFills(): number {
@@ -205,22 +204,19 @@ export class Fetcher {
     return this.#fills.get(warmKey(file.id, block)) ?? (warm?.file === file ? warm : undefined);
   }
 
-  /** Whether blocks of the file are waited for that come from elsewhere: who reads it here may have to wait, too. */
+  /** Whether blocks of the file are being fetched, so that a reader may have to wait. */
   isAwaited(file: CachedFile): boolean {
     const fills = [...this.#fills.values()].filter((fill) => fill.file === file && fill.phase === "filling");
     return fills.some((fill) => fill.readsOrigin || fill.asking !== undefined);
   }
 
-  /** Blocks of the file that arrive from the under store right now: who asks for one gets it as it comes. */
+  /** Blocks of the file that are arriving from the under store, and can be streamed to peers. */
   arriving(file: CachedFile): BlockIndex[] {
     const fills = [...this.#fills.values()].filter((fill) => fill.file === file);
     return fills.filter((fill) => fill.readsOrigin && fill.buffer !== undefined).map(({ block }) => block);
   }
 
-  /**
-   * The fill of a block that is not present, or present and not yet compared with its checksum: the running one, or a new one. It
-   * ends even if nobody waits any more.
-   */
+  /** The running or a new fill of a block that is missing or unverified. It runs to its end even without waiters. */
   start(file: CachedFile, block: BlockIndex, options: FetchOptions): Fill {
     return this.#begin(file, block, options, (fill) =>
       this.#run(fill, () => this.#receive(new FillResources(fill, this.#room))),
@@ -236,12 +232,12 @@ export class Fetcher {
     const run: Turn[] = [];
     const fills = blocks.map((block) =>
       this.#begin(file, block, options, (fill) => {
-        const turn = { reception: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
+        const turn = { resources: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
         run.push(turn);
         return this.#run(fill, () => this.#receiveInTurn(turn));
       }),
     );
-    if (run.length > 0) void this.#bringInRun(run);
+    if (run.length > 0) void this.#fetchBlockRun(run);
     return fills;
   }
 
@@ -253,7 +249,7 @@ export class Fetcher {
       running.waits.add(options.waiting ?? [], this.#deps.members.domain);
       if (options.priority < running.priority) {
         running.priority = options.priority;
-        // Only a reader does not wait: a load wants them one after the other, too.
+        // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
         if (options.priority === readerPriority) this.#waiting.get(running)?.();
       }
       return running;
@@ -316,7 +312,7 @@ export class Fetcher {
     );
   }
 
-  /** Whether a reader gets the block without waiting for anybody. */
+  /** Whether the block can be read without waiting. */
   isReady(file: CachedFile, block: BlockIndex): boolean {
     if (file.has(block) && file.isChecked(block)) return true;
     return this.current(file, block)?.isReadable ?? false;
@@ -328,7 +324,10 @@ export class Fetcher {
     file.drop(block);
   }
 
-  /** A peer asks for a block that `claimant` brings in. False: the file is not being loaded here, or nobody claimed the block. */
+  /**
+   * A peer requests a block that `claimant` fetches. False if the file is not being loaded here or the block is
+   * unclaimed.
+   */
   hearClaim(file: CachedFile, block: BlockIndex, claimant: WorkerId | undefined): boolean {
     if (!this.isLoading(file)) return false;
     if (claimant !== undefined) this.#deps.claims.of(file)?.view.hear(block, claimant);
@@ -336,8 +335,8 @@ export class Fetcher {
   }
 
   /**
-   * A worker of another domain asks for a block of a file that these load. If ours is one of them, and no load has begun here, its order is about to come: who would bring
-   * blocks in before that would do it beside those who claim them.
+   * A worker of another region says that these regions load the file. If this region is among them and its load has not
+   * started, waits for the order: fetching before it would duplicate the claimants' reads.
    */
   async hearLoad(file: CachedFile, domains: readonly string[], signal: AbortSignal): Promise<void> {
     const { claims, members, outside, clock, limits } = this.#deps;
@@ -352,8 +351,8 @@ export class Fetcher {
   }
 
   /**
-   * Who of this domain a worker of another one is to ask for the block: whoever brings it in for a load, or holds it. Undefined: nobody that is known, or one of those
-   * that the asker did not reach.
+   * The worker of this region that a requester from another region should ask: the block's claimant or a holder.
+   * Undefined if none is known, or the requester could not reach it.
    */
   async upstreamElsewhere(
     file: CachedFile,
@@ -377,7 +376,10 @@ export class Fetcher {
     return session !== undefined && !session.isClosed && !this.#originOnly.has(file);
   }
 
-  /** Whether our claim is on its way. Where a reader's block was to come from its owner, that one may load the file, too, and wait for us: we do not wait for him, then. */
+  /**
+   * Whether this worker's claim is being fetched. Stops waiting for the block's owner, which may be in the load and
+   * waiting for this worker.
+   */
   isClaimUnderWay(file: CachedFile, block: BlockIndex): boolean {
     const fill = this.#fills.get(warmKey(file.id, block));
     if (fill?.file !== file) return false;
@@ -385,8 +387,8 @@ export class Fetcher {
     if (waiting === undefined || fill.readsOrigin || fill.filledBytes > 0) return true;
     const { clock, claims } = this.#deps;
     const others: readonly (WorkerId | undefined)[] = claims.of(file)?.view.participants ?? [];
-    // Who takes no part in the load may still wait for somebody who does.
-    const isLate = clock.monotonicMs() - waiting.sinceMs >= ownerPatienceMs;
+    // A non-participant may itself be waiting for a participant.
+    const isLate = clock.monotonicMs() - waiting.sinceMs >= ownerTimeoutMs;
     if (isLate || others.includes(fill.asking)) waiting.attempt.abort(claimed);
     return true;
   }
@@ -411,7 +413,7 @@ export class Fetcher {
     this.#originOnly.delete(file);
   }
 
-  /** Nobody of its domain shares blocks with it: those that follow each other can come together. */
+  /** No other worker of the region shares blocks with this one, so consecutive blocks can be fetched together. */
   get bringsInAll(): boolean {
     return this.#deps.members.peers().length === 0;
   }
@@ -431,58 +433,58 @@ export class Fetcher {
     }
   }
 
-  async #receive(reception: FillResources, passOver?: WorkerId): Promise<void> {
-    const { fill } = reception;
+  async #receive(resources: FillResources, passOver?: WorkerId): Promise<void> {
+    const { fill } = resources;
     await this.#groups.underWay(fill.file);
     try {
-      if (fill.file.has(fill.block) && (await this.#fromDisk(reception))) return;
-      await this.#fromSources(reception, passOver);
+      if (fill.file.has(fill.block) && (await this.#fromDisk(resources))) return;
+      await this.#fromSources(resources, passOver);
     } finally {
-      reception.giveUp();
+      resources.giveUp();
     }
   }
 
-  async #receiveInTurn({ reception, promise }: Turn): Promise<void> {
+  async #receiveInTurn({ resources, promise }: Turn): Promise<void> {
     const { stored, passOver } = await promise;
-    if (stored === undefined) return this.#receive(reception, passOver);
+    if (stored === undefined) return this.#receive(resources, passOver);
     try {
       await stored;
     } finally {
-      reception.giveUp();
+      resources.giveUp();
     }
   }
 
-  /** What a neighbour does not give together comes by itself, at once; our own claims one after the other. */
-  async #bringInRun(run: readonly Turn[]): Promise<void> {
+  /** Blocks that a neighbour does not deliver as a run are fetched individually at once; own claims in sequence. */
+  async #fetchBlockRun(run: readonly Turn[]): Promise<void> {
     const { members, logger, clock, claims } = this.#deps;
-    const { file, block } = (run[0] as Turn).reception.fill;
+    const { file, block } = (run[0] as Turn).resources.fill;
     const session = this.isLoading(file) ? claims.of(file) : undefined;
     const claimant = session?.view.claimant(block);
     if (session === undefined ? this.bringsInAll : claimant === members.self) return this.#inTurn(run);
     let passOver: WorkerId | undefined;
     if (session !== undefined) {
-      const turns = new Map(run.map((turn) => [turn.reception, turn]));
+      const turns = new Map(run.map((turn) => [turn.resources, turn]));
       const dependencies = { session, members, clock, logger, sources: this.#sources, signal: this.#closing.signal };
-      passOver = await fetchRun([...turns.keys()], dependencies, (reception, stored) => {
-        turns.get(reception)?.resolve({ stored });
+      passOver = await fetchRun([...turns.keys()], dependencies, (resources, stored) => {
+        turns.get(resources)?.resolve({ stored });
       });
     }
     for (const { resolve } of run) resolve({ passOver });
   }
 
   async #inTurn(run: readonly Turn[]): Promise<void> {
-    for (const { reception, resolve } of run) {
+    for (const { resources, resolve } of run) {
       const goNow = (): void => {
-        this.#waiting.delete(reception.fill);
+        this.#waiting.delete(resources.fill);
         resolve({});
       };
-      this.#waiting.set(reception.fill, goNow);
+      this.#waiting.set(resources.fill, goNow);
     }
-    for (const [at, { reception, resolve }] of run.entries()) {
-      const { fill } = reception;
+    for (const [at, { resources, resolve }] of run.entries()) {
+      const { fill } = resources;
       this.#waiting.delete(fill);
       // Up to a gap, or to one that a reader could not wait for: that comes by itself.
-      for (const [behind, { reception: next }] of run.slice(at + 1).entries()) {
+      for (const [behind, { resources: next }] of run.slice(at + 1).entries()) {
         if (next.fill.block !== fill.block + behind + 1 || !this.#waiting.has(next.fill)) break;
         fill.aheadBytes += next.fill.length;
       }
@@ -500,41 +502,41 @@ export class Fetcher {
   }
 
   /** False: it was damaged, and is no longer present. */
-  async #fromDisk(reception: FillResources): Promise<boolean> {
-    const { file, block } = reception.fill;
-    await reception.takeSlot(this.#room.diskReads);
-    const buffer = await reception.takeBuffer();
+  async #fromDisk(resources: FillResources): Promise<boolean> {
+    const { file, block } = resources.fill;
+    await resources.takeSlot(this.#room.diskReads);
+    const buffer = await resources.takeBuffer();
     try {
       await file.readBlock(block, buffer, this.#deps.sum);
     } catch (error) {
       if (!isHeadpondError(error, "corrupt")) throw error;
-      reception.giveUp();
+      resources.giveUp();
       return false;
     }
-    reception.keep(Uint8Array.from(file.checksum(block)));
+    resources.keep(Uint8Array.from(file.checksum(block)));
     return true;
   }
 
   /** False: the block has become our claim. */
-  async #fromOwners(reception: FillResources): Promise<boolean> {
-    const { fill } = reception;
+  async #fromOwners(resources: FillResources): Promise<boolean> {
+    const { fill } = resources;
     const attempt = new AbortController();
     this.#askOwners.set(fill, { attempt, sinceMs: this.#deps.clock.monotonicMs() });
     try {
-      await this.#owned.fetch(reception, attempt.signal);
+      await this.#owned.fetch(resources, attempt.signal);
       return true;
     } catch (error) {
       if (!attempt.signal.aborted || this.#closing.signal.aborted || fill.phase !== "filling") throw error;
-      reception.giveUp();
+      resources.giveUp();
       return false;
     } finally {
       this.#askOwners.delete(fill);
     }
   }
 
-  async #fromSources(reception: FillResources, passOver?: WorkerId): Promise<void> {
+  async #fromSources(resources: FillResources, passOver?: WorkerId): Promise<void> {
     const { members, limits, logger, clock, claims } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     const { signal } = this.#closing;
     const sources = this.#sources;
     // A worker that has just started would take itself for the only one, and fetch what others hold.
@@ -542,13 +544,13 @@ export class Fetcher {
     for (;;) {
       const session = this.#originOnly.has(fill.file) ? undefined : claims.of(fill.file);
       if (session === undefined || session.isClosed) {
-        if (await this.#fromOwners(reception)) return;
+        if (await this.#fromOwners(resources)) return;
         continue;
       }
       try {
-        return await fetchClaimed(reception, { session, members, clock, logger, sources, signal, passOver });
+        return await fetchClaimed(resources, { session, members, clock, logger, sources, signal, passOver });
       } catch (error) {
-        // Whoever waits for the block may not be the load, which may be over.
+        // The waiter may be a reader, not the load that has ended.
         if (!session.isClosed || signal.aborted || fill.phase !== "filling") throw error;
       }
     }

@@ -1,9 +1,8 @@
 /**
- * Small files of a load on their way in together, so that hundreds share what each would cost alone: a question to a master, one to another
- * worker, a flush of the disk. Each comes from where it would come from by itself: its owner, who holds it, or the under store if it is ours.
+ * Fetches the small files of a load in groups, so that hundreds share one master request, one peer request and one disk
+ * flush. Each comes from its usual source: its owner, a holder, or the under store.
  *
- * Promises only the usual case. A file that did not come is simply not there afterwards, and comes as all others do (`fetcher.ts`); that also
- * finds out why.
+ * Best effort. A file that does not arrive stays missing, and fetcher.ts then fetches it alone and reports any error.
  */
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
@@ -33,11 +32,10 @@ export type GroupFetchDependencies = {
     readonly clock: Clock;
     readonly limits: { readonly stallTimeoutMs: number };
   };
-  /** Which of these versions others hold, and who; undefined: no master says. */
+  /** The holders of these versions; undefined if no master answers. */
   readonly holders: (
     ids: readonly FileVersionId[],
   ) => Promise<ReadonlyMap<FileVersionId, readonly WorkerId[]> | undefined>;
-  /** Whether the file has to come by itself, or does already. */
   readonly outside: Pick<CrossRegionSources, "isCheap" | "readerOf">;
   readonly egress: Pick<EgressMeter, "begin" | "moved">;
   readonly allowances: Pick<Allowances, "concerns">;
@@ -48,7 +46,6 @@ export type GroupFetchDependencies = {
   readonly signal: AbortSignal;
 };
 
-/** The only one of a small file. */
 const block = 0 as BlockIndex;
 
 export class GroupFetch {
@@ -81,9 +78,9 @@ export class GroupFetch {
     await this.#settled(files);
   }
 
-  /** As `bringIn`, for another worker: only what is ours to bring in. `isElsewhere`: he is in another domain. */
-  async bringInOwn(files: readonly CachedFile[], isElsewhere = false): Promise<void> {
-    // What comes from others is not waited for: they may be waiting for us.
+  /** The same for a peer, limited to files that this worker owns. `isElsewhere`: the peer is in another region. */
+  async fetchOwned(files: readonly CachedFile[], isElsewhere = false): Promise<void> {
+    // Do not wait for files from peers: they may be waiting for this worker.
     const ours = files.filter((file) => this.#owner(file) === this.#deps.members.self);
     const own = this.#missing(ours);
     this.#begin(own, () => this.#fromStores(own, isElsewhere));
@@ -134,7 +131,10 @@ export class GroupFetch {
     for (const file of files) this.#underWay.set(file, work);
   }
 
-  /** From other workers that hold them already, from the domain that reads them for all, or from the under store. `isElsewhere`: for another domain, which may be that one. */
+  /**
+   * Fetches from holders, from the region that reads for all, or from the under store. `isElsewhere`: on behalf of
+   * another region, which may be that one.
+   */
   async #fromStores(files: readonly CachedFile[], isElsewhere = false): Promise<void> {
     const { members, holders } = this.#deps;
     const held = await holders(files.map(({ id }) => id));
@@ -158,7 +158,7 @@ export class GroupFetch {
     ]);
   }
 
-  /** Who holds the file in another domain, or is to bring it in there for all; undefined: it comes from its under store. */
+  /** The worker of another region that has or will fetch the file; undefined if it comes from the under store. */
   #upstreamElsewhere(file: CachedFile, holders: readonly WorkerId[]): WorkerId | undefined {
     const { members, outside } = this.#deps;
     const isReachable = (worker: WorkerId): boolean => !members.isSuspected(worker);
@@ -171,7 +171,7 @@ export class GroupFetch {
     return reader === members.domain ? undefined : members.orderIn(reader, file.id, block).find(isReachable);
   }
 
-  /** By itself: nobody who waits for the others of the group has to wait for another domain. */
+  /** Runs separately, so that waiters for the rest of the group do not wait for another region. */
   #beginElsewhere(worker: WorkerId, files: readonly CachedFile[]): void {
     for (const file of files) this.#fromElsewhere.add(file);
     this.#begin(files, () =>
@@ -187,7 +187,7 @@ export class GroupFetch {
     const store = await origin.underStore(mountId);
     const { allowances, placeOf } = this.#deps;
     const isBudgeted = files.some(({ descriptor }) => allowances.concerns(descriptor, placeOf(mountId)));
-    // What is rationed is asked for one by one, in the order of need.
+    // Rate-limited or budgeted files are requested individually, in priority order.
     if (store.readWhole === undefined || share.isLimited || isBudgeted) return;
     const endCount = await this.#beginCount(files, placeOf(mountId), true);
     const late = new AbortController();
@@ -220,13 +220,13 @@ export class GroupFetch {
     if (isElsewhere && files.some(({ descriptor }) => allowances.concerns(descriptor, domain))) return;
     const waiting = isElsewhere ? { waiting: [members.domain] } : {};
     const [{ descriptor }] = files as readonly [CachedFile];
-    // Of several models at once, which is rare, the first one has them all.
+    // In the rare group that spans several models, the first is charged for all.
     const onBytes = (bytes: number): void =>
       egress.moved({ file: descriptor, from: domain, store: false, bytes, read: files });
     const question = { address, worker, files, heldOnly, ...waiting, ...(isElsewhere ? { onBytes } : {}) };
     const endCount = isElsewhere ? await this.#beginCount(files, domain, false) : undefined;
     const answers = await peers.readGroup(question, signal).finally(endCount);
-    // Wrong bytes are taken from elsewhere, and whoever sent them is named then.
+    // Corrupt files are fetched again individually, which also logs the sender.
     await this.#keep(
       answers.filter(({ bytes, checksum }) => equalBytes(xxh64(bytes), checksum)),
       isElsewhere ? "region" : "peer",

@@ -6,7 +6,7 @@ import { testBlockBytes, testLimits, withCluster } from "../cluster.test-support
 const limits = { ...testLimits, origin: { ...testLimits.origin, stallTimeoutMs: 3_600_000, anewMax: 2 } };
 
 for (const before of [0, testBlockBytes / 2]) {
-  test(`a block of which ${before} bytes come, and then no more, is asked for anew: nothing comes twice`, async () => {
+  test(`a block of which ${before} bytes come, and then no more, is requested again: nothing comes twice`, async () => {
     await withCluster(async (cluster) => {
       const worker = await cluster.addWorker("w1", { limits });
       await cluster.until("attached", () => worker.members.version > 0);

@@ -1,6 +1,7 @@
 /**
- * One block of a file that nobody loads: from its owner, or whom the owner names; from who holds it, or from the under store if it is ours. What is much later
- * than other blocks takes another way: a slow worker slows nobody but itself.
+ * Fetches one block of a file that is not being loaded: from its owner or the peer that the owner redirects to; on the
+ * owner itself, from a holder or the under store. A block that is far slower than others is rerouted, so a slow worker
+ * delays only itself.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -20,12 +21,12 @@ import { chooseSource } from "../peers/source-choice.ts";
 import type { BlockSources } from "./block-sources.ts";
 import type { PeerQuestion } from "./peer-request.ts";
 
-/** Times that an owner is asked whom to go to, before it has to give the block itself. */
+/** Redirects followed before the owner must serve the block itself. */
 const turnsMax = 3;
-/** How often it is looked whether a claim that is waited for is still one. */
+/** Interval between checks whether an awaited claim still stands. */
 const claimLookMs = 500;
 const claimOver = new HeadpondError("cancelled", "the block is not brought in there any more");
-/** Within so long, who takes a block over begins to give it. */
+/** Time within which a worker that takes over a block must start sending it. */
 const takeOverMs = 5000;
 
 export type OwnedFetchDependencies = {
@@ -50,10 +51,10 @@ export class OwnedFetch {
     this.#deps = dependencies;
   }
 
-  /** `signal`: ends the wait for an owner; what we bring in ourselves goes on. */
-  async fetch(reception: FillResources, signal: AbortSignal): Promise<void> {
+  /** `signal` ends the wait for an owner; this worker's own origin read continues. */
+  async fetch(resources: FillResources, signal: AbortSignal): Promise<void> {
     const { members, limits, originOnly, pace, chains } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     const { file, block } = fill;
     const failed = new Set<WorkerId>();
     let lastError: unknown;
@@ -67,13 +68,13 @@ export class OwnedFetch {
         originOnly: originOnly(file),
       });
       if (choice.kind === "origin") {
-        const other = originOnly(file) ? undefined : chains.broughtInBy(file.id, block);
-        if (other !== undefined && !failed.has(other) && (await this.#fromWhoTookOver(reception, other))) return;
-        return this.#bringIn(reception, failed, !choice.firstOwner || pace.isSlow);
+        const other = originOnly(file) ? undefined : chains.fetchedBy(file.id, block);
+        if (other !== undefined && !failed.has(other) && (await this.#fromWhoTookOver(resources, other))) return;
+        return this.#bringIn(resources, failed, !choice.firstOwner || pace.isSlow);
       }
       const { worker, skipped } = choice;
       try {
-        await this.#fromOwnerOrUpstream(reception, { worker, skipped, heldOnly: false, signal });
+        await this.#fromOwnerOrUpstream(resources, { worker, skipped, heldOnly: false, signal });
         return;
       } catch (error) {
         if (signal.aborted) throw error;
@@ -83,30 +84,30 @@ export class OwnedFetch {
     throw lastError;
   }
 
-  /** The block's owner, or who stands in for it: from the under store, unless somebody has the block or is about to get it. */
-  async #bringIn(reception: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<void> {
-    const { file } = reception.fill;
+  /** As the block's owner or its stand-in: reads the under store, unless a peer has or is about to get the block. */
+  async #bringIn(resources: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<void> {
+    const { file } = resources.fill;
     if (!this.#deps.originOnly(file)) {
-      if (await this.#fromHolder(reception, failed, urgent)) return;
-      if (await this.#fromLoad(reception)) return;
+      if (await this.#fromHolder(resources, failed, urgent)) return;
+      if (await this.#fromLoad(resources)) return;
     }
-    await this.#fromOrigin(reception);
+    await this.#fromOrigin(resources);
   }
 
   /**
-   * An owner that gives the block to others already names one who passes it on. If that one fails us, or has become slow, the owner gives it itself. A slow
-   * owner names us: then we bring the block in, and it gets it from here.
+   * An owner that is already sending the block redirects to a peer that forwards it. If that peer fails or is slow, the
+   * owner serves the block itself. A slow owner redirects to this worker, which then takes over the fetch.
    */
-  async #fromOwnerOrUpstream(reception: FillResources, owner: PeerQuestion): Promise<void> {
+  async #fromOwnerOrUpstream(resources: FillResources, owner: PeerQuestion): Promise<void> {
     const { sources, signal, members } = this.#deps;
-    const { fill } = reception;
-    // Nobody could get from us what we do not keep.
+    const { fill } = resources;
+    // A pass-through file cannot be forwarded.
     const turns = fill.file.isPassing ? 0 : turnsMax;
     for (let turn = 0; turn < turns; turn++) {
       const { filledBytes } = fill;
       let upstream: WorkerId | undefined;
       try {
-        return await sources.fromPeer(reception, { ...owner, passesOn: true });
+        return await sources.fromPeer(resources, { ...owner, passesOn: true });
       } catch (error) {
         if (signal.aborted || fill.phase !== "filling") throw error;
         upstream = upstreamOf(toHeadpondError(error));
@@ -115,20 +116,20 @@ export class OwnedFetch {
         if (upstream === undefined && (!hasEnded || members.isSuspected(owner.worker))) throw error;
       }
       if (upstream === undefined) continue;
-      if (upstream === members.self) return this.#bringIn(reception, new Set([owner.worker]), false);
+      if (upstream === members.self) return this.#bringIn(resources, new Set([owner.worker]), false);
       try {
-        return await sources.fromPeer(reception, { ...owner, worker: upstream, skipped: [], isUpstream: true });
+        return await sources.fromPeer(resources, { ...owner, worker: upstream, skipped: [], isUpstream: true });
       } catch (error) {
         if (signal.aborted || owner.signal?.aborted === true || fill.phase !== "filling") throw error;
       }
     }
-    await sources.fromPeer(reception, owner);
+    await sources.fromPeer(resources, owner);
   }
 
   /** Unless a peer takes over because we are slow: then it comes from there. */
-  async #fromOrigin(reception: FillResources): Promise<void> {
+  async #fromOrigin(resources: FillResources): Promise<void> {
     const { sources, signal } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     const attempt = new AbortController();
     let next: WorkerId | undefined;
     fill.readsOrigin = true;
@@ -139,26 +140,26 @@ export class OwnedFetch {
       attempt.abort(new HeadpondError("cancelled", `${worker} brings it in`));
     };
     try {
-      return await sources.fromOutside(reception, attempt.signal);
+      return await sources.fromOutside(resources, attempt.signal);
     } catch (error) {
       if (next === undefined || signal.aborted || fill.phase !== "filling") throw error;
     } finally {
       fill.handOver = undefined;
     }
-    if (await this.#fromWhoTookOver(reception, next)) return;
+    if (await this.#fromWhoTookOver(resources, next)) return;
     fill.readsOrigin = true;
-    await sources.fromOutside(reception);
+    await sources.fromOutside(resources);
   }
 
   /** Another worker brings a block of ours in. False: it does not. */
-  async #fromWhoTookOver(reception: FillResources, worker: WorkerId): Promise<boolean> {
+  async #fromWhoTookOver(resources: FillResources, worker: WorkerId): Promise<boolean> {
     const { sources, signal, clock } = this.#deps;
     for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs; ) {
       try {
-        await sources.fromPeer(reception, { worker, skipped: [], heldOnly: false, isUpstream: true });
+        await sources.fromPeer(resources, { worker, skipped: [], heldOnly: false, isUpstream: true });
         return true;
       } catch (error) {
-        if (signal.aborted || reception.fill.phase !== "filling") throw error;
+        if (signal.aborted || resources.fill.phase !== "filling") throw error;
         // It has not yet heard that it is the one, or is about to begin.
         if (!isHeadpondError(error, "already-exists", "not-found")) return false;
         await clock.sleep(100, signal);
@@ -190,10 +191,10 @@ export class OwnedFetch {
     return error;
   }
 
-  /** Others load the file: what they bring in is not read for readers, too. False: nobody does, or it does not come from there. */
-  async #fromLoad(reception: FillResources): Promise<boolean> {
+  /** Gets the block from a load by other workers, to avoid a second origin read. False if there is none or it fails. */
+  async #fromLoad(resources: FillResources): Promise<boolean> {
     const { clock, limits, claims } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     for (;;) {
       const load = await claims.elsewhere(fill.file);
       if (load === undefined) return false;
@@ -206,7 +207,7 @@ export class OwnedFetch {
         timer.clear();
         endWatch = this.#watchClaim(fill, load, claimant, over);
         const question = { worker: claimant, skipped: [], heldOnly: false, claimant, isOwn: true };
-        await this.#deps.sources.fromPeer(reception, { ...question, signal: over.signal });
+        await this.#deps.sources.fromPeer(resources, { ...question, signal: over.signal });
         return true;
       } catch (error) {
         if (this.#deps.signal.aborted || fill.phase !== "filling") throw error;
@@ -218,7 +219,9 @@ export class OwnedFetch {
     }
   }
 
-  /** Who has given a claim up, or ended his load, may wait for us by now: he is left unless bytes come. */
+  /**
+   * A worker that lost its claim or ended its load may now wait for this one, so it is abandoned unless bytes arrive.
+   */
   #watchClaim(fill: Fill, load: ClaimSession, claimant: WorkerId, over: AbortController): () => void {
     const { clock } = this.#deps;
     let { filledBytes } = fill;
@@ -232,14 +235,14 @@ export class OwnedFetch {
     return () => timer.clear();
   }
 
-  /** Somebody of the domain who has the block already. False: nobody, or none of them gave it. */
-  async #fromHolder(reception: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<boolean> {
+  /** Fetches from a worker of this region that has the block. False if there is none or all fail. */
+  async #fromHolder(resources: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<boolean> {
     const { holders, members } = this.#deps;
-    const { fill } = reception;
+    const { fill } = resources;
     for (const worker of await holders.find(fill.file, fill.block, urgent)) {
       if (failed.has(worker) || members.isSuspected(worker)) continue;
       try {
-        await this.#deps.sources.fromPeer(reception, { worker, skipped: [], heldOnly: true, isOwn: true });
+        await this.#deps.sources.fromPeer(resources, { worker, skipped: [], heldOnly: true, isOwn: true });
         return true;
       } catch (error) {
         if (this.#deps.signal.aborted || fill.phase !== "filling") throw error;

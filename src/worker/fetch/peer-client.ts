@@ -1,6 +1,6 @@
 /**
- * What one worker asks of another: a block's bytes while they arrive, and which blocks it holds. A peer that falls silent is
- * asked for a sign of life; only one that gives none counts as dead, because an owner may itself be waiting for a slow origin.
+ * Client for requests between workers: blocks, holdings and claims. A silent peer gets a liveness probe, and counts as
+ * dead only if that fails, because an owner may itself be waiting for a slow origin.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -32,10 +32,10 @@ import { receiveBlock } from "./receive-block.ts";
 
 export type PeerLimits = {
   readonly connectTimeoutMs: number;
-  /** Silence after which a peer must show that it lives. */
+  /** Silence after which a peer is probed. */
   readonly quietMs: number;
   readonly probeTimeoutMs: number;
-  /** Silence after which a peer that lives does not give what it said that it holds: its disk may hang. */
+  /** Silence after which a live peer counts as unable to send a cached block: its disk may hang. */
   readonly heldQuietMs: number;
   /** One block in all, from its first byte on. Before that the peer may wait for an under store, and is waited for as long as it lives. */
   readonly blockTimeoutMs: number;
@@ -49,17 +49,17 @@ export const peerLimits: PeerLimits = {
   blockTimeoutMs: 120_000,
 };
 
-/** Who asks watches for signs of life, not for bytes. */
+/** Effectively no idle timeout: the requester probes liveness instead. */
 const watchedIdleMs = 24 * 3_600_000;
 const unwatched = { heard: (): void => {}, end: (): void => {} };
-/** A timer that is so late tells of this process, not of the peer. */
+/** A timer this late means that this process was busy, not the peer. */
 const busyMs = 30;
 const probesMax = 4;
-/** A worker of another region that was asked for signs of life so often, and gave none, is gone; one of this region at the first time. */
+/** Failed probes after which a worker of another region counts as dead; within the region one suffices. */
 const signsMissedMax = 3;
 /** A connection to another region may take so many times as long as one inside. */
-const elsewherePatience = 2;
-/** A coordinator has so long for its answer; before it counts as dead it is asked for a sign of life. */
+const crossRegionTimeoutFactor = 2;
+/** Silence after which a coordinator is probed. */
 const claimAnswerMs = 1000;
 
 export const paceHeader = "x-headpond-pace";
@@ -74,22 +74,22 @@ export type PeerBlockRequest = {
   readonly skipped: readonly WorkerId[];
   /** Only if the peer holds it or is just receiving it. */
   readonly heldOnly: boolean;
-  /** We go to whom the peer names instead, and pass the block on to others. */
+  /** The requester follows redirects and forwards the block to others. */
   readonly passesOn?: boolean;
   /** The block's owner named the peer: it is getting the block. */
   readonly isUpstream?: boolean;
   readonly workersVersion: number;
-  /** Who claimed the block, if it is part of a load: the peer takes it for right and asks its own neighbour. */
+  /** The block's claimant in a load; the peer trusts this and asks its own neighbour. */
   readonly claimant?: WorkerId;
-  /** Called when bytes are about to come: room for them is made then, and not while the peer itself waits for them. */
+  /** Called when bytes are about to arrive. Resources are taken then, not while the peer itself waits. */
   readonly onHead?: () => Promise<void>;
-  /** The asker is in another egress domain; these wait for the block, his own first. */
+  /** Set if the requester is in another region: the regions that wait for the block, its own first. */
   readonly waiting?: readonly string[];
   /** Those that load the file at the same time. */
   readonly together?: readonly string[];
   /** Told of the bytes that come, too. */
   readonly onBytes?: (bytes: number) => void;
-  /** The asker ends the attempt itself when nothing comes. */
+  /** The requester aborts a silent attempt itself. */
   readonly isWatched?: boolean;
 };
 
@@ -99,25 +99,25 @@ export type RunReader = {
   readonly onBlock: (at: number, claimed: Uint8Array) => void;
 };
 
-/** Small files, whole, of those that the peer holds or is to bring in. */
+/** Requests whole small files that the peer has or owns. */
 export type GroupRequest = {
   readonly address: string;
   readonly worker: WorkerId;
   readonly files: readonly CachedFile[];
   /** Only those that it holds. */
   readonly heldOnly: boolean;
-  /** The asker is in another egress domain; these wait for the files. */
+  /** Set if the requester is in another region: the regions that wait for the files. */
   readonly waiting?: readonly string[];
   /** Told of what comes, also when the rest does not. */
   readonly onBytes?: (bytes: number) => void;
 };
 
-/** Files in one question, and bytes in its answer: the rest is left out. */
+/** Files per request and bytes per response; the rest is omitted. */
 export const groupFilesMax = 256;
 export const groupBytesMax = 8 * 1024 * 1024;
 const groupEntryBytes = 4 + tailBytes;
 const nothing = new Uint8Array(0);
-/** Of a block that are read before there is room for it: as many as a lane gives together with the checksum before them. */
+/** Bytes of a block read before it has a buffer: what a receive thread delivers with the preceding checksum. */
 const beginBytes = 64 - tailBytes;
 
 export class PeerClient {
@@ -130,7 +130,7 @@ export class PeerClient {
 
   constructor(options: {
     readonly http: HttpClient;
-    /** For questions: they must not wait behind blocks that wait themselves. */
+    /** For control requests, which must not queue behind waiting block requests. */
     readonly control: HttpClient;
     readonly clock: Clock;
     readonly limits: PeerLimits;
@@ -157,8 +157,9 @@ export class PeerClient {
   }
 
   /**
-   * The same for blocks that follow each other, in one answer, as many as the peer gives of them: rejects if those were not all. `onComing` is called when the first bytes of a
-   * block are there, and makes room for it; `onBlock` with the checksum that the peer claims of one that is whole: what it throws ends the answer.
+   * Reads consecutive blocks from one response; rejects if the peer does not send all. `onComing` is called at a
+   * block's first bytes and provides its buffer. `onBlock` gets the peer's checksum of each complete block; if it
+   * throws, the response is aborted.
    */
   async readRun(
     request: PeerBlockRequest,
@@ -174,7 +175,7 @@ export class PeerClient {
         onBlock(0, await this.#onlyBlock(response, request, fills[0] as Fill, onBytes));
       }
       for (const [at, fill] of fills.slice(0, given).entries()) {
-        // The peer may itself wait for the next block: room is taken when it comes.
+        // The peer may itself be waiting for the next block, so take the buffer only when it starts.
         const begin = at === 0 ? nothing : new Uint8Array(Math.min(beginBytes, fill.length));
         if ((await response.readInto(begin)) < begin.length) throw endsEarly(request, fill);
         await onComing(at);
@@ -198,7 +199,7 @@ export class PeerClient {
     take: (response: HttpClientResponse, onBytes: (bytes: number) => void) => Promise<void>,
   ): Promise<void> {
     const attempt = new AbortController();
-    // A neighbour in a load may itself wait, for long: who asks it watches its bytes.
+    // A neighbour in a load may wait for a long time; the caller monitors its progress.
     const awaitsRoom = (): boolean => fills.some((fill) => fill.awaitsRoom);
     const watch = request.isWatched === true ? unwatched : this.#watch(request, attempt, awaitsRoom);
     const [first] = fills as readonly [Fill];
@@ -217,7 +218,8 @@ export class PeerClient {
         headers: { [descriptorHeader]: described(first.file.descriptor) },
         signal: both,
         isBulk: true,
-        connectTimeoutMs: this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : elsewherePatience),
+        connectTimeoutMs:
+          this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : crossRegionTimeoutFactor),
         idleTimeoutMs: watchedIdleMs,
       });
       watch.heard();
@@ -353,7 +355,9 @@ export class PeerClient {
     }
   }
 
-  /** Asks for a sign of life whenever nothing was heard for a while; aborts the attempt when none comes. `awaitsRoom`: it is we who are not ready. */
+  /**
+   * Probes the peer after each silence, and aborts the attempt if that fails. `awaitsRoom`: this worker is not ready.
+   */
   #watch(
     request: Pick<PeerBlockRequest, "address" | "worker" | "heldOnly" | "isUpstream" | "waiting">,
     attempt: AbortController,
@@ -366,7 +370,7 @@ export class PeerClient {
     // What has to come from another region in its place costs money.
     const signsMissedFirst = request.waiting === undefined ? signsMissedMax : 1;
     let signsMissed = signsMissedFirst;
-    // Bytes come thousands of times a second: the timer looks back when it fires, and is not set anew each time.
+    // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.
     const look = (): void => {
       if (awaitsRoom()) heardMs = clock.monotonicMs();
       const leftMs = heardMs + quietMs - clock.monotonicMs();
@@ -396,7 +400,7 @@ export class PeerClient {
     };
   }
 
-  /** Whether it answers at all, soon. Those who ask at the same time share the answer. */
+  /** Whether the peer answers a probe in time. Concurrent callers share the result. */
   isAlive(address: string): Promise<boolean> {
     const asking = this.#probes.get(address);
     if (asking !== undefined) return asking;
@@ -444,7 +448,8 @@ export class PeerClient {
         await response.bytes(4096);
         return true;
       } catch (error) {
-        // A refused connection is an answer. A timeout that fires late says that this process had no turn: the answer may lie in the socket.
+        // A refused connection is conclusive. A late timeout means that this process was starved: the response may be
+        // in the socket.
         const tookMs = this.#clock.monotonicMs() - startedMs;
         const wasBusy = isHeadpondError(error, "timeout") && tookMs > probeTimeoutMs + busyMs;
         if (!wasBusy || attempt >= probesMax) return false;
@@ -489,7 +494,7 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
   return `http://${address}/v1/blocks/${fill.file.id}/${fill.block}?${query}`;
 }
 
-/** A descriptor as it goes with each question about its file. */
+/** Serialized descriptors, which accompany every request about a file. */
 const descriptions = new WeakMap<FileDescriptor, string>();
 
 function described(descriptor: FileDescriptor): string {

@@ -1,4 +1,4 @@
-/** What a block is asked for of another worker, beside which block it is. */
+/** The options of a block request to another worker. */
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -8,15 +8,18 @@ export type PeerQuestion = {
   /** Better owners that could not be asked. */
   readonly skipped: readonly WorkerId[];
   readonly heldOnly: boolean;
-  /** We go to whom the peer names instead, and pass the block on to others. */
+  /** This worker follows redirects and forwards the block to others. */
   readonly passesOn?: boolean;
   /** The block's owner named the peer: it is getting the block. */
   readonly isUpstream?: boolean;
-  /** The block is ours to bring in, and others may wait for it. */
+  /** This worker fetches the block for its region, and others may wait for it. */
   readonly isOwn?: boolean;
-  /** Whose claim the block is. Then room is made only when bytes come: the peer may wait for its own neighbour. */
+  /** The block's claimant. Resources are then taken only when bytes arrive: the peer may wait for its own neighbour. */
   readonly claimant?: WorkerId;
-  /** The peer is in that other domain. These domains wait for the block, ours first, and those load the file `together`. Room is made only when bytes come. */
+  /**
+   * The peer's region, the regions that wait for the block (this one first), and those that load the file `together`.
+   * Resources are taken only when bytes arrive.
+   */
   readonly elsewhere?: {
     readonly domain: PriceLocation;
     readonly waiting: readonly string[];

@@ -1,6 +1,5 @@
 /**
- * Where the bytes of blocks come in from other workers: the next bytes of an answer go straight into the block that they belong to. Decides nothing, and
- * compares nothing. Whoever calls it has made room for the block.
+ * Receives a block from a peer's response directly into its fill buffer. The caller provides the buffer and verifies.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

@@ -125,7 +125,7 @@ test("when the disk hangs that has the count of what comes from elsewhere, only 
   });
 });
 
-test("what a worker whose disk hangs for long was to bring in, others bring in", async () => {
+test("peers fetch the blocks of a worker whose disk hangs for long", async () => {
   const hang = async ({
     cluster,
     worker,

@@ -1,10 +1,11 @@
 /**
- * READY models as ordinary directories on this machine (`worker.files: ready`). It follows what the masters call READY here, shows each commit
- * by links to the cache's own files (model-tree.ts), and lets a name lead to a new commit when that is whole, in one step.
+ * Exports READY models as ordinary directories on this machine (`worker.files: ready`). Each commit that the masters
+ * call READY here becomes a tree of links to cached files (model-tree.ts), and a model's name switches atomically to a
+ * new commit once that is complete.
  *
- * A directory never outlives what it shows: before the cache gives up a file, it asks here, and all names of the file go first. What somebody
- * has open, or has linked elsewhere, stays in the cache, because giving it up would bring no room. A replaced commit stays for a while, if
- * nobody needs its room: whoever has begun to read it finds its other files.
+ * A directory never outlives its files: the cache calls `release` before it evicts one, and all links to it are removed
+ * first. Files that are open or linked elsewhere stay cached, because evicting them would free no space. A replaced
+ * commit stays for a while unless its space is needed, so that a program that started reading it finds its other files.
  */
 
 import type { ShownModel } from "../../base/cluster.ts";
@@ -24,12 +25,12 @@ import type { CacheExports } from "../cache/space.ts";
 import { ModelTrees, type TreeRecord } from "./model-tree.ts";
 
 export type ModelFilesLimits = {
-  /** After a change in the cache others are waited for, but not for longer than `settleMsMax`. */
+  /** Debounce time for cache changes, capped by `settleMsMax`. */
   readonly settleMs: number;
   readonly settleMsMax: number;
-  /** How often is looked who reads. */
+  /** Interval between checks for open files. */
   readonly lookMs: number;
-  /** How often the masters are asked, if nothing has changed here. */
+  /** Interval at which the masters are polled when nothing has changed here. */
   readonly followMs: number;
   /** How long a commit stays after it was replaced. */
   readonly replacedKeptMs: number;
@@ -43,33 +44,33 @@ export const modelFilesLimits: ModelFilesLimits = {
   replacedKeptMs: 600_000,
 };
 
-const treesToldPerMs = 10;
+const treesNotifiedPerMs = 10;
 
-/** What the masters say of models. */
+/** The masters' view of models. */
 export type ModelCatalogue = {
-  /** Those that are READY on this worker, with the commits that they are now. */
+  /** Models that are READY on this worker, with their current commits. */
   ready(): Promise<readonly { readonly path: Path; readonly version: string }[]>;
   /** The files of a commit. */
   files(path: Path, version: string): Promise<TreeRecord["files"]>;
-  /** Names that lead to versions of models. `commit`: of what was overwritten at `path`; absent: what is there now. */
+  /** Aliases of model versions. `commit` is set if the target at `path` has since been overwritten. */
   aliases(): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
-  /** The commit that `main` is, of a repository of the Hub whose snapshot is at `path`; undefined: it does not say. */
+  /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
   main(path: Path): Promise<string | undefined>;
 };
 
 type Tree = {
   readonly record: TreeRecord;
   readonly trees: ModelTrees;
-  /** What its files are links to. */
+  /** The cached files that it links to. */
   readonly held: ReadonlyMap<FileVersionId, CachedFile>;
-  /** Where the namespace has it: the same commit may be in several mounts. */
+  /** Its namespace paths: several mounts may have the same commit. */
   readonly roots: Set<Path>;
-  /** That lead to it. */
+  /** Names that point to it. */
   readonly names: Set<string>;
   use: ShownModel["inUse"];
-  /** When it was first seen that something else is there now. */
+  /** When it was first seen to be replaced. */
   replacedMs: number | undefined;
-  /** Its space was asked for. */
+  /** The cache has asked for its space. */
   isUnwanted: boolean;
 };
 
@@ -89,31 +90,31 @@ export class ModelFiles implements CacheExports {
   /** By `name@commit`. */
   readonly #trees = new Map<string, Tree>();
   readonly #byFile = new Map<FileVersionId, Set<Tree>>();
-  /** Which commit a name leads to, aliases among them. */
+  /** The commit that each name or alias points to. */
   readonly #names = new Map<string, Tree>();
-  /** Of `#names`, and what the masters call the present state of all aliases. */
+  /** The aliases among `#names`, and the masters' tag for the current state of all aliases. */
   readonly #aliases = new Set<string>();
   #aliasesTag: string | undefined;
-  /** Of repositories of the Hub: the commits that were here when it was last asked which of them is `main`. */
+  /** Per Hub repository: the commits that were here when `main` was last resolved. */
   readonly #asked = new Map<string, string>();
-  /** Linked elsewhere when it was last looked. */
+  /** Linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Set<FileVersionId>();
-  /** By what it is about. */
+  /** By subject. */
   readonly #problems = new Map<string, string>();
   #shown: ShownModel[] | undefined;
   #onShown: () => void = () => {};
-  #telling: Timer | undefined;
+  #notifyTimer: Timer | undefined;
   #catalogue: { readonly of: ModelCatalogue; readonly reported: () => Promise<void> } | undefined;
   readonly #work = new Mutex();
-  /** One look after another. Never rejects. */
-  #looking: Promise<void> = Promise.resolve();
+  /** Serializes reconciliations. Never rejects. */
+  #reconciling: Promise<void> = Promise.resolve();
   #changedMs = Number.NEGATIVE_INFINITY;
-  #lookedMs = Number.NEGATIVE_INFINITY;
-  /** Never rejects. */
-  #around: Promise<void> = Promise.resolve();
-  /** When is to be looked again who reads. */
-  #aroundMs = 0;
-  /** When the masters are to be asked again. */
+  #reconciledMs = Number.NEGATIVE_INFINITY;
+  /** The running usage check. Never rejects. */
+  #checking: Promise<void> = Promise.resolve();
+  /** When the next usage check is due. */
+  #checkDueMs = 0;
+  /** When the next poll of the masters is due. */
   #followMs = 0;
   #timer: Timer | undefined;
   #timerMs = Number.POSITIVE_INFINITY;
@@ -123,7 +124,7 @@ export class ModelFiles implements CacheExports {
     this.#deps = dependencies;
   }
 
-  /** Shows what an earlier life has shown, as far as the cache still holds it. */
+  /** Restores the exports of the previous run, as far as their files are still cached. */
   static async open(dependencies: ModelFilesDependencies): Promise<ModelFiles> {
     const files = new ModelFiles(dependencies);
     for (const directory of dependencies.cache.directories) {
@@ -132,13 +133,16 @@ export class ModelFiles implements CacheExports {
     const records = Array.from(files.#trees.values(), ({ record }) => record);
     for (const trees of files.#roots.values()) {
       await trees.keepParts(records).catch((error: unknown) => {
-        dependencies.logger.warn("parts of models are left, and keep their space", { directory: trees.path, error });
+        dependencies.logger.warn("could not remove leftover model parts: they still use disk space", {
+          directory: trees.path,
+          error,
+        });
       });
     }
     return files;
   }
 
-  /** Where nothing is to be shown: the names of an earlier life would keep the space of all that is given up. */
+  /** Removes the links of a previous run when exports are off; they would keep evicted files on disk. */
   static async clear({
     cache,
     disk,
@@ -148,36 +152,36 @@ export class ModelFiles implements CacheExports {
     for (const { path, state } of cache.directories) {
       if (state === "failed") continue;
       await new ModelTrees(path, { disk, links }).clear().catch((error: unknown) => {
-        logger.warn("files of models are left, and keep their space", { directory: path, error });
+        logger.warn("could not remove leftover model files: they still use disk space", { directory: path, error });
       });
     }
   }
 
-  /** `reported`: resolves when the masters know what the cache holds. `onShown`: called when `shown` has changed. */
+  /** `reported` resolves when the masters know the cache's contents. `onShown` is called when `shown` changes. */
   start(
     catalogue: ModelCatalogue,
     parts: { readonly reported: () => Promise<void>; readonly onShown: () => void },
   ): void {
     this.#catalogue = { of: catalogue, reported: parts.reported };
     this.#onShown = parts.onShown;
-    this.#lookIn(0);
+    this.#scheduleReconcile(0);
   }
 
-  /** Something became whole in the cache, or went. */
+  /** A cached file became complete or was removed. */
   noteChange(): void {
     this.#changedMs = this.#deps.clock.monotonicMs();
     this.#followMs = 0;
-    if (this.#catalogue !== undefined) this.#lookIn(this.#deps.limits.settleMs);
+    if (this.#catalogue !== undefined) this.#scheduleReconcile(this.#deps.limits.settleMs);
   }
 
-  /** The masters name the state of all aliases: another one than before, and somebody has switched one. */
+  /** A changed tag means that an alias has changed. */
   noteAliases(tag: string): void {
     if (tag === this.#aliasesTag) return;
     this.#aliasesTag = tag;
     this.noteChange();
   }
 
-  /** The same object until it changes. */
+  /** Returns the same object until something changes. */
   shown(): ShownModel[] {
     this.#shown ??= [...this.#trees.values()]
       .flatMap(({ record, trees, roots, use }) =>
@@ -213,9 +217,9 @@ export class ModelFiles implements CacheExports {
       const touched = new Set(files.flatMap(({ id }) => [...(this.#byFile.get(id) ?? [])]));
       for (const tree of touched) {
         tree.isUnwanted = true;
-        await this.#lookAtUse(tree);
+        await this.#checkUse(tree);
         const isKept = why === "free" ? this.#isHeld(tree) : tree.use !== undefined;
-        if (isKept || !(await this.#takeAway(tree))) for (const [, id] of tree.record.files) kept.add(id);
+        if (isKept || !(await this.#removeTree(tree))) for (const [, id] of tree.record.files) kept.add(id);
       }
       for (const file of files) {
         if (kept.has(file.id) || !(await this.#isLinkedElsewhere(file))) continue;
@@ -230,13 +234,13 @@ export class ModelFiles implements CacheExports {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#timer?.clear();
-    this.#telling?.clear();
-    await this.#looking;
-    await this.#around;
+    this.#notifyTimer?.clear();
+    await this.#reconciling;
+    await this.#checking;
     await this.#work.drained();
   }
 
-  #lookIn(delayMs: number): void {
+  #scheduleReconcile(delayMs: number): void {
     const { clock } = this.#deps;
     const atMs = clock.monotonicMs() + delayMs;
     if (this.#isClosed || atMs >= this.#timerMs) return;
@@ -246,42 +250,44 @@ export class ModelFiles implements CacheExports {
       this.#timerMs = Number.POSITIVE_INFINITY;
       const nowMs = clock.monotonicMs();
       const { settleMs, settleMsMax } = this.#deps.limits;
-      // A load brings file after file.
-      if (nowMs - this.#changedMs < settleMs && nowMs - this.#lookedMs < settleMsMax) return this.#lookIn(settleMs);
-      this.#lookedMs = nowMs;
-      this.#looking = this.#looking.then(async () => {
-        await this.#look();
+      // Debounce: a load completes file after file.
+      if (nowMs - this.#changedMs < settleMs && nowMs - this.#reconciledMs < settleMsMax)
+        return this.#scheduleReconcile(settleMs);
+      this.#reconciledMs = nowMs;
+      this.#reconciling = this.#reconciling.then(async () => {
+        await this.#reconcile();
         const { lookMs } = this.#deps.limits;
         const followInMs = this.#followMs - clock.monotonicMs();
-        this.#lookIn(followInMs > 0 ? Math.min(followInMs, lookMs) : lookMs);
+        this.#scheduleReconcile(followInMs > 0 ? Math.min(followInMs, lookMs) : lookMs);
       });
     });
   }
 
   /** Never rejects. */
-  async #look(): Promise<void> {
+  async #reconcile(): Promise<void> {
     const { cache, clock, limits, logger } = this.#deps;
     try {
       if (clock.monotonicMs() >= this.#followMs) {
-        // What the masters know of models may be a moment old: after news they are asked twice.
-        const isNews = this.#followMs === 0;
-        this.#followMs = clock.monotonicMs() + Math.min(limits.followMs, isNews ? 2 * limits.settleMsMax : Infinity);
-        // The masters have to know what came before they can say what is READY by it.
+        // The masters' view of models may lag, so poll twice after a change.
+        const hasChanged = this.#followMs === 0;
+        this.#followMs =
+          clock.monotonicMs() + Math.min(limits.followMs, hasChanged ? 2 * limits.settleMsMax : Infinity);
+        // The masters need the latest holdings to decide what is READY.
         await this.#catalogue?.reported();
         await this.#follow();
       }
     } catch (error) {
       this.#followMs = 0;
-      // What is shown stays: it is whole, whoever can be reached.
-      logger.debug("the masters do not say which models are READY here", { error });
+      // Existing exports are complete and stay, even without a master.
+      logger.debug("could not get the READY models from the masters", { error });
     }
-    // Thousands of models take a while, and one that has just come is not to wait for that.
-    if (clock.monotonicMs() < this.#aroundMs) return;
-    this.#aroundMs = Number.POSITIVE_INFINITY;
-    this.#around = this.#lookAround()
-      .catch((error: unknown) => logger.warn("files of models", { error }))
+    // Checking thousands of models takes a while, and must not delay a new one.
+    if (clock.monotonicMs() < this.#checkDueMs) return;
+    this.#checkDueMs = Number.POSITIVE_INFINITY;
+    this.#checking = this.#checkTrees()
+      .catch((error: unknown) => logger.warn("could not check the use of exported models", { error }))
       .then(() => {
-        this.#aroundMs = clock.monotonicMs() + limits.lookMs / 2;
+        this.#checkDueMs = clock.monotonicMs() + limits.lookMs / 2;
         cache.freeAgain();
       });
   }
@@ -305,7 +311,7 @@ export class ModelFiles implements CacheExports {
       tree.replacedMs = undefined;
       if (!tree.roots.has(path)) {
         tree.roots.add(path);
-        this.#tell();
+        this.#notifyShown();
       }
       if (known.commit === undefined) {
         mounted.add(name);
@@ -314,7 +320,7 @@ export class ModelFiles implements CacheExports {
       else fromHub.set(name, { path, commits: [commit] });
     }
     for (const [name, { path, commits }] of fromHub) {
-      // A directory of the namespace goes before the Hub's own repository of that name.
+      // A namespace directory takes precedence over the Hub repository of the same name.
       const asked = commits.sort().join();
       if (mounted.has(name) || this.#asked.get(name) === asked) continue;
       const main = await catalogue.main(path);
@@ -330,7 +336,7 @@ export class ModelFiles implements CacheExports {
     }
   }
 
-  /** An alias leads to the version that it is, or is not there: who opens it must not get another one. Returns where aliases lead. */
+  /** An alias points to its current version or is absent, never to an outdated one. Returns the aliases' targets. */
   async #followAliases(catalogue: ModelCatalogue, byPath: ReadonlyMap<Path, Tree>): Promise<readonly Tree[]> {
     const { hubRoot } = this.#deps;
     const led = new Map<string, Tree>();
@@ -363,17 +369,17 @@ export class ModelFiles implements CacheExports {
     this.#aliases.delete(name);
   }
 
-  /** Undefined: there is none, or what it shows was lost to the cache and has come again as other files. */
+  /** Undefined if there is no such tree, or its files were dropped from the cache and fetched again. */
   async #known(name: string, commit: string): Promise<Tree | undefined> {
     const tree = this.#trees.get(keyOf(name, commit));
     if (tree === undefined || [...tree.held].every(([id, file]) => this.#deps.cache.get(id) === file)) return tree;
-    return (await this.#work.run(() => this.#takeAway(tree))) ? undefined : tree;
+    return (await this.#work.run(() => this.#removeTree(tree))) ? undefined : tree;
   }
 
-  /** Undefined: it is not whole after all, or cannot be shown; that is said. */
+  /** Undefined if the model is incomplete or cannot be exported; the latter is reported as a problem. */
   async #show(model: Omit<TreeRecord, "format" | "files">, version: string): Promise<Tree | undefined> {
     const files = await this.#catalogue?.of.files(model.root, version).catch((error: unknown) => {
-      // It may have changed in this moment. The others are not to wait for it.
+      // It may just have changed. Do not delay the other models.
       this.#deps.logger.debug("the files of a model are not known", { path: model.root, error });
       return undefined;
     });
@@ -397,7 +403,7 @@ export class ModelFiles implements CacheExports {
     try {
       await trees.make(record, held);
       this.#problems.delete(root);
-      // One that was dropped meanwhile did not ask for a tree that was not there yet.
+      // A file dropped meanwhile could not release a tree that did not exist yet.
       if ([...held.values()].some((file) => cache.get(file.id) !== file)) {
         await trees.remove(record, held);
         return undefined;
@@ -442,7 +448,7 @@ export class ModelFiles implements CacheExports {
     } catch (error) {
       this.#fail(tree.record.root, error);
     }
-    this.#tell();
+    this.#notifyShown();
   }
 
   #lead(name: string, tree: Tree): void {
@@ -451,13 +457,13 @@ export class ModelFiles implements CacheExports {
     tree.names.add(name);
   }
 
-  /** False: somebody has opened it in the last moment, or the disk does not let it go, and it is as it was. Never rejects. */
-  async #takeAway(tree: Tree): Promise<boolean> {
+  /** False, with the tree unchanged, if a program has just opened it or the disk refuses. Never rejects. */
+  async #removeTree(tree: Tree): Promise<boolean> {
     const { record, trees } = tree;
     const names = [...tree.names];
     try {
       for (const name of names) await trees.unpoint(name);
-      await this.#lookAtUse(tree);
+      await this.#checkUse(tree);
       if (tree.use !== undefined) {
         for (const name of names) await trees.point(name, record);
         return false;
@@ -465,7 +471,7 @@ export class ModelFiles implements CacheExports {
       await trees.remove(record, tree.held);
     } catch (error) {
       this.#fail(record.root, error);
-      // Its names keep the space, whoever gave them.
+      // The remaining links keep the space in use.
       tree.use = "linked";
       return false;
     }
@@ -477,19 +483,19 @@ export class ModelFiles implements CacheExports {
       if (others?.size === 0) this.#byFile.delete(id);
     }
     this.#deps.logger.info("a model is no longer there as files", { path: record.root, commit: record.commit });
-    this.#tell();
+    this.#notifyShown();
     return true;
   }
 
-  /** Who reads, and what was written there, as far as the system tells. */
-  async #lookAround(): Promise<void> {
+  /** Checks for open files and foreign writes, as far as the system reports them. */
+  async #checkTrees(): Promise<void> {
     for (const tree of [...this.#trees.values()]) {
       if (this.#isClosed) return;
       await this.#work.run(async () => {
         if (this.#trees.get(keyOf(tree.record.name, tree.record.commit)) !== tree) return;
-        await this.#lookAtUse(tree);
-        // The last one that was whole keeps its name until the next one is, or its space is needed.
-        if (tree.replacedMs !== undefined && tree.names.size === 0 && !this.#isHeld(tree)) await this.#takeAway(tree);
+        await this.#checkUse(tree);
+        // The last complete commit keeps the name until its successor is complete or its space is needed.
+        if (tree.replacedMs !== undefined && tree.names.size === 0 && !this.#isHeld(tree)) await this.#removeTree(tree);
       });
     }
     await this.#work.run(async () => {
@@ -508,7 +514,7 @@ export class ModelFiles implements CacheExports {
     return replacedMs !== undefined && clock.monotonicMs() - replacedMs < limits.replacedKeptMs;
   }
 
-  async #lookAtUse(tree: Tree): Promise<void> {
+  async #checkUse(tree: Tree): Promise<void> {
     const { cache, clock } = this.#deps;
     let use: ShownModel["inUse"];
     for (const [, id] of tree.record.files) {
@@ -526,13 +532,13 @@ export class ModelFiles implements CacheExports {
         if (file !== undefined) file.lastAccessMs = nowMs;
       }
     }
-    if (before !== tree.use) this.#tell();
+    if (before !== tree.use) this.#notifyShown();
   }
 
   async #useOf(file: CachedFile): Promise<ShownModel["inUse"]> {
     if (await this.#isLinkedElsewhere(file)) return "linked";
     if (file.isOpen) return "open";
-    // What cannot be read is the cache's trouble, which it has said.
+    // The cache reports read errors itself.
     await file.inspect().catch(() => {});
     await file.closeHandles().catch(() => {});
     const isOpen = await this.#deps.links.isOpen(file.dataPath).catch(() => undefined);
@@ -578,11 +584,11 @@ export class ModelFiles implements CacheExports {
     this.#problems.set(root, `${root}: not shown as files: ${reason}`);
   }
 
-  #tell(): void {
+  #notifyShown(): void {
     this.#shown = undefined;
-    // All models are told of each time: the more there are, the more changes go together.
-    this.#telling ??= this.#deps.clock.timer(this.#trees.size / treesToldPerMs, () => {
-      this.#telling = undefined;
+    // Each notification lists all models, so the batching delay grows with their number.
+    this.#notifyTimer ??= this.#deps.clock.timer(this.#trees.size / treesNotifiedPerMs, () => {
+      this.#notifyTimer = undefined;
       this.#onShown();
     });
   }
@@ -592,7 +598,7 @@ function keyOf(name: string, commit: string): string {
   return `${name}@${commit}`;
 }
 
-/** As masters hear it: READY rests on it. */
+/** Complete as reported to the masters, which READY depends on. */
 function isWhole(file: CachedFile): boolean {
   return file.isComplete && (file.descriptor.digest === undefined || file.digestVerified);
 }

@@ -1,17 +1,17 @@
 /**
- * One commit of a model as an ordinary directory, beside the cache that holds its files: hard links to the cache's own data files, and copies
- * of small and empty files, which have none. It is made elsewhere and renamed into place whole, and goes the same way.
+ * One commit of a model as an ordinary directory next to the cache: hard links to the cache's data files, and copies of
+ * small and empty files, which have none. The directory appears and disappears atomically, by a rename.
  *
- * No hard link leads to another file system. Of a model that lies on several disks, the directory is on the one that has its largest file; what is
- * on another disk has its hard link there, and a symbolic link here.
+ * Hard links cannot cross file systems. If a model spans several disks, its directory is on the disk with the largest
+ * file; a file on another disk gets a hard link there and a symbolic link here.
  *
  *     files/org/name                       -> .versions/org/name/COMMIT      appears last, goes first
  *     files/.versions/org/name/COMMIT/...  the files
  *     files/.hub/models--org--name/        refs/main, and snapshots/COMMIT -> the same directory: a cache of Hub clients
- *     files/.trees/ID.json                 what each directory consists of, for the next start
+ *     files/.trees/ID.json                 the contents of each directory, for recovery
  *     files/.parts/ID/...                  files of a directory that is on another disk
  *
- * Nothing here is flushed: after a crash each directory is compared with the cache (docs/files.md).
+ * Nothing is synced: after a crash each directory is compared with the cache (docs/files.md).
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
@@ -23,13 +23,13 @@ import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
 
-/** A commit of a model, and the file versions that it consists of, by their paths in it. */
+/** A commit of a model, with its file versions by relative path. */
 export type TreeRecord = {
   readonly format: 1;
   /** `org/name`, or `name`. */
   readonly name: string;
   readonly commit: string;
-  /** Where the model is in the namespace. */
+  /** The model's namespace path. */
   readonly root: Path;
   readonly files: readonly (readonly [path: string, id: FileVersionId])[];
 };
@@ -37,11 +37,11 @@ export type TreeRecord = {
 const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
 /** `org/name/version`. */
 const nameDepth = 3;
-/** `model`: as in its record; `name` is another one where an alias leads there. */
+/** `model` is the record's name; `name` differs from it for an alias. */
 export type NamedTree = { readonly name: string; readonly model: string; readonly commit: string };
 
 const recordBytesMax = 64 * 1024 * 1024;
-/** Files that are linked at once. */
+/** Files linked concurrently. */
 const parallelMax = 16;
 
 export class ModelTrees {
@@ -64,7 +64,9 @@ export class ModelTrees {
     return `${this.path}/.versions/${name}/${commit}`;
   }
 
-  /** What an earlier life has left and the cache still holds; everything else there goes. Throws what the disk threw, `EXDEV` where there can be no links. */
+  /**
+   * Keeps the trees of a previous run that are still cached, and removes the rest. Throws disk errors, such as `EXDEV`.
+   */
   async recover(cache: Pick<BlockCache, "get">): Promise<TreeRecord[]> {
     await this.#disk.removeTree(this.#staging);
     await this.#disk.makeDirectory(this.#staging);
@@ -81,7 +83,7 @@ export class ModelTrees {
     return right;
   }
 
-  /** After all cache directories were recovered: parts of other directories than these go. */
+  /** Removes the parts of all other trees. Call after all cache directories are recovered. */
   async keepParts(records: readonly TreeRecord[]): Promise<void> {
     const kept = new Set(records.map(partsName));
     for (const name of await this.#disk.list(`${this.path}/.parts`).catch(() => [])) {
@@ -89,7 +91,7 @@ export class ModelTrees {
     }
   }
 
-  /** Takes away all that was ever made here, and nothing else: no file is kept on the disk by a forgotten name. */
+  /** Removes everything that this class created, and nothing else, so that no stale link keeps a file on disk. */
   async clear(): Promise<void> {
     if ((await this.#links.look(this.#records)) === undefined) return;
     await this.recover({ get: () => undefined });
@@ -99,7 +101,7 @@ export class ModelTrees {
     }
   }
 
-  /** `files`: those of the record, whole, and kept from eviction by the caller until it resolves. Throws what the disk threw. */
+  /** `files` must be complete, and protected from eviction until this resolves. Throws disk errors. */
   async make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
     const staged = `${this.#staging}/${++this.#made}`;
     const path = this.pathOf(record);
@@ -132,7 +134,7 @@ export class ModelTrees {
     await this.#links.point(`${hub}/snapshots/${record.commit}`, target, `${this.#staging}/${++this.#made}`);
   }
 
-  /** The names that lead to it are gone already. Whoever has a file open goes on reading. `files`: what it was made of. */
+  /** Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. */
   async remove(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
     const hub = this.#hubDirectory(record.name);
     await this.#unlink(`${hub}/snapshots/${record.commit}`);
@@ -144,7 +146,7 @@ export class ModelTrees {
     await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/.versions`);
   }
 
-  /** All names that lead to a commit, also those of other models' aliases. */
+  /** All names that point to a commit, including aliases. */
   async names(path = this.path, depth = nameDepth): Promise<NamedTree[]> {
     const found: NamedTree[] = [];
     for (const entry of await this.#disk.list(path).catch(() => [])) {
@@ -159,7 +161,7 @@ export class ModelTrees {
     return found;
   }
 
-  /** From now on `name` leads to this commit of `model`, for readers of files and for clients of the Hub. */
+  /** Points `name` at this commit of `model`, for file readers and Hub clients. */
   async point(name: string, { name: model, commit }: Pick<TreeRecord, "name" | "commit">): Promise<void> {
     const { ref } = revisionOf(name);
     const hub = this.#hubDirectory(name);
@@ -168,7 +170,7 @@ export class ModelTrees {
     const spare = `${this.#staging}/${++this.#made}`;
     await this.#write(spare, Buffer.from(commit));
     await this.#disk.rename(spare, `${hub}/refs/${ref}`);
-    // What was one model may be a place for versions by now.
+    // A former model name may now be a directory of versions.
     if ((await this.#links.target(parentOf(path))) !== undefined) await this.#unlink(parentOf(path));
     await this.#disk.makeDirectory(parentOf(path));
     const up = "../".repeat(name.split("/").length - 1);
@@ -197,7 +199,7 @@ export class ModelTrees {
     return `${this.path}/.hub/models--${revisionOf(name).repository.replaceAll("/", "--")}`;
   }
 
-  /** Two mounts of one file system look like one, and cannot be linked across. */
+  /** Two mounts of one file system look alike, but hard links cannot cross them. */
   async #tryLink(): Promise<void> {
     const probe = `${this.#directory}/versions/.probe`;
     await this.#unlink(probe);
@@ -210,7 +212,7 @@ export class ModelTrees {
     }
   }
 
-  /** What is on a disk that has failed is lost to everybody. */
+  /** Parts on a failed disk are skipped. */
   async #removeParts(record: TreeRecord, files: Iterable<CachedFile>): Promise<void> {
     const others = new Set(
       Array.from(files, ({ directory }) => directory).filter(({ path }) => path !== this.#directory),
@@ -220,7 +222,7 @@ export class ModelTrees {
     }
   }
 
-  /** `part`: its name on its own disk, if that is another one. */
+  /** `part`: the file's link on its own disk, if that is another one. */
   async #add(file: CachedFile, path: string, part: string): Promise<void> {
     const { descriptor } = file;
     if (file.hasDataFile) {
@@ -233,7 +235,7 @@ export class ModelTrees {
           await this.#links.link(file.dataPath, part);
           return await this.#links.point(path, part, `${this.#staging}/${++this.#made}`);
         }
-        // A file has so many names at most; a small one can be had twice.
+        // The link count is limited; a small file can be copied instead.
         if (errnoOf(error) !== "EMLINK" || file.blockCount > 1) throw error;
       }
     }
@@ -272,7 +274,7 @@ export class ModelTrees {
     }
   }
 
-  /** Whether the directory shows what the cache holds whole: the same files, or copies with the same bytes. */
+  /** Whether the directory matches complete cached files: the same inodes, or copies with the same bytes. */
   async #isRight(record: TreeRecord, cache: Pick<BlockCache, "get">): Promise<boolean> {
     for (const [name, id] of record.files) {
       const held = cache.get(id);
@@ -300,7 +302,7 @@ export class ModelTrees {
     }
   }
 
-  /** Directories of commits below `path` that are not among these. */
+  /** Removes the commit directories below `path` that are not in `kept`. */
   async #removeOthers(path: string, kept: ReadonlySet<string>, depth = nameDepth + 1): Promise<void> {
     for (const name of await this.#disk.list(path).catch(() => [])) {
       const child = `${path}/${name}`;
@@ -313,7 +315,7 @@ export class ModelTrees {
     }
   }
 
-  /** Names that lead to nothing any more, in the tree and in the cache of Hub clients. */
+  /** Removes dangling names from the tree and from the Hub client cache. */
   async #removeStrayNames(path: string, depth: number): Promise<void> {
     for (const name of await this.#disk.list(path).catch(() => [])) {
       const child = `${path}/${name}`;
@@ -356,7 +358,7 @@ export class ModelTrees {
     return this.#disk.unlink(path).catch(ignoreAbsent);
   }
 
-  /** Upwards from `path`, as far as nothing is left there, but not `end`. */
+  /** Removes empty directories from `path` upwards, stopping below `end`. */
   async #removeEmpty(path: string, end: string): Promise<void> {
     for (let at = path; at !== end && at.startsWith(end); at = parentOf(at)) {
       const isGone = await this.#disk.removeDirectory(at).then(
@@ -368,7 +370,7 @@ export class ModelTrees {
   }
 }
 
-/** As clients of the Hub call it: `org/name`, `org/name/v12` and `org/name@prod` are revisions of one repository. */
+/** For Hub clients, `org/name`, `org/name/v12` and `org/name@prod` are revisions of one repository. */
 function revisionOf(name: string): { readonly repository: string; readonly ref: string } {
   const [org = "", model, version] = name.split("/");
   if (model !== undefined && version !== undefined) return { repository: `${org}/${model}`, ref: version };
@@ -380,7 +382,7 @@ function revisionOf(name: string): { readonly repository: string; readonly ref: 
 
 const firstBlock = 0 as Parameters<CachedFile["readBlock"]>[0];
 
-/** Where a file has its name if it lies on another disk than the directory that shows it. */
+/** The hard link of a file that is on a different disk than its tree. */
 function partOf(record: TreeRecord, { directory }: CachedFile, name: string): string {
   return `${directory.path}/files/.parts/${partsName(record)}/${name}`;
 }

@@ -97,7 +97,7 @@ test("a fill takes bytes that lie in their place without a copy, and its digest 
   assert.equal(fill.append(new Uint8Array(1)), false, "more than the block has");
 });
 
-test("a fill that has let go of its buffer says nothing more of it: what it is said to hold is its next owner's", async () => {
+test("a fill that has released its buffer no longer reports on it: the buffer's state is its next owner's", async () => {
   const memory = makeSharedBuffers(1, 64 * 1024);
   const bytes = new Random(6).bytes(bufferBytes);
   const former = new Fill({ file, block: 0 as BlockIndex, priority: 0 });

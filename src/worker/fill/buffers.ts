@@ -1,8 +1,8 @@
 /**
- * The memory of all fills: a fixed number of page-aligned buffers, and more for a while when a disk does not keep up with a reader. Those of blocks that are stored already stay readable
- * ("warm") as long as nobody else needs them, so that the readers who waited need not go to the disk. A bounded number of them is
- * lent to sockets, which send from them without a copy; a lent buffer changes hands only when the last of its bytes is gone.
- * Small files have buffers of their own: in those of whole blocks only a few would be on their way at once.
+ * Memory for fills: a fixed number of page-aligned buffers, plus temporary ones while a disk lags behind a reader.
+ * Buffers of stored blocks stay readable ("warm") until they are needed, which saves waiting readers a disk read. A
+ * bounded number is lent to sockets for zero-copy sends, and is reused only after the send. Small files have their own
+ * small buffers, so that many can be in flight.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -12,7 +12,7 @@ import { sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import type { Fill } from "./fill.ts";
 
-/** Bytes of a fill that stay as they are until they are given back, once. */
+/** Bytes of a fill that stay valid until they are given back, exactly once. */
 export type Loan = { readonly bytes: Uint8Array; giveBack(): void };
 
 /** 16 MiB, made when they are needed. */
@@ -30,7 +30,7 @@ export class FillBuffers {
   readonly #smallWarm: Warm = new Map();
   /** Loans of each buffer that has any. */
   readonly #lent = new Map<Buffer, number>();
-  /** Buffers that would be free if they were not lent. */
+  /** Buffers that become free when their loans end. */
   readonly #awaited = new Set<Buffer>();
 
   /**
@@ -84,13 +84,13 @@ export class FillBuffers {
     else this.#toPool(buffer);
   }
 
-  /** Bytes of the fill that are there already; undefined: they are not in memory, or too much is lent. */
+  /** Lends bytes that have arrived; undefined if they are not in memory or too many buffers are lent. */
   lend(fill: Fill, offset: number, lengthMax: number): Loan | undefined {
     const bytes = fill.bytes()?.subarray(offset, offset + lengthMax);
     return bytes === undefined || bytes.length === 0 ? undefined : this.#lend(fill, bytes);
   }
 
-  /** All bytes of the fill, also those that are still to come, for a thread that sends them as they do. */
+  /** Lends the whole block, including future bytes, to a thread that sends them as they arrive. */
   lendAll(fill: Fill): Loan | undefined {
     const bytes = fill.buffer?.subarray(0, fill.length);
     return bytes === undefined || sharedMemoryOf(bytes) === undefined ? undefined : this.#lend(fill, bytes);
@@ -119,7 +119,7 @@ export class FillBuffers {
     return (this.#warm.get(key) ?? this.#smallWarm.get(key))?.fill;
   }
 
-  /** The bytes of a version are not to be trusted any more. */
+  /** Drops a block whose bytes are no longer trusted. */
   forget(id: string, block: number): void {
     this.#retire(warmKey(id, block));
   }
@@ -134,11 +134,11 @@ export class FillBuffers {
     this.#lent.delete(buffer);
     const pool = this.#poolOf(buffer);
     if (this.#awaited.delete(buffer)) this.#toPool(buffer);
-    // Whoever waits found only lent ones to retire.
+    // A waiter found only lent buffers to evict.
     else if (pool.waiterCount > 0) this.#retireOldest(pool === this.#pool ? this.#warm : this.#smallWarm);
   }
 
-  /** A read that was given up may still write for a moment. */
+  /** An aborted read may still write to the buffer for a moment. */
   #toPool(buffer: Buffer): void {
     const pool = this.#poolOf(buffer);
     const quiet = untilQuiet(buffer);

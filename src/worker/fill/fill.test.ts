@@ -28,7 +28,7 @@ test("who is behind the bytes of an attempt that failed waits for those of the n
   assert.equal(target[0], 3);
 });
 
-test("whoever fills a shared buffer is told that somebody waits, and who sends from it waits for nobody to tell him", async () => {
+test("the writer of a shared buffer learns of waiters, and its sender needs no notification", async () => {
   const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   const more = fill.progress(0);
   const buffer = makeSharedBuffers(1, 4096);

@@ -1,8 +1,8 @@
 /**
- * One block on its way in: its buffer while bytes arrive, who waits for it, and how it ended. Peers read from the
- * growing buffer before anything is checked (a checksum follows); readers only when `verified` has resolved. The buffer stays
- * readable after the block is stored until somebody else needs it: bytes are taken out by synchronous copies, so it can be
- * taken back between any two turns.
+ * One block being fetched: its buffer, its waiters and its outcome. Peers read from the growing buffer before
+ * verification, and get a checksum afterwards; readers wait for `verified`. After the block is stored, the buffer stays
+ * readable until it is needed elsewhere. Bytes are copied out synchronously, so it can be reclaimed between any two
+ * ticks.
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
@@ -27,21 +27,21 @@ export class Fill {
   readonly block: BlockIndex;
   readonly length: number;
   priority: Priority;
-  /** Workers that some asker found dead before it came to us, for messages between peers. */
+  /** Workers that a requester found dead; passed on in peer requests. */
   readonly after: ReadonlySet<WorkerId>;
-  /** Whom the bytes come from now: that worker must not be served from here. */
+  /** The peer that the bytes are coming from; it must not be served from this fill. */
   asking: WorkerId | undefined;
-  /** Which other domains wait for it. */
+  /** Other regions that wait for the block. */
   readonly waits = new DomainWaits();
-  /** It comes, or is about to come, from outside of the domain: from the under store, as a rule. */
+  /** The block comes from outside the region, usually from the under store. */
   readsOrigin = false;
-  /** While it comes from the under store for readers: lets another worker bring in the rest. */
+  /** Set during an origin read for readers: hands the rest of the fetch over to another worker. */
   handOver: ((to: WorkerId) => void) | undefined;
-  /** Bytes are about to come, and wait until there is room for them here, and they are counted. */
+  /** The source is ready, and the fill waits for a slot, a buffer or the egress meter. */
   awaitsRoom = false;
-  /** So many bytes behind it are read next: the under store may be asked for all of them at once. */
+  /** Bytes after this block that will be read next; the under store may be asked for them in one request. */
   aheadBytes = 0;
-  /** Resolves when readers may have the bytes; rejects when the block cannot be had. */
+  /** Resolves when readers may use the bytes; rejects if the fetch fails. */
   readonly verified: Promise<void>;
   /** Resolves when the block is present in the cache; rejects also when only that failed. */
   readonly stored: Promise<void>;
@@ -50,7 +50,7 @@ export class Fill {
   #filledBytes = 0;
   /** The buffer, if threads fill it or send from it. */
   #shared: SharedBuffer | undefined;
-  /** Follows the bytes while they are fresh in the processor's cache. */
+  /** Hashes the bytes while they are still in the CPU cache. */
   #hash: InPlaceHash | undefined;
   #checksum: Uint8Array | undefined;
   #error: unknown;
@@ -72,7 +72,7 @@ export class Fill {
     this.after = options.after ?? new Set();
     this.verified = this.#verified.promise;
     this.stored = this.#stored.promise;
-    // Whoever waits hears of a failure; nobody has to.
+    // Waiters see a failure, but there may be none.
     this.verified.catch(() => {});
     this.stored.catch(() => {});
   }
@@ -114,7 +114,7 @@ export class Fill {
     this.#hash = this.#shared?.hash ?? (canHashInPlace(buffer) ? new InPlaceHash(buffer) : undefined);
   }
 
-  /** Bytes before a failed attempt count again or not: from here on. */
+  /** Discards the bytes after this offset, following a failed attempt. */
   rewind(filledBytes: number): void {
     this.#hash?.rewind(filledBytes);
     this.#shared?.cut(filledBytes);
@@ -122,8 +122,8 @@ export class Fill {
   }
 
   /**
-   * Where the next bytes belong: a source may put them there itself before it hands them to `append`. For each attempt anew, once the one before it writes
-   * nothing any more.
+   * The destination of the next bytes; a source may write there directly before it calls `append`. Call it again for
+   * each attempt, after the previous one has stopped writing.
    */
   async room(): Promise<Uint8Array | undefined> {
     while (this.#buffer !== undefined) {
@@ -131,12 +131,12 @@ export class Fill {
       if (quiet === undefined) break;
       await quiet;
     }
-    // What was written and not handed over counts for nothing.
+    // Bytes that were written but not appended are discarded.
     this.rewind(this.#filledBytes);
     return this.#buffer?.subarray(this.#filledBytes, this.length);
   }
 
-  /** The next bytes, copied unless they lie in their place. Returns false when they do not fit: the source gave more than the block has. */
+  /** Appends the chunk, copying it unless it is already in place. False if it would exceed the block. */
   append(chunk: Uint8Array): boolean {
     const buffer = this.#buffer;
     if (buffer === undefined || this.#filledBytes + chunk.length > this.length) return false;
@@ -160,7 +160,7 @@ export class Fill {
     return this.#hash?.digest(this.#filledBytes) ?? xxh64(this.bytes() ?? new Uint8Array(0));
   }
 
-  /** All bytes so far, not a copy: only for this turn. */
+  /** All bytes so far, without a copy; valid only in this tick. */
   bytes(): Uint8Array | undefined {
     return this.#buffer?.subarray(0, this.#filledBytes);
   }
@@ -182,12 +182,12 @@ export class Fill {
     }
   }
 
-  /** The same for who sends out of the buffer itself: bytes count as soon as a thread has put them there. */
+  /** Like `progress`, for zero-copy senders: bytes count as soon as a receive thread has written them. */
   async arrival(bytes: number): Promise<void> {
     if (this.#shared === undefined || this.#shared.filledBytes <= bytes) await this.progress(bytes);
   }
 
-  /** Called when the buffer goes before all bytes are there; what comes then comes into another one. Returns what ends it. */
+  /** Calls back if the buffer is reclaimed before the block is complete. Returns a function that unsubscribes. */
   onLeft(callback: () => void): () => void {
     this.#leavers.add(callback);
     return () => this.#leavers.delete(callback);
@@ -206,7 +206,7 @@ export class Fill {
     this.#wake();
   }
 
-  /** A block that was verified but could not be stored stays readable for those who wait, until its buffer goes. */
+  /** A block that was verified but could not be stored stays readable for its waiters until its buffer is reclaimed. */
   fail(error: unknown): void {
     this.#error = error;
     this.#phase = "failed";
@@ -216,10 +216,10 @@ export class Fill {
     this.#wake();
   }
 
-  /** The buffer goes to somebody else. Of an attempt that failed nothing is left: who is in the middle waits for the next one. */
+  /** Gives up the buffer. Bytes of a failed attempt are lost, and peers in mid-transfer wait for the next attempt. */
   detach(): void {
     this.#buffer = undefined;
-    // Their state lies beside the buffer, and is its next owner's.
+    // Their state is stored with the buffer and passes to its next owner.
     this.#shared = undefined;
     this.#hash = undefined;
     if (this.#phase === "filling") this.#filledBytes = 0;

@@ -1,6 +1,6 @@
 /**
- * What a block on its way in takes up: a slot of its kind of source, and a buffer. Both are taken when bytes are about to come and kept over
- * several attempts, so that the bytes of a broken one count in the next. Ends in one of three ways: `store`, `keep`, or `giveUp`.
+ * The resources of one fill: a slot for its kind of source, and a buffer. Both are taken when bytes are about to arrive
+ * and held across attempts, so that a retry can resume. Ends with `store`, `keep` or `giveUp`.
  */
 
 import { readerPriority, Slots } from "../slots.ts";
@@ -10,21 +10,21 @@ import type { Fill } from "./fill.ts";
 export type FillLimits = {
   /** Blocks read from one under store at once. */
   readonly originReadsMax: number;
-  /** So many of them, at most, have memory that is kept; more take what is free, or what is given back afterwards. */
+  /** How many of them have permanent buffers; further reads use free or temporary ones. */
   readonly originReadsKept: number;
-  /** Blocks taken from peers at once; as many again of those that are ours to bring in. */
+  /** Concurrent block reads from peers; as many again for blocks that this worker fetches for its region. */
   readonly peerReadsMax: number;
-  /** So many of them, at most, have memory that is kept. */
+  /** How many of them have permanent buffers. */
   readonly peerReadsKept: number;
   /** Blocks read back from the disk at once, to compare them with their checksums. */
   readonly diskReadsMax: number;
-  /** So many of them, at most, have memory that is kept. */
+  /** How many of them have permanent buffers. */
   readonly diskReadsKept: number;
   /** Blocks that the disk is given at once. */
   readonly diskWritesMax: number;
 };
 
-/** Blocks whose reads have memory that is kept. */
+/** Reads that have permanent buffers. */
 export function readsKept(limits: FillLimits): number {
   return ownReadsKept(limits) + Math.min(limits.peerReadsMax, limits.peerReadsKept);
 }
@@ -34,18 +34,18 @@ function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReads
   return Math.min(originReadsMax, originReadsKept) + Math.min(diskReadsMax, diskReadsKept);
 }
 
-/** Kept for peers that give nothing now. */
+/** Reserved for peer reads, even while there are none. */
 const peerBuffersMin = 2;
 
-/** What all blocks on their way in share. Slots for reads of an under store are its own (`worker/origin/share.ts`). */
+/** The capacity that all fills share. Slots for origin reads are per under store (`origin/share.ts`). */
 export class FillCapacity {
   readonly buffers: FillBuffers;
   /** Ends everything. */
   readonly signal: AbortSignal;
   readonly peerReads: Slots;
   /**
-   * The same of blocks that are ours to bring in. Who waits for another one of the domain to bring his block in has a slot of `peerReads` meanwhile: if both kinds shared
-   * them, two workers could wait for each other's blocks for ever.
+   * Slots for blocks that this worker fetches for its region. Waiting for another worker's block holds a `peerReads`
+   * slot, so with shared slots two workers could deadlock on each other's blocks.
    */
   readonly ownReads: Slots;
   readonly diskReads: Slots;
@@ -64,9 +64,9 @@ export class FillCapacity {
   }
 
   /**
-   * Whether a checked block is written outside of the slot it was read in, so that the next one is read meanwhile: as many as there are
-   * buffers that nobody else needs now, and more for a reader, whose pace shall not be the disk's. The others keep their slots, so that a
-   * disk that hangs cannot take all memory. If so, it counts until `endWriteBeside`.
+   * Whether a verified block may release its read slot while it is written. Allowed while there are spare buffers, and
+   * beyond that for readers, so that the disk does not limit them. Other blocks keep their slots, so that a hanging
+   * disk cannot take all memory. If true, `endWriteBeside` must follow.
    */
   beginWriteBeside({ priority }: Fill): boolean {
     const reads = ownReadsKept(this.#limits);
@@ -93,7 +93,7 @@ export class FillResources {
     this.#room = room;
   }
 
-  /** Others wait for a slot that it has. */
+  /** Other fills wait for a slot that this one holds. */
   get isCrowding(): boolean {
     for (const slots of this.#slots.keys()) if (slots.waiterCount > 0) return true;
     return false;
@@ -114,7 +114,7 @@ export class FillResources {
     return this.#buffer;
   }
 
-  /** The block is whole and right: readers may have it. Resolves when it is present in the cache. */
+  /** Releases the verified block to readers. Resolves when it is present in the cache. */
   async store(checksum: Uint8Array): Promise<void> {
     const { fill } = this;
     const { diskWrites } = this.#room;
@@ -130,7 +130,7 @@ export class FillResources {
     const isBeside = this.#room.beginWriteBeside(fill);
     if (isBeside) this.#giveSlots();
     try {
-      // To the end, also when the worker stops: it has the bytes.
+      // Finish the write even if the worker is stopping.
       await diskWrites.run(
         () => fill.priority,
         undefined,
@@ -151,7 +151,7 @@ export class FillResources {
     this.#giveSlots();
   }
 
-  /** Whatever is left goes back. */
+  /** Releases the remaining resources. */
   giveUp(): void {
     const buffer = this.#buffer;
     this.#buffer = undefined;

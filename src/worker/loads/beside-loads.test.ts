@@ -5,7 +5,7 @@ import { coordinatorBlock } from "../claims/service.ts";
 import { testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
-test("what a load brings in on some workers is not read again for readers on others", async () => {
+test("blocks that a load fetches on some workers are not read again for readers on others", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(5);
     const { file, bytes } = cluster.addFile(100 * testBlockBytes);
@@ -25,7 +25,7 @@ test("what a load brings in on some workers is not read again for readers on oth
   });
 });
 
-test("an owner asks whether somebody loads a file, and makes no load of it by that", async () => {
+test("an owner's query whether a file is being loaded does not start a load", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(3);
     const { file, bytes } = cluster.addFile(20 * testBlockBytes);
@@ -51,7 +51,7 @@ test("who loads a file goes away in the middle: readers elsewhere get the rest f
   });
 });
 
-test("a block that a reader's worker asks its owner for, and then has to bring in for the load, is waited for by nobody", async () => {
+test("a block requested from its owner for a reader, then claimed for the load, causes no deadlock", async () => {
   await withCluster(async (cluster) => {
     // Only by a complaint would the claim go to somebody else.
     const { service } = testLimits.claims;

@@ -1,6 +1,6 @@
 /**
- * Claims as a worker takes part in them: a session for each file that it loads together with others, the tables of the files that it
- * coordinates, and the way to the other coordinators.
+ * Connects a worker to the claim protocol: a session for each file that it loads with others, the tables of the files
+ * that it coordinates, and the transport to other coordinators.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
@@ -23,11 +23,11 @@ import { Liveness, signsOfLifeLimits } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { loadPriority } from "../slots.ts";
 
-/** A load's own urgency comes with its own start of the block, and counts if it is higher. */
+/** The load starts the block with its own priority, which applies if it is higher. */
 const claimPriority = loadPriority(0);
 
 export type ClaimsLimits = {
-  /** If not, the blocks of loads come from their owners, as those of readers do. */
+  /** If off, loads fetch blocks from their owners, as readers do. */
   readonly isOn: boolean;
   readonly service: ClaimServiceLimits;
   readonly session: ClaimSessionLimits;
@@ -44,7 +44,7 @@ export type ClaimsDependencies = {
   readonly descriptors: Descriptors;
   readonly incarnation: string;
   readonly limits: ClaimsLimits;
-  /** Workers of this domain that hold some of a file, and what. */
+  /** Workers of this region that have blocks of the file. */
   readonly holders: (file: CachedFile) => Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
 };
 
@@ -86,7 +86,7 @@ export class Claims {
     return this.#sessions.size;
   }
 
-  /** Whether there is somebody to share the file with, and enough of it. */
+  /** Whether the file is large enough for claims and there are peers to share it with. */
   areFor(file: CachedFile): boolean {
     const { limits, members } = this.#deps;
     return limits.isOn && !this.#closed && file.blockCount >= limits.blocksMin && members.peers().length > 0;
@@ -97,7 +97,7 @@ export class Claims {
     return this.#sessions.get(file)?.session;
   }
 
-  /** From now on the blocks of this file come by claims, until `end`; `fetcher` brings in ours. Undefined: there is nobody to share it with. */
+  /** Fetches the file's blocks by claims until `end`. Undefined if there is no peer to share it with. */
   async begin(
     file: CachedFile,
     fetcher: Pick<Fetcher, "underWay" | "isClaimUnderWay" | "startRun">,
@@ -127,7 +127,7 @@ export class Claims {
     await entry.session.close();
   }
 
-  /** The load of a file in which only others take part, if there is one. */
+  /** A session that observes a load of the file by other workers, if there is one. */
   async elsewhere(file: CachedFile): Promise<ClaimSession | undefined> {
     return this.areFor(file) ? this.#foreign.find(file) : undefined;
   }

@@ -1,6 +1,6 @@
 /**
- * Files of loads whose budget is spent. They wait without taking up anybody's turn: a budget may begin anew only next month. Now and then one file of each budget
- * is tried, and as soon as one has come all others are.
+ * Parks the load tasks whose egress budget is spent. They hold no slot, because the budget may only reset next month.
+ * One file per budget is retried periodically; when it succeeds, all others are retried.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -17,9 +17,8 @@ export class HeldTasks<T extends object> {
 
   constructor(options: {
     readonly clock: Clock;
-    /** From one try to the next. */
     readonly retryMs: number;
-    /** False: nobody wants the file any more. */
+    /** Returns false if the file is no longer wanted. */
     readonly tryAgain: (task: T) => boolean;
   }) {
     this.#clock = options.clock;
@@ -33,7 +32,7 @@ export class HeldTasks<T extends object> {
     else held.tasks.add(task);
   }
 
-  /** All of the file is here. */
+  /** The file is complete. */
   came(task: T): void {
     const budget = this.#waitedFor.get(task);
     const held = budget === undefined ? undefined : this.#byBudget.get(budget);

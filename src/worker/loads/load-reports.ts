@@ -1,4 +1,4 @@
-/** Outcomes of load orders on their way to the masters: kept, within a limit, until one that leads has taken them. */
+/** A bounded outbox for the outcomes of load orders, which stay until a leader has accepted them. */
 
 import type { JobId } from "../../base/ids.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -6,13 +6,12 @@ import type { Logger } from "../../io/logger.ts";
 import type { LoadReport, MasterConnection } from "../masters/master-link.ts";
 import type { FileOutcome } from "./load-runner.ts";
 
-/** Beyond, the oldest are dropped: a master repeats orders that nobody has answered. */
+/** Beyond this the oldest are dropped; a master repeats unanswered orders. */
 const outcomesMax = 100_000;
 const batchMax = 1000;
-/** A master that did not take them is told again after so long. */
 const retryMs = 500;
 
-/** One outcome is told at once; of many small files those of this time go together. */
+/** A single outcome is sent at once; those of many small files are batched for this long. */
 const gatherMs = 20;
 
 export class LoadReports {
@@ -27,13 +26,13 @@ export class LoadReports {
   readonly #outcomes: { readonly jobId: JobId; readonly outcome: FileOutcome }[] = [];
   #sending: Promise<void> | undefined;
 
-  /** `leader`: only a master that leads; others would take outcomes and forget them. */
+  /** `leader` must return only a leader: a standby would accept outcomes and forget them. */
   constructor(options: {
     readonly leader: () => MasterConnection | undefined;
     readonly identity: Pick<LoadReport, "workerId" | "incarnation">;
     readonly clock: Clock;
     readonly logger: Logger;
-    /** Outcomes are about to be told: what they rest on should be known as soon. */
+    /** Called before outcomes are sent, so that the holdings behind them are reported too. */
     readonly onTell: () => void;
   }) {
     this.#onTell = options.onTell;
@@ -59,7 +58,7 @@ export class LoadReports {
     this.flush();
   }
 
-  /** Called when something was added, and when a master was reached again. */
+  /** Called after an outcome was added or a master reconnected. */
   flush(): void {
     this.#sending ??= this.#send().finally(() => {
       this.#sending = undefined;
@@ -74,7 +73,7 @@ export class LoadReports {
   }
 
   async #send(): Promise<void> {
-    // Whatever else ends in this turn goes into the same batch.
+    // Batch the outcomes of this tick.
     await Promise.resolve();
     while (this.#outcomes.length > 0) {
       const leader = this.#leader();

@@ -1,7 +1,7 @@
 /**
- * Load orders: room is made for all the named files first; then every block of them comes in, a bounded number at a time, and each file is reported once it is
- * complete, durable and, where its under store vouches for a digest, digest-verified; or with the reason why not. An order may
- * be repeated: what is there already is reported again, what runs goes on.
+ * Executes load orders. Reserves space for all files first, then fetches their blocks with bounded concurrency. Each
+ * file is reported once it is complete, durable and digest-verified (if it has a digest), or with the reason for its
+ * failure. Orders are idempotent: cached files are reported again, and running ones continue.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -26,25 +26,25 @@ import type { Claims } from "./claims.ts";
 import { HeldTasks } from "./held-tasks.ts";
 
 export type LoadRunnerLimits = {
-  /** Files at once, of all jobs that are as urgent or more so: what is less urgent takes nobody's turn. */
+  /** Concurrent files, counting jobs of equal or higher priority: lower-priority work never blocks a file. */
   readonly filesMax: number;
-  /** Small files are brought in together: so many in a group, of so many bytes, and so many groups at once. */
+  /** Small files are fetched in groups: files and bytes per group, and concurrent groups. */
   readonly groupFilesMax: number;
   readonly groupBytesMax: number;
   readonly groupsMax: number;
-  /** Blocks of one file, or runs of them, asked for at once; the fetcher bounds them all. */
+  /** Blocks or runs of one file requested at once; the fetcher limits the total. */
   readonly blocksAheadMax: number;
-  /** Blocks of such a run, where a worker has the file to itself. */
+  /** Blocks per run when a worker loads the file alone. */
   readonly runBlocksMax: number;
-  /** The same of a file whose blocks are claimed: most of them only wait until somebody has some of them. */
+  /** The window for a file with claims, where most blocks only wait for a peer to receive them. */
   readonly claimsAheadMax: number;
-  /** Files of one job that room is made for before their turn. */
+  /** Files per job whose space is reserved in advance. */
   readonly reservedFilesMax: number;
-  /** After its last file the room of a job is kept for so long, should nobody say that the job is over. */
+  /** How long a job's files stay protected after its last one, if no master ends the job. */
   readonly keptAfterMs: number;
-  /** Waits before a file that failed for a passing reason is tried again. */
+  /** Delays before retrying a file after a transient error. */
   readonly retryDelaysMs: readonly number[];
-  /** So often one file is tried of those whose budget is spent. */
+  /** Retry interval for one of the files whose budget is spent. */
   readonly budgetRetryMs: number;
 };
 
@@ -78,7 +78,7 @@ export type LoadRunnerDependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: LoadRunnerLimits;
-  /** Tells the masters; must not throw. */
+  /** Reports to the masters; must not throw. */
   readonly onOutcome: (jobId: JobId, outcome: FileOutcome) => void;
 };
 
@@ -91,7 +91,7 @@ type Task = {
 };
 type LoadOrder = Extract<WorkerOrder, { kind: "load" }>;
 
-/** Whether a task is to end before its time. Few are, and most need no signal: that costs more than all else of a small file's task. */
+/** Cancellation of a task. The signal is created lazily: it costs more than the rest of a small file's task. */
 class TaskEnd {
   #reason: Error | undefined;
   #controller: AbortController | undefined;
@@ -114,20 +114,20 @@ class TaskEnd {
 
 export class LoadRunner {
   readonly #deps: LoadRunnerDependencies;
-  /** By job and file, so that a repeated order finds what runs. */
+  /** By job and file, so that a repeated order finds its task. */
   readonly #waiting = new Map<string, Task>();
-  /** Those of them that room was made for, by urgency, in the order in which they came. */
+  /** Waiting tasks with reserved space, by priority and then arrival. */
   readonly #ready = new Map<Priority, Map<string, Task>>();
   readonly #running = new Set<Promise<void>>();
   readonly #active = new Map<string, Task>();
-  /** Groups that run, and how urgent they are. */
+  /** Running groups and their priorities. */
   readonly #groups = new Map<Promise<void>, Priority>();
-  /** Versions of running jobs: their room is theirs, and what they brought in is not evicted before the job is over. */
+  /** Files of running jobs, protected from eviction until the job ends. */
   readonly #kept = new Map<JobId, Set<CachedFile>>();
-  /** Orders, one after the other, until room was made for their files. */
+  /** Serializes the space reservations of orders. */
   #reserving: Promise<void> = Promise.resolve();
   readonly #endings = new Map<JobId, Timer>();
-  /** Those of the waiting ones whose budget is spent. */
+  /** Waiting tasks whose budget is spent. */
   readonly #held: HeldTasks<Task>;
   #order = 0;
   #closed = false;
@@ -154,7 +154,7 @@ export class LoadRunner {
     return this.#waiting.size;
   }
 
-  /** Whether the file belongs to a load that runs, or has ended here and not yet elsewhere. */
+  /** Whether the file belongs to a load that is still running on any worker. */
   isLoading(file: CachedFile): boolean {
     for (const kept of this.#kept.values()) if (kept.has(file)) return true;
     return false;
@@ -172,7 +172,7 @@ export class LoadRunner {
     const tasks: Task[] = [];
     for (const descriptor of order.files) {
       const key = keyOf({ jobId, descriptor });
-      // One that was cancelled may still be ending: it does not stand for the new order.
+      // A cancelled task that is still ending does not satisfy the new order.
       if (this.#waiting.has(key) || this.#active.get(key)?.end.hasCome === false) continue;
       const task = {
         jobId: order.jobId,
@@ -187,7 +187,7 @@ export class LoadRunner {
     this.#reserving = this.#reserving.then(() => this.#reserve(tasks));
   }
 
-  /** What waits or runs for the job ends; what is there stays, and need not stay any longer. */
+  /** Cancels the job's tasks. Its cached files stay but become evictable. */
   cancel(jobId: JobId): void {
     for (const [key, task] of this.#waiting) {
       if (task.jobId !== jobId) continue;
@@ -198,7 +198,7 @@ export class LoadRunner {
     for (const task of this.#active.values()) {
       if (task.jobId === jobId) task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
-    this.#letGo(jobId);
+    this.#releaseJob(jobId);
   }
 
   async close(): Promise<void> {
@@ -211,7 +211,7 @@ export class LoadRunner {
       task.end.come(new HeadpondError("unavailable", "the worker is stopping"));
     }
     await Promise.all([...this.#running, ...this.#groups.keys()]);
-    for (const jobId of [...this.#kept.keys()]) this.#letGo(jobId);
+    for (const jobId of [...this.#kept.keys()]) this.#releaseJob(jobId);
   }
 
   #startMore(): void {
@@ -240,14 +240,13 @@ export class LoadRunner {
     }
   }
 
-  /** Its turn has come. */
   #take(key: string, task: Task): void {
     this.#waiting.delete(key);
     this.#ready.get(task.priority)?.delete(key);
     this.#active.set(key, task);
   }
 
-  /** Small files that are next, up to one that is not small. */
+  /** Starts the next small files as a group, up to the first large one. */
   #startGroup(priority: Priority): void {
     const { groupFilesMax, groupBytesMax } = this.#deps.limits;
     const tasks = new Map<string, Task>();
@@ -267,7 +266,7 @@ export class LoadRunner {
     this.#groups.set(work, priority);
   }
 
-  /** What does not come together is tried by itself. */
+  /** Files that the group does not deliver are retried individually. */
   async #runGroup(tasks: ReadonlyMap<string, Task>): Promise<void> {
     const { cache, digests, fetcher, onOutcome } = this.#deps;
     const files = new Map<string, CachedFile>();
@@ -278,7 +277,7 @@ export class LoadRunner {
       if (descriptor.pinned) file.setPinned(true);
       files.set(key, file);
     }
-    await fetcher.bringInTogether([...files.values()]);
+    await fetcher.fetchGroup([...files.values()]);
     const alone: Promise<void>[] = [];
     for (const [key, task] of tasks) {
       const file = files.get(key);
@@ -290,10 +289,9 @@ export class LoadRunner {
     await Promise.all(alone);
   }
 
-  /** Who is to have the next turn. */
   #next(): readonly [string, Task] | undefined {
     for (const priority of [...this.#ready.keys()].sort((a, b) => a - b)) {
-      // One that was cancelled may still be ending.
+      // A cancelled task may still be ending.
       for (const entry of this.#ready.get(priority) ?? []) if (!this.#active.has(entry[0])) return entry;
       if (this.#ready.get(priority)?.size === 0) this.#ready.delete(priority);
     }
@@ -306,19 +304,19 @@ export class LoadRunner {
     const { signal } = task.end;
     for (let attempt = 0; ; attempt++) {
       try {
-        await this.#bringIn(task);
+        await this.#fetchFile(task);
         onOutcome(jobId, { id: descriptor.id, ok: true });
         this.#held.came(task);
         return;
       } catch (thrown) {
         const error = toHeadpondError(thrown);
         const delayMs = limits.retryDelaysMs[attempt];
-        // A digest that did not match the first time gets its second fetch here.
+        // After a first digest mismatch, this is the second fetch.
         const again = error.retryable || (error.code === "corrupt" && attempt === 0);
-        // Who cancelled it knows; told of later, it would count against the job's next run.
+        // Do not report a cancellation: a late report would count against the job's next run.
         if (signal.aborted || this.#closed) return;
         if (isOverBudget(error)) {
-          // What has come stays, and the rest comes when the budget begins anew, or is raised.
+          // Fetched blocks stay; the rest follows when the budget resets or is raised.
           logger.debug("a load waits for its budget", { jobId, path: descriptor.path, error: error.message });
           this.#waiting.set(keyOf(task), task);
           this.#held.hold(task, String(error.details?.["budget"]));
@@ -334,14 +332,14 @@ export class LoadRunner {
           onOutcome(jobId, { id: descriptor.id, ok: false, code: error.code, message: error.message });
           return;
         }
-        logger.debug("a file is tried again", { jobId, path: descriptor.path, code: error.code, error: error.message });
+        logger.debug("retrying a file", { jobId, path: descriptor.path, code: error.code, error: error.message });
         await clock.sleep(delayMs, signal).catch(() => {});
         if (signal.aborted) return;
       }
     }
   }
 
-  async #bringIn({ descriptor, priority, jobId, end: { signal } }: Task): Promise<void> {
+  async #fetchFile({ descriptor, priority, jobId, end: { signal } }: Task): Promise<void> {
     const { cache, digests, fetcher } = this.#deps;
     const file = await cache.open(descriptor);
     signal.throwIfAborted();
@@ -349,7 +347,7 @@ export class LoadRunner {
     if (descriptor.pinned) file.setPinned(true);
     const claims = await this.#deps.claims.begin(file, fetcher);
     try {
-      await this.#bringInBlocks(file, claims, priority, signal);
+      await this.#fetchBlocks(file, claims, priority, signal);
     } finally {
       if (claims !== undefined) await this.#deps.claims.end(file);
     }
@@ -360,8 +358,8 @@ export class LoadRunner {
     }
   }
 
-  /** A bounded number of blocks at a time: of a file that others load, too, in the order in which somebody brings them in. */
-  async #bringInBlocks(
+  /** Fetches with a bounded window. If other workers load the file too, follows the order of the claims. */
+  async #fetchBlocks(
     file: CachedFile,
     claims: ClaimSession | undefined,
     priority: Priority,
@@ -378,7 +376,7 @@ export class LoadRunner {
     for await (const run of runs) {
       const missing = run.filter((block) => !file.has(block));
       if (missing.length === 0) continue;
-      // Not `Promise.race`: each of them would remember every one of these waits.
+      // Not `Promise.race`: each running promise would retain every one of these waits.
       while (running.size >= aheadMax) await untilAborted(new Promise<void>((resolve) => (onStored = resolve)), both);
       both.throwIfAborted();
       const fills = fetcher.startRun(file, missing, { priority });
@@ -395,7 +393,7 @@ export class LoadRunner {
     both.throwIfAborted();
   }
 
-  /** Room for all files of an order before bytes move: whoever comes later finds it taken. */
+  /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
   async #reserve(tasks: readonly Task[]): Promise<void> {
     const { cache, limits } = this.#deps;
     for (const task of tasks) {
@@ -411,7 +409,7 @@ export class LoadRunner {
     this.#startMore();
   }
 
-  /** False: it was cancelled meanwhile. */
+  /** False if the task was cancelled meanwhile. */
   #makeReady(task: Task): boolean {
     const key = keyOf(task);
     if (this.#waiting.get(key) !== task) return false;
@@ -429,13 +427,13 @@ export class LoadRunner {
     this.#deps.cache.revokeFree(file);
   }
 
-  /** All its files are in, or have failed, here; the master says when the job is over everywhere. */
+  /** All of the job's files are done or failed here; the master announces when it has ended everywhere. */
   #ends(jobId: JobId): void {
     this.#stays(jobId);
     const { clock, limits } = this.#deps;
     this.#endings.set(
       jobId,
-      clock.timer(limits.keptAfterMs, () => this.#letGo(jobId)),
+      clock.timer(limits.keptAfterMs, () => this.#releaseJob(jobId)),
     );
   }
 
@@ -444,7 +442,7 @@ export class LoadRunner {
     this.#endings.delete(jobId);
   }
 
-  #letGo(jobId: JobId): void {
+  #releaseJob(jobId: JobId): void {
     this.#stays(jobId);
     this.#deps.domains.end(jobId);
     const kept = this.#kept.get(jobId);
@@ -454,12 +452,14 @@ export class LoadRunner {
     if (!this.#closed) this.#dropEmpty([...kept]);
   }
 
-  /** Room that was made and not used is given back. */
+  /** Releases unused reservations. */
   #dropEmpty(files: readonly CachedFile[]): void {
     const empty = files.filter((file) => file.heldBytes === 0 && file.blockCount > 0 && !file.isOpen && !file.isGone);
     if (empty.length === 0) return;
     this.#deps.cache.free(empty.map(({ id }) => id)).catch((error: unknown) => {
-      this.#deps.logger.warn("room of a load could not be given back", { error: toHeadpondError(error).message });
+      this.#deps.logger.warn("the space reserved for a load could not be released", {
+        error: toHeadpondError(error).message,
+      });
     });
   }
 
@@ -489,7 +489,7 @@ async function* allBlocks(file: CachedFile, runBlocks: number): AsyncGenerator<r
   }
 }
 
-/** Where a worker has the file to itself: as long as may be while there are runs for all that are under way at once. */
+/** Run length when loading alone: the longest that still leaves a run for every concurrent request. */
 function runBlocksAlone(
   blockCount: number,
   { blocksAheadMax, runBlocksMax }: Pick<LoadRunnerLimits, "blocksAheadMax" | "runBlocksMax">,
@@ -497,7 +497,7 @@ function runBlocksAlone(
   return Math.max(1, Math.min(runBlocksMax, Math.floor(blockCount / (2 * blocksAheadMax))));
 }
 
-/** Every block of the file, as claims become known, together with those that it comes with; in their order when there will be no more. */
+/** Yields every block, in runs, as its claim becomes known; in file order once there are no more claims. */
 async function* claimedBlocks(
   file: CachedFile,
   claims: ClaimSession,

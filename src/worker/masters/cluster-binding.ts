@@ -1,4 +1,4 @@
-/** Which cluster a worker belongs to: the one whose files its cache holds, else that of the first master that tells it. */
+/** Binds the worker to one cluster: the one whose files it has cached, or else that of the first master to answer. */
 
 import { shareLineage } from "../../base/cluster-lineage.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -9,7 +9,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import { hasSameContent } from "../cache/former-cluster.ts";
 import type { Descriptors } from "./descriptors.ts";
 
-/** What the masters say of an id, and where else the same bytes are; throws `not-found`, or `unavailable` when none answers. */
+/** Returns a version's descriptor and other paths with the same bytes. Throws `not-found` or `unavailable`. */
 type Describe = (
   id: FileVersionId,
 ) => Promise<{ readonly file: FileDescriptor; readonly places?: readonly FileDescriptor[] }>;
@@ -26,7 +26,7 @@ export class ClusterBinding {
   constructor(dependencies: {
     readonly cache: Pick<BlockCache, "bindCluster" | "hasLeft">;
     readonly descriptors: Pick<Descriptors, "forgetAll">;
-    /** The worker's cluster is gone, and was restored as another one: all that the worker knows is of a past that this one does not share. */
+    /** The cluster was restored under a new id, so the worker's in-memory state is invalid. */
     readonly onRestored: (error: HeadpondError) => void;
   }) {
     this.#cache = dependencies.cache;
@@ -35,8 +35,8 @@ export class ClusterBinding {
   }
 
   /**
-   * One after the other: all masters say at about the same time who they are. `describe` asks the one that has said so; `hasOthers`: others are attached,
-   * too. Throws `invalid` for another cluster.
+   * Serialized, because all masters greet at about the same time. `describe` asks the greeting master; `hasOthers` says
+   * that other masters are attached too. Throws `invalid` for another cluster.
    */
   bind(clusterId: string, greeting: Greeting): Promise<void> {
     return this.#binding.run(() => this.#bindOnce(clusterId, greeting));

@@ -1,6 +1,6 @@
 /**
- * What a file version id means: known from the cache, from orders of a master, or by asking one. While no master can be
- * reached, a peer's word is taken for versions that are not known otherwise.
+ * Resolves file version ids to descriptors: from the cache, from load orders, or by asking a master. While no master is
+ * reachable, a peer's descriptor is trusted for versions that are otherwise unknown.
  */
 
 import { Compile } from "typebox/schema";

@@ -1,15 +1,15 @@
-/** Asks one after the other until one answers: the next one when the one before has failed, or has not answered for a while. */
+/** Hedged requests: tries the next requester when the previous one fails or is slow to respond. */
 
 import { assert } from "../../base/assert.ts";
 import { type HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 
-/** Rejects with the first error that no other answer would change, else with the last one. `askers`: at least one, free to be asked together. */
+/** Rejects with the first definitive error, or else the last one. Needs at least one requester; they may overlap. */
 export function hedged<T>(
   requesters: readonly (() => Promise<T>)[],
   options: { readonly clock: Clock; readonly afterMs: number },
 ): Promise<T> {
-  assert(requesters.length > 0, "somebody is asked");
+  assert(requesters.length > 0, "there is a requester");
   return new Promise((resolve, reject) => {
     let asked = 0;
     let failed = 0;

@@ -1,7 +1,8 @@
 /**
- * The list of workers as this worker knows it, kept up with what leaders tell of theirs: changes, if they begin at its version; else their
- * version and sum. Whoever has the same workers already takes the version; whoever has not asks for what he lacks, and for the whole
- * list if that does not lead there either. So a list is only ever used under its version when it is that very list.
+ * Keeps this worker's copy of the worker list in sync with the leader. An update carries a version, a checksum and
+ * possibly a delta. If the delta does not apply, a matching checksum suffices to adopt the version; otherwise the
+ * follower requests the missing changes, and as a last resort the full list. A version therefore always names the same
+ * list.
  */
 
 import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/cluster.ts";
@@ -11,12 +12,12 @@ import { inflate } from "../../io/deflate.ts";
 import { unpack } from "../../rpc/packed.ts";
 import type { MasterConnection } from "./master-link.ts";
 
-type News = Extract<WorkerOrder, { kind: "workers-changed" }>;
+type ListUpdate = Extract<WorkerOrder, { kind: "workers-changed" }>;
 
 /** Ten thousand workers take about 1 MB. */
 const messageBytesMax = 64 * 1024 * 1024;
 
-/** The newest list in this process: its workers are told the same, and share one. */
+/** The newest list in this process, shared by all of its workers. */
 let newest = new WeakRef(ListedWorkers.none);
 
 export class ListFollower {
@@ -26,16 +27,16 @@ export class ListFollower {
     return this.#list;
   }
 
-  /** From a master that tells whole lists. */
+  /** For a master that sends full lists. */
   replace({ version, workers }: WorkerList): ListedWorkers {
-    // Versions only grow, across leaders too: an older list is old news.
+    // Versions only grow, also across leaders, so an older list is ignored.
     if (version >= this.#list.version) this.#list = ListedWorkers.of(version, workers);
     return this.#list;
   }
 
-  /** Resolves with the list that the master told of, or a newer one. Throws when it cannot be had. */
-  async follow(news: News, master: Pick<MasterConnection, "workerChanges">): Promise<ListedWorkers> {
-    const { version, sum, from, changes } = news;
+  /** Resolves with the announced list or a newer one. Throws if it cannot be obtained. */
+  async follow(update: ListUpdate, master: Pick<MasterConnection, "workerChanges">): Promise<ListedWorkers> {
+    const { version, sum, from, changes } = update;
     if (version <= this.#list.version) return this.#list;
     if (sum === this.#list.sum) return this.#take(this.#list.as(version));
     if (changes !== undefined && from === this.#list.version) {
@@ -45,7 +46,7 @@ export class ListFollower {
     return (await this.#ask(master, true)) ?? (await this.#ask(master, false)) ?? this.#fail(version);
   }
 
-  /** Undefined: the answer does not lead to the master's list. */
+  /** Undefined if the response does not reproduce the master's list. */
   async #ask(master: Pick<MasterConnection, "workerChanges">, knowsSome: boolean): Promise<ListedWorkers | undefined> {
     const asksWhole = !knowsSome || this.#list.workers.length === 0;
     const base = this.#list;
@@ -61,11 +62,11 @@ export class ListFollower {
   }
 
   #fail(version: number): never {
-    throw new HeadpondError("corrupt", `the master's list of workers ${version} is not what its sum says`);
+    throw new HeadpondError("corrupt", `the master's list of workers ${version} does not match its checksum`);
   }
 }
 
-/** Undefined: the changes do not lead from `base` to a list with this sum. */
+/** Undefined if applying the changes to `base` does not give this checksum. */
 function listOf(version: number, sum: string, base: ListedWorkers, changes: Uint8Array): ListedWorkers | undefined {
   const known = newest.deref();
   if (known?.version === version && known.sum === sum) return known;

@@ -1,7 +1,7 @@
 /**
- * What a worker has with one master: it attaches, reports everything it holds in batches and then what changes, beats, and
- * receives orders. There is one link for each master, so that a new leader knows all at once. When the master is gone the
- * link tries again for ever; the worker goes on without.
+ * The link to one master: attaches, reports all holdings in batches and then their changes, sends heartbeats, and
+ * receives orders. A worker has a link to every master, so a new leader has full knowledge at once. A lost link
+ * reconnects indefinitely while the worker keeps running.
  */
 
 import { backoffMs } from "../../base/backoff.ts";
@@ -26,7 +26,7 @@ export type SignpostRequest = RequestOf<Methods["signpost"]>;
 export type DescribeReply = ReplyOf<Methods["describe"]>;
 export type Keepers = ReplyOf<Methods["keepers"]>;
 
-/** One master, as a worker needs it: `RpcMaster` in life, a fake in tests. */
+/** Implemented by `RpcMaster`, and by a fake in tests. */
 export interface MasterConnection {
   readonly name: string;
   attach(request: RequestOf<Methods["attachWorker"]>, signal: AbortSignal): AsyncIterable<WorkerOrder>;
@@ -39,9 +39,9 @@ export interface MasterConnection {
   leaseOrigins(request: OriginLeaseRequest): Promise<ReplyOf<Methods["leaseOrigins"]>>;
   /** Throws when it does not lead. */
   reportEgress(request: EgressRequest): Promise<ReplyOf<Methods["reportEgress"]>>;
-  /** Throws when it does not lead, or is older than the question. */
+  /** Throws when it does not lead, or predates this call. */
   copiers(request: RequestOf<Methods["copiers"]>): Promise<ReplyOf<Methods["copiers"]>>;
-  /** Throws when it does not lead, or nobody can keep the file. */
+  /** Throws when it does not lead, or no worker can store the file. */
   keepers(request: RequestOf<Methods["keepers"]>): Promise<Keepers>;
   /** Throws when it does not lead. */
   signpost(request: SignpostRequest): Promise<ReplyOf<Methods["signpost"]>>;
@@ -52,13 +52,13 @@ export interface MasterConnection {
 
 export type MasterLinkLimits = {
   readonly heartbeatMs: number;
-  /** How long changes are gathered before they are reported. */
+  /** How long changes are batched before a report. */
   readonly reportDelayMs: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
-  /** So long at most are bytes kept that masters have not heard to be gone. */
+  /** Longest wait for the masters to acknowledge a removal before the bytes are deleted. */
   readonly withdrawTimeoutMs: number;
-  /** A question goes to the next master too when one has not answered for so long. */
+  /** Hedging delay before a request also goes to the next master. */
   readonly askNextAfterMs: number;
 };
 
@@ -72,27 +72,26 @@ export const masterLinkLimits: MasterLinkLimits = {
 };
 
 /**
- * Workers try to attach again up to a thousand times a second together. A master that gets more than it can greet greets those who have given up
- * waiting, and never catches up.
+ * Limits the whole fleet to about 1,000 reattach attempts a second. An overloaded master would otherwise answer only
+ * workers that have already timed out, and never catch up.
  */
 const backoffMsPerWorker = 1;
-/** A master may ask for fewer beats, but for no fewer than this. */
+/** The longest heartbeat interval that a master may request. */
 const heartbeatMsMax = 10_000;
 /** File versions in one report. */
 const batchMax = 1000;
-/** Bytes of bitmaps and lists in one report, about. */
+/** Approximate bytes of bitmaps and lists per report. */
 const batchBytesMax = 1024 * 1024;
 
-/** What the worker says about itself, when asked. */
+/** The worker's state, as the link reports it. */
 export type WorkerView = {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
   address(): WorkerAddress;
   heartbeat(): Omit<HeartbeatRequest, "workerId" | "incarnation">;
-  /** Everything held, whole. */
   holdings(): Iterable<Holding>;
-  /** The whole holding of one version; undefined: nothing is held. */
+  /** Undefined if nothing of the version is cached. */
   holding(id: Holding["id"]): Holding | undefined;
 };
 
@@ -103,15 +102,14 @@ export type MasterLinkDependencies = {
   readonly random: Random;
   readonly logger: Logger;
   readonly limits: MasterLinkLimits;
-  /** How many workers there are, as far as is known: all of them lose a master at the same moment. */
+  /** The known number of workers, all of which lose a master at the same moment. */
   readonly fleetSize: () => number;
   readonly onOrder: (link: MasterLink, order: WorkerOrder) => Promise<void>;
-  /** What it says of access. */
   readonly onAccess?: (news: AccessUpdates) => void;
   readonly onPrices?: (table: PriceTable) => void;
-  /** How the leader names the state of all aliases. */
+  /** Receives the leader's tag for the state of all aliases. */
   readonly onAliases?: (tag: string) => void;
-  /** It could not be attached to, or is not any more. */
+  /** Attaching failed, or the link was lost. */
   readonly onDetached: () => void;
 };
 
@@ -127,16 +125,16 @@ export class MasterLink {
   #problem: string | undefined;
   #sequence = 0;
   #fullWanted = true;
-  /** The master has answered for everything up to `#sequence`. */
+  /** The master has acknowledged everything up to `#sequence`. */
   #hasAnswered = false;
-  /** It has attached again, and the master knows the rest: it has to be told that no more is to come than changes. */
+  /** After a reattach the master still has the holdings, and must be told that only changes follow. */
   #goesOn = false;
   #reattach = new AbortController();
   #wakeReporter: () => void = () => {};
-  /** Ends the gathering of changes that goes on. */
+  /** Ends the current batching delay. */
   #hurry = new AbortController();
   #beatSoon = new AbortController();
-  /** Those who wait until everything is reported. */
+  /** Callers that wait until everything is reported. */
   #unreported: (() => void)[] = [];
 
   constructor(dependencies: MasterLinkDependencies) {
@@ -154,17 +152,17 @@ export class MasterLink {
     return this.#attached;
   }
 
-  /** Why it is not attached, as far as is known: the master is away, or refuses this worker. */
+  /** Why it is not attached: the master is unreachable, or refuses this worker. */
   get problem(): string | undefined {
     return this.#problem;
   }
 
-  /** Whether it said that it leads when it was last heard. */
+  /** Whether the master last said that it leads. */
   get leads(): boolean {
     return this.#leads;
   }
 
-  /** In which term it leads or stands by, as it said. */
+  /** The term that the master last reported. */
   get term(): number {
     return this.#term;
   }
@@ -179,18 +177,18 @@ export class MasterLink {
     this.#wakeReporter();
   }
 
-  /** What has changed is waited for (a load has ended): it is reported now. */
+  /** Reports pending changes now, for example because a load has ended. */
   hurry(): void {
     this.#hurry.abort();
     this.#wakeReporter();
   }
 
-  /** The next heartbeat has something new to tell. */
+  /** Sends the next heartbeat early. */
   beat(): void {
     this.#beatSoon.abort();
   }
 
-  /** Resolves when this master has answered for everything that changed before; at once when it is not attached, or not any more. */
+  /** Resolves when the master has acknowledged all earlier changes, or as soon as it is not attached. */
   reported(): Promise<void> {
     if (!this.#attached) return Promise.resolve();
     return new Promise((resolve) => {
@@ -232,7 +230,7 @@ export class MasterLink {
     this.#deps.onDetached();
     if (this.#reattach.signal.aborted) return;
     const { message } = toHeadpondError(error);
-    // Once is news, every second of an outage is noise.
+    // Warn once, not every second of an outage.
     if (message === this.#problem) this.#logger.debug("still not attached to this master", { error: message });
     else this.#logger.warn("not attached to this master", { error: message });
     this.#problem = message;
@@ -270,7 +268,7 @@ export class MasterLink {
             guard(this.#report(signal));
             continue;
           }
-          // A new leader has heard of this worker less often than it will.
+          // A new leader has had only the less frequent heartbeats of a standby.
           if (order.leader) this.beat();
         }
         if (order.kind === "report-all") {
@@ -283,7 +281,7 @@ export class MasterLink {
     } finally {
       this.#attached = false;
       this.#leads = false;
-      this.#tellReported();
+      this.#notifyReported();
       attachment.abort(attachment.signal.aborted ? attachment.signal.reason : new Error("detached"));
       this.#wakeReporter();
       await Promise.all(background);
@@ -313,7 +311,7 @@ export class MasterLink {
       if (prices !== undefined) this.#deps.onPrices?.(prices);
       if (aliases !== undefined) this.#deps.onAliases?.(aliases);
       told = shown;
-      // Thousands that attached at the same moment shall not beat at the same moment for ever.
+      // Jitter, so that workers that attached together do not stay synchronized.
       const restMs = nextMs <= limits.heartbeatMs ? 0 : Math.min(nextMs, heartbeatMsMax) - limits.heartbeatMs;
       const pauseMs = limits.heartbeatMs + (restMs === 0 ? 0 : Math.round(restMs * (0.5 + random.float() / 2)));
       await clock.sleep(pauseMs, AbortSignal.any([signal, this.#beatSoon.signal])).catch(() => {});
@@ -327,7 +325,7 @@ export class MasterLink {
       if (this.#fullWanted) {
         this.#fullWanted = false;
         await this.#reportAll(signal);
-        // Meanwhile the link may have ended, or all may be wanted again: nobody wakes us for that once more.
+        // The link may have ended meanwhile, or a full report may be due; no wake-up would follow for those.
         continue;
       }
       if (this.#goesOn) {
@@ -336,7 +334,7 @@ export class MasterLink {
         continue;
       }
       if (this.changes.isEmpty) {
-        this.#tellReported();
+        this.#notifyReported();
         await new Promise<void>((resolve) => (this.#wakeReporter = resolve));
         await clock.sleep(limits.reportDelayMs, AbortSignal.any([signal, this.#hurry.signal])).catch(() => {});
         if (this.#hurry.signal.aborted) this.#hurry = new AbortController();
@@ -347,13 +345,13 @@ export class MasterLink {
     }
   }
 
-  #tellReported(): void {
+  #notifyReported(): void {
     for (const resolve of this.#unreported.splice(0)) resolve();
   }
 
   async #reportAll(signal: AbortSignal): Promise<void> {
     this.#sequence = 0;
-    // Whatever changes from here on is reported after; what changed before is in the whole.
+    // Earlier changes are part of the full report; later ones follow it.
     this.changes.clear();
     let batch: Holding[] = [];
     let bytes = 0;

@@ -1,7 +1,7 @@
 /**
- * The links of a worker to all masters. Those that are given are only a beginning: the masters tell who they are, and links
- * come and go with them. Of several that say that they lead, the one of the highest term that anybody has told of is in charge; an old
- * leader that was cut off or paused is not obeyed.
+ * The worker's links to all masters. The configured addresses are only seeds: links follow the membership that the
+ * masters announce. Only the leader with the highest known term is obeyed, never a deposed one that was partitioned or
+ * paused.
  */
 
 import { present } from "../../base/assert.ts";
@@ -30,20 +30,20 @@ export type MasterLinksDependencies = Pick<
   MasterLinkDependencies,
   "clock" | "random" | "logger" | "limits" | "onAccess" | "onPrices" | "onAliases"
 > & {
-  /** Those that were given. */
+  /** The configured seeds. */
   readonly masters: readonly MasterConnection[];
-  /** A connection to another one, by its `host:port`; absent: there are no others. */
+  /** Connects to another master by `host:port`; absent if the seeds are all. */
   readonly connect: ((address: string) => MasterConnection) | undefined;
 };
 
-/** What is left of the orders for others to obey. */
+/** The orders that the links pass on to the worker. */
 export type Order =
   | Exclude<WorkerOrder, { readonly kind: "workers" | "workers-changed" | "masters" | "report-all" }>
   | { readonly kind: "workers"; readonly list: ListedWorkers };
-/** Whom the masters are told of, and what follows their orders. */
-type Servant = { readonly worker: WorkerView; readonly obey: (order: Order, from: MasterConnection) => Promise<void> };
+/** The worker that is reported on, and its order handler. */
+type Client = { readonly worker: WorkerView; readonly obey: (order: Order, from: MasterConnection) => Promise<void> };
 
-/** More masters than this are no cluster of ours. */
+/** A longer member list is ignored as implausible. */
 const linksMax = 16;
 
 export class MasterLinks {
@@ -56,7 +56,7 @@ export class MasterLinks {
   /** Links that are no longer wanted, until they have closed. */
   readonly #closing = new Set<Promise<void>>();
   /** Undefined until the worker can be reached. */
-  #servant: Servant | undefined;
+  #client: Client | undefined;
   #closed = false;
 
   constructor(dependencies: MasterLinksDependencies) {
@@ -65,9 +65,9 @@ export class MasterLinks {
     this.#known = new KnownMasters(this.#given);
   }
 
-  /** From now on it is attached to the masters: they are told of `worker`, and the orders of the one in charge are obeyed. */
-  start(worker: WorkerView, obey: Servant["obey"]): void {
-    this.#servant = { worker, obey };
+  /** Attaches to the masters, reports `worker` to them, and passes the leader's orders to `obey`. */
+  start(worker: WorkerView, obey: Client["obey"]): void {
+    this.#client = { worker, obey };
     for (const master of this.#deps.masters) this.#open(master);
   }
 
@@ -75,7 +75,7 @@ export class MasterLinks {
     return [...this.#links.values()];
   }
 
-  /** The one to the master whose orders count. */
+  /** The link to the current leader. */
   inCharge(): MasterLink | undefined {
     let best: MasterLink | undefined;
     for (const link of this.#links.values()) {
@@ -84,14 +84,14 @@ export class MasterLinks {
     return best;
   }
 
-  /** Attached ones, the one in charge first. */
+  /** Attached links, the leader's first. */
   attached(): readonly MasterLink[] {
     const leader = this.inCharge();
     const attached = this.all().filter((link) => link.isAttached);
     return attached.sort((a, b) => Number(b === leader) - Number(a === leader));
   }
 
-  /** The file version has changed in the cache: all masters hear of it soon. */
+  /** Queues a cache change for all masters. */
   noteChange(id: FileVersionId, change: CacheChange): void {
     for (const link of this.#links.values()) {
       if ("gone" in change) link.changes.noteGone(id);
@@ -100,7 +100,7 @@ export class MasterLinks {
     }
   }
 
-  /** What has changed is waited for: all masters hear of it now. */
+  /** Reports pending changes to all masters now. */
   hurry(): void {
     for (const link of this.#links.values()) link.hurry();
   }
@@ -111,11 +111,11 @@ export class MasterLinks {
   }
 
   /**
-   * Resolves when all masters that are attached have answered for everything that changed before, and one of them is in charge; or
-   * when the time for it is over: a master that cannot be reached takes this worker for lost soon.
+   * Resolves when all attached masters, including a leader, have acknowledged all earlier changes, or after a timeout:
+   * an unreachable master soon considers this worker lost anyway.
    */
   async reported(): Promise<void> {
-    if (this.#servant === undefined) return;
+    if (this.#client === undefined) return;
     const { clock, limits } = this.#deps;
     const deadlineMs = clock.monotonicMs() + limits.withdrawTimeoutMs;
     const over = new AbortController();
@@ -132,7 +132,7 @@ export class MasterLinks {
     }
   }
 
-  /** Asks the master in charge. Throws `unavailable` when there is none. */
+  /** Asks the leader. Throws `unavailable` if there is none. */
   async leaseOrigins(demands: OriginDemand[]): Promise<readonly OriginLease[]> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
@@ -140,7 +140,7 @@ export class MasterLinks {
     return (await master.leaseOrigins({ workerId, incarnation, demands })).leases;
   }
 
-  /** Tells the master in charge. Throws `unavailable` when there is none. */
+  /** Reports to the leader. Throws `unavailable` if there is none. */
   async reportEgress(
     news: Omit<EgressRequest, "workerId" | "incarnation">,
   ): ReturnType<MasterConnection["reportEgress"]> {
@@ -150,9 +150,9 @@ export class MasterLinks {
     return master.reportEgress({ workerId, incarnation, ...news });
   }
 
-  /** Of the master in charge, or another attached one when it does not answer soon. Throws `unavailable` when none is attached. */
+  /** Asks the leader, hedged with the other attached masters. Throws `unavailable` if none is attached. */
   async describe(id: FileVersionId): Promise<DescribeReply> {
-    if (this.#servant === undefined) throw new HeadpondError("unavailable", "no master has been asked for yet");
+    if (this.#client === undefined) throw new HeadpondError("unavailable", "no master has been asked for yet");
     const requesters = this.attached().map(
       ({ master }) =>
         () =>
@@ -162,13 +162,13 @@ export class MasterLinks {
     return hedged(requesters, { clock: this.#deps.clock, afterMs: this.#deps.limits.askNextAfterMs });
   }
 
-  /** Who holds which of these, as the master in charge knows; undefined: there is none that says it. */
+  /** The holders of these versions according to the leader; undefined if no leader answers. */
   async holders(ids: readonly FileVersionId[]): Promise<ReadonlyMap<FileVersionId, readonly WorkerId[]> | undefined> {
     const reply = await this.inCharge()?.master.holders({ ids: [...ids] });
     return reply && new Map(reply.held.map(({ id, workers }) => [id, workers]));
   }
 
-  /** Workers that are to hold a version, too, which is written through this one now. Throws `unavailable` when no master is in charge. */
+  /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */
   async copiersOf(id: FileVersionId, sizeBytes: number): Promise<readonly WorkerId[]> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
@@ -176,7 +176,7 @@ export class MasterLinks {
     return (await master.copiers({ workerId, incarnation, id, sizeBytes })).workers;
   }
 
-  /** Who may keep a file that is nowhere else, and is written through this one now. Throws `unavailable`, also when no master is in charge. */
+  /** Workers that may store a `workers://` file being written through this one. Throws `unavailable`. */
   async keepersOf(id: FileVersionId, sizeBytes: number): Promise<Keepers> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
@@ -184,7 +184,7 @@ export class MasterLinks {
     return master.keepers({ workerId, incarnation, id, sizeBytes });
   }
 
-  /** What the master in charge has heard of its under store; undefined: nothing, or there is none in charge. */
+  /** The leader's cached signpost from the under store; undefined if it has none or there is no leader. */
   async signpost(request: SignpostRequest): Promise<string | undefined> {
     return (await this.inCharge()?.master.signpost(request))?.text;
   }
@@ -194,8 +194,8 @@ export class MasterLinks {
     await Promise.all([...this.all().map((link) => link.close()), ...this.#closing]);
   }
 
-  get #served(): Servant {
-    return present(this.#servant, "there are links once the worker can be reached");
+  get #served(): Client {
+    return present(this.#client, "there are links once the worker can be reached");
   }
 
   #open(master: MasterConnection): void {
@@ -217,7 +217,7 @@ export class MasterLinks {
     this.#links.set(master.name, link);
   }
 
-  /** With no master left to tell of the others, those that were given are tried again: they may be other machines by now. */
+  /** With no master left to announce the members, retry the seeds: they may resolve to other machines by now. */
   #onDetached(address: string): void {
     this.#known.unreachable(address);
     const { connect } = this.#deps;
@@ -252,7 +252,7 @@ export class MasterLinks {
     }
   }
 
-  /** Undefined: the master leads no more, or anew, and whoever leads will tell. */
+  /** Undefined if the master's leadership has changed; the current leader will send the list. */
   async #follow(
     { master }: MasterLink,
     news: Extract<WorkerOrder, { readonly kind: "workers-changed" }>,
@@ -270,17 +270,17 @@ export class MasterLinks {
     const { connect } = this.#deps;
     if (connect === undefined || this.#closed) return;
     const { members, isComplete, addresses } = this.#known;
-    // Before a leader has said who they are, somebody who was given may know better than whoever was reached.
+    // Until a leader has announced the members, keep the seeds: they may know more than the master that answered.
     const wanted = new Set(isComplete ? members.values() : addresses);
     if (wanted.size > linksMax) return;
     for (const address of wanted) {
       if (this.#links.has(address)) continue;
-      this.#deps.logger.info("one more master", { address });
+      this.#deps.logger.info("connecting to a newly announced master", { address });
       this.#open(connect(address));
     }
     for (const [address, link] of this.#links) {
       if (wanted.has(address)) continue;
-      this.#deps.logger.info("no master is there any more", { address });
+      this.#deps.logger.info("disconnecting from a removed master", { address });
       this.#links.delete(address);
       const closed = link.close().catch(() => {});
       this.#closing.add(closed);

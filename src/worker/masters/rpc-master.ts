@@ -1,4 +1,4 @@
-/** A master over the framed RPC. */
+/** A connection to a master over the framed RPC. */
 
 import { formatAddress } from "../../base/address.ts";
 import type { WorkerOrder } from "../../base/cluster.ts";
@@ -16,20 +16,19 @@ import type {
 } from "./master-link.ts";
 
 type Methods = typeof masterService.methods;
-/** A master that does not answer so soon is as good as gone. */
 const callTimeoutMs = 5000;
 /**
- * A master that thousands of workers have just come back to answers late. Whoever gave it up would come back once more, and so would all others,
- * for ever. One that is dead harms nobody meanwhile: the others tell who leads.
+ * Generous, because a master answers slowly when thousands of workers reconnect, and timing out would cause an endless
+ * reconnect storm. A dead master does no harm meanwhile: the others announce the leader.
  */
-const patience = { connectTimeoutMs: 30_000, pingTimeoutMs: 9_000 };
-/** It lives, else the connection would have been given up. To attach and report anew would only give it more to do. */
+const timeouts = { connectTimeoutMs: 30_000, pingTimeoutMs: 9_000 };
+/** The connection's pings show that the master is alive. Reattaching and reporting again would only add load. */
 const reportTimeoutMs = 20_000;
-/** A lease that comes later than this has half run out. */
+/** A later lease would be half expired. */
 const leaseTimeoutMs = 1000;
-/** Thousands may ask at the same moment, each for a list of thousands. */
+/** Thousands of workers may request a list of thousands at once. */
 const listTimeoutMs = 30_000;
-/** It has to ask an under store first. */
+/** The master has to ask an under store first. */
 const signpostTimeoutMs = 20_000;
 
 export class RpcMaster implements MasterConnection {
@@ -38,7 +37,7 @@ export class RpcMaster implements MasterConnection {
 
   constructor(options: Pick<RpcClientOptions, "address" | "network" | "self" | "clock" | "logger" | "refuses">) {
     this.name = formatAddress(options.address);
-    this.#client = new RpcClient({ ...options, service: masterService, limits: patience });
+    this.#client = new RpcClient({ ...options, service: masterService, limits: timeouts });
   }
 
   attach(request: RequestOf<Methods["attachWorker"]>, signal: AbortSignal): AsyncIterable<WorkerOrder> {

@@ -1,6 +1,6 @@
 /**
- * Files with the same bytes are one content in the cache, which is read where one of them lies. When it is not there any more, the rest comes
- * from where another one lies: the masters know.
+ * Fails over between files with identical content, which share one cache entry. If the file being read disappears from
+ * its under store, the rest is read from another path that the masters know.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -8,19 +8,19 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 
-/** Files that have a content. Rejects when no master answers. */
+/** The files that have this content. Rejects if no master answers. */
 export type FindPlaces = (id: FileVersionId) => Promise<readonly FileDescriptor[]>;
 
 export class AlternatePaths {
   readonly #find: FindPlaces;
-  /** Where the bytes of a file were looked for in vain. */
+  /** Paths that have already failed. */
   readonly #tried = new WeakMap<CachedFile, Set<string>>();
 
   constructor(find: FindPlaces) {
     this.#find = find;
   }
 
-  /** After a read at `place` has failed. Resolves with whether the file is to be read elsewhere from now on. */
+  /** Call after a read at `place` failed. Resolves with whether the file has switched to another path. */
   async move(file: CachedFile, place: FileDescriptor, error: unknown): Promise<boolean> {
     if (!isHeadpondError(error, "version-mismatch", "not-found", "no-mount", "denied", "unauthenticated")) return false;
     const tried = this.#tried.get(file) ?? new Set<string>();
@@ -30,7 +30,7 @@ export class AlternatePaths {
     const isMoved = nameOf(file.descriptor) !== nameOf(place);
     const next = isMoved ? file.descriptor : places.find((other) => !tried.has(nameOf(other)));
     if (next === undefined) {
-      // Whoever asks again later looks everywhere again.
+      // A later read tries all paths again.
       this.#tried.delete(file);
       return false;
     }

@@ -1,6 +1,7 @@
 /**
- * What a reader is told of a block that is not to be had because the region is cut off: soon, and what does not answer. Without masters and with an under store that gives
- * nothing, to wait for as long as a slow store may take would help nobody. Loads wait: they go on when the region is back.
+ * Fails reads early, with an error that names what is unreachable, when the region is cut off. Without masters and
+ * without bytes from any under store, waiting for the full store timeout would not help. Loads keep waiting, and resume
+ * when the region is back.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -13,11 +14,11 @@ export type CutOffDependencies = {
   readonly hasMaster: () => boolean;
   /** When bytes last came from any under store. */
   readonly heardMs: () => number;
-  /** So long without a master and a byte. */
+  /** Time without a master and without bytes after which the region counts as cut off. */
   readonly cutOffMs: number;
 };
 
-/** Aborts the attempt when the region counts as cut off. Returns what ends the watch. */
+/** Aborts the attempt when the region counts as cut off. Returns a function that stops watching. */
 export function watchCutOff(fill: Fill, given: CutOffDependencies, attempt: AbortController): () => void {
   const { clock, hasMaster, heardMs, cutOffMs } = given;
   let sinceMs = clock.monotonicMs();
@@ -43,7 +44,7 @@ export type Whereabouts = {
   readonly store: string;
 };
 
-/** The same error, which says what else is away. */
+/** Extends the error with everything else that is unreachable. */
 export function absentBlock(
   fill: Fill,
   thrown: unknown,
@@ -58,7 +59,7 @@ export function absentBlock(
     ...(away.length === 0 ? [] : [`no answer from ${away.join(", ")}`]),
   ];
   const message = `${path}: block ${fill.block} is not held in ${domain}, and cannot be had now (${reasons.join("; ")})`;
-  // Another worker here would hear no more.
+  // Another worker of this region would fail in the same way.
   const details = { ...cause.details, ...(hasMaster ? {} : { storeSilent: true }) };
   return new HeadpondError(cause.code, message, { cause, details, retryable: cause.retryable });
 }

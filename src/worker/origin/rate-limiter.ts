@@ -1,6 +1,6 @@
 /**
- * Lets a quantity (bytes, requests) through at a rate: who takes some while there is any goes on at once, into debt if need be; who
- * comes while there is none waits, the most urgent first. Over any time it lets through at most rate x time + burst + one piece.
+ * A token bucket for bytes or requests. While tokens remain, a caller proceeds at once and may go into debt; otherwise
+ * it waits, in priority order. Any interval admits at most rate x time + burst + one piece.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -13,13 +13,13 @@ export class RateLimiter {
   readonly #burstMs: number;
   readonly #burstMin: number;
   readonly #waiters = new Set<Waiter>();
-  /** Per second; undefined: as fast as it goes. */
+  /** Per second; undefined: unlimited. */
   #rate: number | undefined;
   #balance = 0;
   #atMs: number;
   #timer: Timer | undefined;
 
-  /** `burstMs`: so long's worth may be saved up, `burstMin` at least. */
+  /** The bucket holds `burstMs` worth of tokens, and at least `burstMin`. */
   constructor(options: { readonly clock: Clock; readonly burstMs: number; readonly burstMin: number }) {
     this.#clock = options.clock;
     this.#burstMs = options.burstMs;
@@ -39,7 +39,7 @@ export class RateLimiter {
     this.#pump();
   }
 
-  /** Undefined: go on. Else when it resolves; rejects with the signal's reason. */
+  /** Undefined if the caller may proceed; otherwise a promise to await, which rejects with the signal's reason. */
   take(amount: number, priority: () => Priority, signal: AbortSignal | undefined): Promise<void> | undefined {
     if (this.#rate === undefined) return undefined;
     this.#refill();
@@ -68,7 +68,6 @@ export class RateLimiter {
     });
   }
 
-  /** Nobody waits any more. */
   close(): void {
     this.#rate = undefined;
     this.#pump();
@@ -105,5 +104,5 @@ export class RateLimiter {
   }
 }
 
-/** Timers cannot be set for ever. */
+/** Timers need a finite delay. */
 const waitMaxMs = 60_000;

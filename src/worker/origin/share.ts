@@ -1,7 +1,7 @@
 /**
- * What this worker may take from one under store now: the leader's lease while it lasts, then the floor that came with it, so that a worker
- * which reaches no master still gets on without all of them together taking too much. Holds the slots of reads and
- * the pace of requests and bytes; an under store without a budget that nobody complained of has no pace.
+ * This worker's quota for one under store: the leader's lease while it lasts, then the fallback quota (the floor) that
+ * came with it. Workers without a master thus make progress without exceeding the cluster's limit together. Holds the
+ * read slots and the request and byte rate limiters. A store that has no limit and has not throttled is unlimited.
  */
 
 import type { MountId } from "../../base/ids.ts";
@@ -12,7 +12,7 @@ import { type Priority, Slots } from "../slots.ts";
 import { RateLimiter } from "./rate-limiter.ts";
 import { RateMeter } from "./rate-meter.ts";
 
-/** What may be saved up while nothing is read. */
+/** Burst size of the rate limiters. */
 const burstMs = 200;
 const burstBytesMin = 64 * 1024;
 
@@ -37,7 +37,7 @@ export class OriginShare {
   readonly #usedRequests: RateMeter;
   readonly #onNews: () => void;
   readonly #onWaited: (ms: number) => void;
-  /** Its mount has a budget: without a lease nothing is allowed. */
+  /** Its mount has a rate limit, so nothing is allowed without a lease. */
   isBudgeted = false;
   #lease: Lease | undefined;
   #renewAtMs = 0;
@@ -73,18 +73,16 @@ export class OriginShare {
     return this.slots.takenCount + this.slots.waiterCount > 0;
   }
 
-  /** When the leader is to be asked next; undefined: there is nothing to say. */
+  /** When the lease is next renewed; undefined if there is no demand to report. */
   get renewAtMs(): number | undefined {
     if (this.#throttledMs !== undefined) return 0;
     return this.isWanted || this.#isKnownToWant ? this.#renewAtMs : undefined;
   }
 
-  /** What it may do now. */
   get limits(): OriginRates {
     return this.#limitsAt(this.#clock.monotonicMs());
   }
 
-  /** Whether it may do less than it likes. */
   get isLimited(): boolean {
     const { bytesPerSecond, requests, requestsPerSecond } = this.limits;
     return bytesPerSecond !== undefined || requests !== undefined || requestsPerSecond !== undefined;
@@ -95,7 +93,7 @@ export class OriginShare {
     return Math.max(0, (this.#lease?.untilMs ?? 0) - this.#clock.monotonicMs());
   }
 
-  /** Somebody is about to wait for a slot. */
+  /** A read is about to wait for a slot. */
   want(): void {
     if (this.#isKnownToWant) return;
     this.#isKnownToWant = true;
@@ -104,7 +102,7 @@ export class OriginShare {
     this.#onNews();
   }
 
-  /** For one read: what it waits for before its requests, and its bytes. */
+  /** The rate limits that one read applies to its requests and bytes. */
   budget(
     priority: () => Priority,
     stopped: AbortSignal,
@@ -131,14 +129,13 @@ export class OriginShare {
     };
   }
 
-  /** The store asked this worker for a pause: everybody shall hear of it. */
+  /** The store throttled this worker; the leader passes that on to all workers. */
   throttled(pauseMs: number): void {
     this.#throttledMs = Math.max(this.#throttledMs ?? 0, pauseMs);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + pauseMs);
     this.#onNews();
   }
 
-  /** What the leader is told. */
   demand(): OriginDemand {
     const nowMs = this.#clock.monotonicMs();
     const lease = this.#lease;
@@ -167,14 +164,14 @@ export class OriginShare {
     };
   }
 
-  /** The demand did not arrive: what it said is said again. */
+  /** The demand did not reach the leader and must be repeated. */
   notHeard(demand: OriginDemand, retryMs: number): void {
     this.#isKnownToWant = true;
     this.#renewAtMs = this.#clock.monotonicMs() + retryMs;
     if (demand.throttledMs !== undefined) this.#throttledMs = Math.max(this.#throttledMs ?? 0, demand.throttledMs);
   }
 
-  /** The leader's answer to a demand that was sent at `sentMs`: times run from then. */
+  /** Applies the leader's response to a demand sent at `sentMs`; the lease runs from that time. */
   grant(lease: OriginLease, sentMs: number): void {
     const { sequence, grantor, limits, floor } = lease;
     if (this.#lease?.grantor === grantor && this.#lease.sequence >= sequence) return;
@@ -187,7 +184,7 @@ export class OriginShare {
     this.apply();
   }
 
-  /** Brings slots and pace in line with what is allowed now; returns when that changes next by itself. */
+  /** Applies the current quota to slots and rate limiters. Returns when it next changes by itself. */
   apply(): number | undefined {
     const nowMs = this.#clock.monotonicMs();
     const { bytesPerSecond, requests, requestsPerSecond } = this.#limitsAt(nowMs);
@@ -211,7 +208,7 @@ export class OriginShare {
     if (lease === undefined) return nothing;
     if (nowMs < lease.untilMs) return lease.limits;
     if (nowMs < lease.floorUntilMs) return lease.floor;
-    // A store that was only throttled is free again by then.
+    // A store that only throttled is unlimited again by then.
     return this.isBudgeted ? nothing : {};
   }
 

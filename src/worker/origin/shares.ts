@@ -1,6 +1,6 @@
 /**
- * The shares of all under stores that this worker reads: tells the leader what is wanted while anything is, and keeps to what it answers.
- * Without a leader reads go on as far as the floors allow; what cannot be read at all for a while fails with `unavailable`.
+ * Leases this worker's quotas for all under stores from the leader, for as long as there is demand. Without a leader,
+ * reads continue within the fallback quotas; reads that get no quota for a while fail with `unavailable`.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -11,9 +11,9 @@ import type { Logger } from "../../io/logger.ts";
 import { OriginShare } from "./share.ts";
 
 export type OriginSharesLimits = {
-  /** Wait after a demand that nobody answered. */
+  /** Delay after an unanswered demand. */
   readonly retryMs: number;
-  /** Reads that nobody allows fail after so long. */
+  /** Reads without any quota fail after this long. */
   readonly patienceMs: number;
 };
 
@@ -37,7 +37,7 @@ export class OriginShares {
   readonly #closing = new AbortController();
   #wake = new AbortController();
   readonly #loop: Promise<void>;
-  /** Since when somebody waits who may not read at all. */
+  /** Since when reads have been waiting without any quota. */
   readonly #stuckSinceMs = new Map<MountId, number>();
 
   constructor(dependencies: OriginSharesDependencies) {
@@ -142,7 +142,7 @@ export class OriginShares {
       new HeadpondError(
         "unavailable",
         `mount ${mountId} has a budget, and no master gave this worker a share of it for ${Math.round((nowMs - sinceMs) / 1000)} s: ` +
-          "look whether a master leads, and whether its budget (mount option originRequests) is too small for so many workers",
+          "check that the cluster has a leader, and that the mount option originRequests is large enough for this many workers",
       ),
     );
   }

@@ -1,7 +1,7 @@
 /**
- * Bytes of a block from its under store, under the content's etag: what arrives is exactly that content, or nothing.
- * Rides out short faults (going on where the last attempt broke off) and throttling, both within bounds, and keeps to the share of
- * the store that this worker has (`shares.ts`).
+ * Reads a block from its under store, conditional on the etag, so the result is exactly that content or an error.
+ * Retries transient faults (resuming at the last byte) and throttling, both within limits, and keeps to this worker's
+ * quota (shares.ts).
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -18,19 +18,19 @@ import { StoodAside } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
 
 export type OriginLimits = {
-  /** Reads that fail before the block counts as not to be had now. */
+  /** Failed reads before the block counts as unavailable. */
   readonly attemptsMax: number;
   /** Wait before the second attempt; doubles. */
   readonly backoffMs: number;
-  /** How long throttling is waited out in all. */
+  /** Total time spent waiting out throttling. */
   readonly patienceMs: number;
-  /** No bytes for so long: the attempt is given up. Of under stores whose mount does not say how long (`requestTimeout`). */
+  /** An attempt is aborted after this long without bytes, unless the mount sets `requestTimeout`. */
   readonly stallTimeoutMs: number;
-  /** No bytes for so long: the read may have to stand aside (`stalled-files.ts`). */
+  /** After this long without bytes, the read may have to yield its slot (stalled-files.ts). */
   readonly quietMs: number;
-  /** So long without a byte from any under store and without a master, and readers are told that the region is cut off. */
+  /** After this long without a master or bytes from any under store, readers are told that the region is cut off. */
   readonly cutOffMs: number;
-  /** Times that the rest of one block is asked for anew because others come much faster (`straggler-reads.ts`). */
+  /** How often a straggling read of one block is restarted (straggler-reads.ts). */
   readonly anewMax: number;
 };
 
@@ -49,38 +49,38 @@ export type OriginDependencies = {
   readonly limits: OriginLimits;
   /** Throws `no-mount` or `unavailable`. */
   readonly underStore: (mountId: MountId) => Promise<UnderStore>;
-  /** Where the bytes of a file lie, as the masters know. Absent: only where it says. */
+  /** Alternate paths of a file, from the masters. Absent: only the descriptor's path. */
   readonly places?: FindPlaces;
   readonly shares: Pick<OriginShares, "of">;
-  /** What the masters have heard of the under store, for `ReadOptions.signpost`. */
+  /** The masters' cached value for `ReadOptions.signpost`. */
   readonly signpost: (file: Pick<FileDescriptor, "mountId" | "key" | "etag">) => Promise<string | undefined>;
   /** Every byte that arrived, also of attempts that failed. */
   readonly onBytes: (fill: Pick<Fill, "file">, bytes: number) => void;
-  /** Bytes that came beside those that were asked for. */
+  /** Bytes that arrived in addition to the requested ones. */
   readonly onUnused?: (fill: Pick<Fill, "file">, bytes: number) => void;
   readonly onAskedAnew: (fill: Fill) => void;
   /** Whether any master can be reached. */
   readonly hasMaster: () => boolean;
-  /** For people: the mount that a file is of. */
+  /** The mount's name, for messages. */
   readonly nameOf: (mountId: MountId) => string;
 };
 
-/** A store that was silent for as long as it may be is asked once more, and then no more: its reader decides. */
+/** A store that timed out is tried once more; after that the reader decides. */
 export const silentAttemptsMax = 2;
 
-/** Whether the under store gave nothing for as long as its mount lets it, or a budget lets nobody read it: another worker would hear no more of it. */
+/** Whether the under store timed out or a budget forbids reading it, so that another worker would fail too. */
 export function isStoreSilent(error: HeadpondError): boolean {
   return error.details?.["storeSilent"] === true || isOverBudget(error);
 }
 
-/** Made once: its trace would cost more than most of what a block costs. */
+/** Created once: its stack trace would cost more than most of the work for a block. */
 const isOver = new HeadpondError("cancelled", "the attempt is over");
 
-/** When a read is waited for no longer. */
+/** Decides when a read is abandoned. */
 export type Patience = {
   /** The reads of this under store. */
   readonly late: StragglerReads;
-  /** Nothing has come yet, after each `quietMs`: whether to give up, with `StoodAside`. */
+  /** Called after each `quietMs` without a first byte: whether to abort with `StoodAside`. */
   readonly standsAside: (silentMs: number) => boolean;
   readonly onFirstBytes: (afterMs: number) => void;
 };
@@ -166,7 +166,7 @@ async function readOnce(
       },
       onChunk: (chunk) => {
         onBytes(fill, chunk.length);
-        // A store that ignores its signal must not write into a buffer that has another owner by now.
+        // A store that ignores its signal must not write into a buffer that has been reused.
         if (attempt.signal.aborted) throw attempt.signal.reason;
         watch.heard();
         if (!fill.append(chunk)) throw wrongLength(fill, "more bytes than asked for");
@@ -191,7 +191,7 @@ async function readOnce(
   }
 }
 
-/** A store that is another cluster knows the checksums of its blocks, which are as long as ours. Wrong bytes are wrong from somewhere on: none counts. */
+/** Verifies the block if the store is another cluster, which sends block checksums. A mismatch discards all bytes. */
 function checkChecksum(fill: Fill, told: RangeChecksum | undefined): void {
   const { descriptor } = fill.file;
   const isOfBlock = told?.length === fill.length && told.position === fill.block * descriptor.blockSizeBytes;
@@ -201,7 +201,7 @@ function checkChecksum(fill: Fill, told: RangeChecksum | undefined): void {
   throw new HeadpondError("under-store", message);
 }
 
-/** Ends one attempt that brings nothing for too long, or is far later than other reads of its under store. */
+/** Aborts an attempt that stalls, or that is far slower than other reads of its under store. */
 class ReadWatch {
   readonly #fill: Fill;
   readonly #deps: OriginDependencies;
@@ -212,11 +212,11 @@ class ReadWatch {
   readonly #firstByte: number;
   readonly #timed: TimedRead;
   #silentMs = 0;
-  /** Until the next look. */
+  /** Until the next check. */
   #lookMs: number;
   #sinceMs: number;
   #timer: Timer;
-  /** One function for all timers: there is one for each piece that comes. */
+  /** One function for all timers, because every chunk sets one. */
   readonly #lookAgain = (): void => this.#look();
 
   constructor(
@@ -254,7 +254,7 @@ class ReadWatch {
     this.#rearm();
   }
 
-  /** While we hold ourselves back, nobody stalls. */
+  /** Time spent in this worker's own rate limiter does not count as a stall. */
   unhurried(wait: void | Promise<void>): Promise<void> | undefined {
     if (wait === undefined) return undefined;
     const { clock } = this.#deps;
@@ -287,7 +287,7 @@ class ReadWatch {
     const { file, filledBytes } = this.#fill;
     const { uri, traits } = this.#store;
     const silenceMsMax = traits.silenceMsMax ?? limits.stallTimeoutMs;
-    // Counted by looks: time in which this process had no turn is nobody's silence.
+    // Counted in checks, so that time in which this process was not scheduled does not count as silence.
     this.#silentMs += this.#lookMs;
     if (this.#silentMs >= silenceMsMax) {
       const hint = traits.silenceMsMax === undefined ? "" : ": if it is only slow, raise requestTimeout of its mount";
@@ -296,7 +296,7 @@ class ReadWatch {
     } else if (filledBytes === 0 && this.#patience.standsAside(this.#silentMs)) this.#attempt.abort(new StoodAside());
     else if (this.isLate) this.#attempt.abort(new ReadRestarted());
     else {
-      // The last look comes just in time: after it the store's own client would make the request again.
+      // The last check must come before the store's own client would retry the request.
       this.#lookMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);
       this.#timer = clock.timer(this.#lookMs, this.#lookAgain);
     }

@@ -1,45 +1,48 @@
 /**
- * Files of which an under store gives nothing, for much longer than it usually takes. Each keeps one read, which looks out for the first
- * byte; the rest of its reads stand aside while somebody waits for their room, and come back when something has come. So a file that
- * hangs does not hold up the others of its mount.
+ * Prevents head-of-line blocking by stalled objects. A file is stalled if its first byte takes much longer than usual
+ * for its mount. One read stays open as a probe. The file's other reads release their slots to waiting requests, and
+ * restart when the probe receives data.
  */
 
 import type { MountId } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "../fill/fill.ts";
 
-/** Why a read ended that had got nothing: it is begun anew later. */
+/** Ends a read that has received nothing; it restarts later. */
 export class StoodAside extends Error {
   constructor() {
-    super("the under store gives nothing of this file, and others wait");
+    super("the file is stalled in the under store, and other reads are waiting");
   }
 }
 
-type Lookout = { readonly fill: Fill; readonly ended: PromiseWithResolvers<void> };
+type Probe = { readonly fill: Fill; readonly ended: PromiseWithResolvers<void> };
 
-/** Quiet is who takes so many times as long as usual for the first byte. */
-const patienceFactor = 4;
+/** A read is stalled after this multiple of the usual time to first byte. */
+const stallFactor = 4;
 
 export class StalledFiles {
-  readonly #lookouts = new Map<CachedFile, Lookout>();
-  /** How long the first byte takes, lately. */
+  readonly #probes = new Map<CachedFile, Probe>();
+  /** Recent time to first byte. */
   readonly #usualMs = new Map<MountId, number>();
 
-  /** Resolves when bytes of the file have come, or nobody looks out for them; rejects with what the last one who did failed with. */
+  /** Resolves when the file delivers bytes or has no probe. Rejects with the error of the last probe. */
   async end(file: CachedFile): Promise<void> {
-    await this.#lookouts.get(file)?.ended.promise;
+    await this.#probes.get(file)?.ended.promise;
   }
 
-  /** Nothing has come for this read for `silentMs`, of which `quietMs` are nothing in any case. Returns whether another one looks out. */
+  /**
+   * Reports `silentMs` without bytes; up to `quietMs` never counts as a stall. Returns whether another read is the
+   * probe.
+   */
   isSecond(fill: Fill, silentMs: number, quietMs: number): boolean {
     const { file } = fill;
     const usualMs = this.#usualMs.get(file.descriptor.mountId) ?? quietMs;
-    if (silentMs < Math.max(quietMs, patienceFactor * usualMs)) return false;
-    const lookout = this.#lookouts.get(file);
-    if (lookout !== undefined) return lookout.fill !== fill;
+    if (silentMs < Math.max(quietMs, stallFactor * usualMs)) return false;
+    const probe = this.#probes.get(file);
+    if (probe !== undefined) return probe.fill !== fill;
     const ended = Promise.withResolvers<void>();
     ended.promise.catch(() => {});
-    this.#lookouts.set(file, { fill, ended });
+    this.#probes.set(file, { fill, ended });
     return false;
   }
 
@@ -50,16 +53,16 @@ export class StalledFiles {
     this.#end(fill.file, undefined);
   }
 
-  /** The read has ended without its block; `error`: why, if that says something about the store. */
+  /** The read ended without its block. `error` is set if the store was at fault. */
   failed(fill: Fill, error: unknown): void {
-    if (this.#lookouts.get(fill.file)?.fill === fill) this.#end(fill.file, error);
+    if (this.#probes.get(fill.file)?.fill === fill) this.#end(fill.file, error);
   }
 
   #end(file: CachedFile, error: unknown): void {
-    const lookout = this.#lookouts.get(file);
-    if (lookout === undefined) return;
-    this.#lookouts.delete(file);
-    if (error === undefined) lookout.ended.resolve();
-    else lookout.ended.reject(error);
+    const probe = this.#probes.get(file);
+    if (probe === undefined) return;
+    this.#probes.delete(file);
+    if (error === undefined) probe.ended.resolve();
+    else probe.ended.reject(error);
   }
 }

@@ -1,24 +1,24 @@
 /**
- * Reads of an under store that take far longer than its others: of thousands of connections some are slow, or say nothing at all, and a load is no
- * faster than its last block. What is missing of such a read is asked for anew, on another connection. If the store itself is slow all are, and none
- * is late. Pure, time is an argument.
+ * Detects straggling origin reads; pure. Among thousands of connections some are slow or silent, and a load is only as
+ * fast as its last block. The rest of such a read is requested again on another connection. If the store itself is
+ * slow, no read counts as a straggler.
  */
 
-/** Late is what takes so many times as long as usual, and no less than that. */
+/** A straggler takes this multiple of the usual time, and at least the following minimum. */
 const lateFactor = 8;
 const lateMsMin = 2000;
-/** Of how many reads the time is known; with fewer nothing is usual. */
+/** Read durations that are remembered, and the minimum needed to judge. */
 const knownMax = 32;
 const knownMin = 8;
-/** More of the reads under way than one in so many are late: it is the store. */
+/** If more than one in this many running reads is late, the store itself is slow. */
 const lateShare = 8;
-/** Whoever has reads under way looks at them more often: the process had no turn, or was stopped. */
+/** Running reads are checked more often than this; a longer gap means that the process was starved or stopped. */
 const turnMsMax = 1250;
 
-/** Why a read ended whose rest is asked for anew. */
+/** Ends a read whose rest is requested again. */
 export class ReadRestarted extends Error {
   constructor() {
-    super("the under store gives other reads much faster: the rest is asked for anew");
+    super("the read is much slower than others of its under store: requesting the rest again");
   }
 }
 
@@ -35,14 +35,14 @@ export class StragglerReads {
     return read;
   }
 
-  /** `share`: of the bytes that it asked for, how many have come. */
+  /** `share`: the fraction of the requested bytes that has arrived. */
   isLate(read: TimedRead, share: number, nowMs: number): boolean {
     this.#see(nowMs);
     const tookMs = nowMs - read.beganMs;
     if (tookMs < lateMsMin || this.#tookMs.length < knownMin) return false;
     const usualMs = this.#tookMs.toSorted((a, b) => a - b)[this.#tookMs.length >> 1] as number;
     const lateMs = Math.max(lateMsMin, lateFactor * usualMs);
-    // What is nearly there comes sooner than an answer to another request.
+    // A nearly finished read completes sooner than a new request would.
     if (tookMs < lateMs || (tookMs * (1 - share)) / share < 2 * usualMs) return false;
     const late = [...this.#underWay].filter(
       ({ beganMs, heldSinceMs }) => heldSinceMs === undefined && nowMs - beganMs >= lateMs,
@@ -50,7 +50,7 @@ export class StragglerReads {
     return late.length <= Math.max(1, this.#underWay.size / lateShare);
   }
 
-  /** We hold it back ourselves, until `release`. */
+  /** This worker's own rate limiter delays the read, until `release`. */
   hold(read: TimedRead, nowMs: number): void {
     read.heldSinceMs = nowMs;
   }
@@ -70,7 +70,7 @@ export class StragglerReads {
     if (this.#tookMs.length > knownMax) this.#tookMs.shift();
   }
 
-  /** Time in which this process had no turn is nobody's delay: the bytes may be here. */
+  /** Time in which this process was not scheduled is no delay: the bytes may be in the socket. */
   #see(nowMs: number): void {
     const missedMs = nowMs - this.#seenMs;
     this.#seenMs = nowMs;

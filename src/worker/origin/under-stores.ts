@@ -23,7 +23,7 @@ export class UnderStores {
     this.#logger = options.logger;
   }
 
-  /** The whole table. Stores of mounts that changed or went are closed when what they do now is done. */
+  /** Replaces the mount table. Stores of changed or removed mounts are closed when their running work ends. */
   setMounts(mounts: readonly MountInfo[]): void {
     this.#known = true;
     const next = new Map(mounts.map((mount) => [mount.id, mount]));
@@ -35,7 +35,7 @@ export class UnderStores {
     for (const [id, mount] of next) this.#mounts.set(id, mount);
   }
 
-  /** Throws `no-mount`, or `unavailable` while no master has told the mounts. */
+  /** Throws `no-mount`, or `unavailable` until a master has sent the mounts. */
   get(id: MountId): Promise<UnderStore> {
     const known = this.#stores.get(id);
     if (known !== undefined) return known;
@@ -58,7 +58,7 @@ export class UnderStores {
     return store;
   }
 
-  /** Undefined: no master has told of it, or there is none any more. */
+  /** Undefined if the mount is unknown or removed. */
   mount(id: MountId): Pick<MountInfo, "path" | "uri"> | undefined {
     return this.#mounts.get(id);
   }
@@ -68,7 +68,7 @@ export class UnderStores {
     return this.#mounts.get(id)?.path ?? String(id);
   }
 
-  /** Where it is, as prices see it: what masters say, else what its address says. */
+  /** The store's location for pricing: from the masters, or else derived from its URI. */
   spot(id: MountId): PriceLocation {
     const mount = this.#mounts.get(id);
     return mount === undefined ? internet : ((mount.spot as PriceLocation | undefined) ?? locationOfStore(mount));

@@ -28,7 +28,7 @@ test("of a thousand nobody gives more than two copies, and nobody is far from th
   assert.equal(Math.max(...depths.values()), 16);
 });
 
-test("who asks again gets it from the owner; when nobody gets it from here any more, all begins anew", () => {
+test("a repeated request is served by the owner; the chain resets when no transfer is left", () => {
   const chains = new BlockChains(() => 0);
   const first = chains.join(file, block, requester(1), true);
   chains.join(file, block, requester(2), true);
@@ -49,14 +49,14 @@ test("a slow owner has the first one bring the block in; the others get it from 
   assert.deepEqual([join(1, false), join(2, false), join(3, true)], ["w1", "w1", "w2"]);
   assert.equal(join(3, false), "w1", "who gave it to w3 failed");
   assert.equal(join(3, false), "w3", "and so did w1");
-  assert.equal(chains.broughtInBy(file, block), "w3");
+  assert.equal(chains.fetchedBy(file, block), "w3");
   assert.equal(join(4, false), "w3");
   assert.equal(join(4, true), undefined, "it is here");
   nowMs += 61_000;
   assert.equal(join(5, true), undefined, "all that is forgotten");
 });
 
-test("who has got what there is of a slow owner's block brings in the rest", () => {
+test("a requester that has all arrived bytes of a slow owner's block fetches the rest", () => {
   const chains = new BlockChains(() => 0);
   const first = chains.join(file, block, requester(1), true);
   assert.equal(first.from, undefined);
@@ -66,7 +66,7 @@ test("who has got what there is of a slow owner's block brings in the rest", () 
   assert.equal(chains.join(file, block, requester(3), false).from, "w2");
 });
 
-test("slow askers stand behind each other, and bring nothing in for others", () => {
+test("slow requesters form their own chain, and fetch nothing for others", () => {
   const chains = new BlockChains(() => 0);
   const join = (index: number, isSlow: boolean): WorkerId | undefined =>
     chains.join(file, block, requester(index, isSlow), false).from;

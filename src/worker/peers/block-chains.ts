@@ -1,84 +1,84 @@
 /**
- * Who gets a block from whom when many workers want it at once. Its owner gives it to the first of them, and names each to the next that
- * asks: they pass it on while it arrives, so that no uplink carries it more than twice, however many there are. An owner that is slow has
- * the first of them bring the block in. Askers that are slow themselves stand behind each other, and hold up nobody else.
+ * Chains the workers that request one block at the same time. The owner serves the first and redirects each later one
+ * to its predecessor, which forwards the block as it arrives; no uplink carries it more than twice. A slow owner hands
+ * the fetch over to the first requester. Slow requesters form their own chain and delay no others.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 
-/** A longer way would keep the last ones waiting: then a second chain begins at whoever is nearest to the owner. */
+/** A longer chain would delay its end; a second chain then starts at the worker nearest to the owner. */
 const depthMax = 16;
 const copiesMax = 2;
-/** How long it is known who brings a block in for this worker. */
+/** How long a handover is remembered. */
 const handedMs = 60_000;
 
 type Place = {
-  /** Undefined: whoever brings the block in. */
+  /** Undefined: the worker that fetches the block. */
   readonly worker: WorkerId | undefined;
   readonly depth: number;
   copies: number;
-  /** He came back: whom he was sent to did not give it. */
+  /** The requester came back, because its upstream peer did not deliver. */
   isBack: boolean;
 };
 
 type Chain = {
   active: number;
   readonly places: Place[];
-  /** Undefined: this worker, or it holds the block. */
-  broughtInBy: WorkerId | undefined;
+  /** Undefined: this worker fetches or has the block. */
+  fetchedBy: WorkerId | undefined;
 };
 
 export type Requester = {
   readonly worker: WorkerId;
-  /** Others get blocks much faster than he does. */
+  /** It receives blocks much more slowly than others. */
   readonly isSlow: boolean;
 };
 
 export type Turn = {
-  /** Who gives the block to the asker; undefined: this worker. The asker himself: he is to bring it in. */
+  /** The requester's source: undefined for this worker; the requester itself if it should take over the fetch. */
   readonly from: WorkerId | undefined;
-  /** The asker has the block from here, or gets it no more. */
+  /** Call when the transfer from this worker has finished or failed. */
   readonly end: () => void;
 };
 
 export class BlockChains {
   readonly #nowMs: () => number;
-  /** Of the blocks that leave from here now, or that others bring in for this worker. */
+  /** Blocks that are being sent from here, or were handed over. */
   readonly #chains = new Map<string, Chain>();
-  /** When they were handed over, the oldest first. */
+  /** Handover times, oldest first. */
   readonly #handedMs = new Map<string, number>();
 
   constructor(nowMs: () => number) {
     this.#nowMs = nowMs;
   }
 
-  /** `gives` false: this worker is slow, and the asker has all that there is of the block. */
+  /** `gives` is false if this worker is slow and the requester already has all bytes that arrived. */
   join(file: FileVersionId, block: BlockIndex, requester: Requester, gives: boolean): Turn {
     this.#forgetHanded();
     const { worker, isSlow } = requester;
     const key = `${file}/${block}${isSlow ? "/slow" : ""}`;
     const known = this.#chains.get(key);
-    const chain = known ?? { active: 0, places: [newPlace(undefined, 0)], broughtInBy: undefined };
+    const chain = known ?? { active: 0, places: [newPlace(undefined, 0)], fetchedBy: undefined };
     this.#chains.set(key, chain);
-    const { places, broughtInBy } = chain;
+    const { places, fetchedBy } = chain;
     const place = places.find((other) => other.worker === worker);
-    const isFirst = broughtInBy === undefined && (known === undefined || place !== undefined);
-    const hasFailed = broughtInBy === worker || (broughtInBy !== undefined && place?.isBack === true);
+    const isFirst = fetchedBy === undefined && (known === undefined || place !== undefined);
+    const hasFailed = fetchedBy === worker || (fetchedBy !== undefined && place?.isBack === true);
     if (!gives && !isSlow && (isFirst || hasFailed)) {
-      chain.broughtInBy = worker;
+      chain.fetchedBy = worker;
       this.#handedMs.delete(key);
       this.#handedMs.set(key, this.#nowMs());
       return { from: worker, end: () => {} };
     }
-    // Who asks again failed to get it from the others, who may wait for him.
+    // A repeated request means that the chain failed, and its members may be waiting for this requester.
     if (place !== undefined) place.isBack = true;
     const before = place === undefined ? placeBefore(places) : undefined;
     if (before !== undefined) {
       before.copies++;
       places.push(newPlace(worker, before.depth + 1));
     }
-    const from = before?.worker ?? (gives && place !== undefined ? undefined : broughtInBy);
+    const from = before?.worker ?? (gives && place !== undefined ? undefined : fetchedBy);
     if (from !== undefined) return { from, end: () => {} };
     chain.active++;
     let isOver = false;
@@ -87,14 +87,14 @@ export class BlockChains {
       isOver = true;
       chain.active--;
       const isOurs = this.#chains.get(key) === chain;
-      if (isOurs && chain.active === 0 && chain.broughtInBy === undefined) this.#chains.delete(key);
+      if (isOurs && chain.active === 0 && chain.fetchedBy === undefined) this.#chains.delete(key);
     };
     return { from, end };
   }
 
-  /** Who brings the block in for this worker, which owns it; undefined: nobody. */
-  broughtInBy(file: FileVersionId, block: BlockIndex): WorkerId | undefined {
-    return this.#chains.get(`${file}/${block}`)?.broughtInBy;
+  /** The worker that took over the fetch of a block that this worker owns, if any. */
+  fetchedBy(file: FileVersionId, block: BlockIndex): WorkerId | undefined {
+    return this.#chains.get(`${file}/${block}`)?.fetchedBy;
   }
 
   #forgetHanded(): void {
@@ -111,7 +111,9 @@ function newPlace(worker: WorkerId | undefined, depth: number): Place {
   return { worker, depth, copies: 0, isBack: false };
 }
 
-/** The end of the newest chain, if it is not too long; else whoever is nearest to the owner and may give another copy. */
+/**
+ * The end of the newest chain, unless it is too long; else the worker nearest to the owner that can send another copy.
+ */
 function placeBefore(places: readonly Place[]): Place | undefined {
   const last = places.at(-1);
   if (last !== undefined && last.depth < depthMax) return last;
@@ -122,14 +124,18 @@ function placeBefore(places: readonly Place[]): Place | undefined {
   return nearest;
 }
 
-/** Tells an asker to go to `giver`. */
+/** Redirects a requester to `upstream`. */
 export function sentOn(file: FileVersionId, block: BlockIndex, upstream: WorkerId): HeadpondError {
-  return new HeadpondError("overloaded", `others get block ${block} of ${file} from here already: ask ${upstream}`, {
-    details: { giver: upstream },
-  });
+  return new HeadpondError(
+    "overloaded",
+    `this worker is already sending block ${block} of ${file} to peers: ask ${upstream}`,
+    {
+      details: { giver: upstream },
+    },
+  );
 }
 
-/** Where a refusal sends the asker. */
+/** The target of a redirect. */
 export function upstreamOf(error: HeadpondError): WorkerId | undefined {
   const upstream = error.details?.["giver"];
   return error.code === "overloaded" && typeof upstream === "string" ? (upstream as WorkerId) : undefined;

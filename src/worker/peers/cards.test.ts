@@ -6,7 +6,7 @@ import type { Place } from "../../base/place.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Members } from "./members.ts";
 
-test("blocks come by all cards of a worker in turn, and for a while not by one that did not answer", () => {
+test("blocks use all network interfaces of a worker in rotation, and skip a failed one for a while", () => {
   const clock = new ManualClock();
   const place = "c/r/z/h" as Place;
   const members = new Members({ self: "me" as WorkerId, place, clock });
@@ -18,9 +18,9 @@ test("blocks come by all cards of a worker in turn, and for a while not by one t
   const used = (): unknown[] => [0, 1, 2, 3].map((block) => members.blockAddress(other, block as BlockIndex));
   assert.deepEqual(used(), ["a:1", "b:1", "c:1", "a:1"]);
   assert.equal(members.address(other), "a:1", "questions go to one address");
-  assert.ok(members.passOverCard(other, "b:1"));
+  assert.ok(members.skipInterface(other, "b:1"));
   assert.deepEqual(used(), ["a:1", "c:1", "a:1", "c:1"]);
-  assert.ok(!members.passOverCard(other, "a:1"), "who does not answer questions is gone");
+  assert.ok(!members.skipInterface(other, "a:1"), "who does not answer questions is gone");
   clock.advanceSync(31_000);
   assert.deepEqual(used(), ["a:1", "b:1", "c:1", "a:1"]);
   const one = ListedWorkers.of(1, [{ id: other, place, data: "a:1" }]);

@@ -13,7 +13,7 @@ test("of two domains that ask each other for a block one goes elsewhere", () => 
   assert.deepEqual(left, ["a"]);
 });
 
-test("who waits for a domain that is not asked any more stays where he is", () => {
+test("a waiting region that is no longer being asked causes no back-off", () => {
   const waits = new DomainWaits();
   const end = waits.begin("b", () => assert.fail());
   end();
@@ -21,7 +21,7 @@ test("who waits for a domain that is not asked any more stays where he is", () =
   assert.ok(waits.domains.has("b"));
 });
 
-test("a circle of any length is left by somebody once all have asked as often as it is long", () => {
+test("a cycle of any length is broken after as many rounds of requests as it is long", () => {
   const random = new Random(1);
   for (let round = 0; round < 50; round++) {
     const names = random.shuffle(Array.from({ length: random.between(2, 8) }, (_, i) => `region-${i}`));

@@ -1,20 +1,21 @@
 /**
- * Which other egress domains wait for a block here, and from which one it is to come; pure. Domains take blocks from each other, and while they know other prices or
- * workers they could wait in a circle. So whoever asks names all domains that wait for the answer: none of them is asked, and one that is being asked already is left.
+ * Prevents wait cycles between regions for one block; pure. Regions with different prices or worker lists could wait
+ * for each other. Each request therefore names all regions that wait for it: none of those is asked, and a running
+ * request to one of them is abandoned.
  */
 
 export class DomainWaits {
   readonly #domains = new Set<string>();
   #source: { readonly domain: string; readonly leave: () => void } | undefined;
 
-  /** Those that wait, directly or for one that does. */
+  /** Regions that wait, directly or indirectly. */
   get domains(): ReadonlySet<string> {
     return this.#domains;
   }
 
   /**
-   * These wait for the block from now on; `self` is our own domain. If it was to come from one of them, that is left by one of the two: the one whose name is less.
-   * In a longer circle, too, somebody's name is less than that of the one he waits for.
+   * Adds waiting regions; `self` is this worker's region. If the block is being requested from one of them, the region
+   * with the smaller name backs off. Every cycle has such an edge, so longer cycles break too.
    */
   add(domains: Iterable<string>, self: string): void {
     for (const domain of domains) if (domain !== self) this.#domains.add(domain);
@@ -22,7 +23,7 @@ export class DomainWaits {
     if (source !== undefined && this.#domains.has(source.domain) && self < source.domain) source.leave();
   }
 
-  /** The block is asked for in a domain, until the function is called that comes back. */
+  /** Records a request to a region until the returned function is called. */
   begin(domain: string, leave: () => void): () => void {
     const source = { domain, leave };
     this.#source = source;

@@ -1,7 +1,7 @@
 /**
- * Who in this domain holds a block already. Asked by an owner before it reads the origin: after the list of workers has
- * changed, or when it stands in for a dead owner, others may have received the block. What peers answer is kept for a short
- * time; a cold file under a list that has not changed for a while costs one question to a master and none to peers.
+ * Finds the workers that already have a block. An owner checks before it reads the origin, because others may have
+ * fetched the block under an earlier worker list or before an owner died. Responses are cached briefly. Under a stable
+ * list, a cold file costs one request to a master and none to peers.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
@@ -12,21 +12,21 @@ import type { Clock } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Members } from "./members.ts";
 
-/** Peers asked for what they hold of one file. */
+/** Peers queried per file. */
 const peersMax = 16;
-/** How long an answer counts while blocks change hands quickly, i.e. when an owner has just died or come back. */
+/** Cache lifetime while ownership is changing, just after an owner died or returned. */
 const freshMs = 50;
 /**
- * So long after a change of the list others may still be at what was theirs before: who stood in for a dead owner fetches
- * some of its blocks, and whoever had not seen it return passes it over for a while (`members.ts`).
+ * How long after a list change others may still fetch blocks that they owned before: a stand-in finishes its fetches,
+ * and workers that have not seen an owner return still skip it (members.ts).
  */
 const handoverMs = 10_000;
-/** How long it counts otherwise, while it is asked for again and again. */
-const keptMs = 60_000;
-/** Whoever asked for nothing for so long may have been stopped: others have stood in for it, and the list has not changed. */
+/** Cache lifetime otherwise, while the entry is in continuous use. */
+const cachedMs = 60_000;
+/** After this long without use the process may have been paused, and others may have stood in without a list change. */
 const restMs = 1000;
 const filesMax = 1000;
-/** How long it counts what workers of other domains hold; how many of each domain are asked, and of all together. */
+/** Cache lifetime for other regions' holdings, and how many workers are queried per region and in total. */
 const elsewhereMs = 10_000;
 const elsewherePerDomainMax = 4;
 
@@ -34,7 +34,7 @@ export type HoldersDependencies = {
   readonly self: WorkerId;
   readonly members: Members;
   readonly clock: Clock;
-  /** Workers that hold any of it, as a master knows; undefined: no master answered. */
+  /** Workers that have any block of it, according to a master; undefined if no master answered. */
   readonly ask: (id: FileVersionId) => Promise<readonly WorkerId[] | undefined>;
   readonly holdings: (
     worker: WorkerId,
@@ -46,7 +46,7 @@ type Answer = {
   readonly listVersion: number;
   readonly askedMs: number;
   usedMs: number;
-  /** Workers that hold any of it, of all domains; undefined: no master answered. */
+  /** Holders in all regions; undefined if no master answered. */
   readonly named: Promise<readonly WorkerId[] | undefined>;
   readonly maps: Promise<Held>;
 };
@@ -62,13 +62,13 @@ export class Holders {
     this.#deps = dependencies;
   }
 
-  /** Workers of the domain that hold the block. `urgent`: an owner is dead, only fresh answers count. */
+  /** Workers of this region that have the block. `urgent`: an owner is dead, so only fresh responses count. */
   async find(file: CachedFile, block: BlockIndex, urgent: boolean): Promise<readonly WorkerId[]> {
     const maps = await this.#answer(file, urgent).maps;
     return [...maps].filter(([, map]) => map.has(block)).map(([worker]) => worker);
   }
 
-  /** Whether a worker of the domain is named by the masters and did not say what it holds: it may be too busy to answer just now. */
+  /** Whether a holder in this region that the masters named did not respond; it may only be busy. */
   async areSilent(file: CachedFile): Promise<boolean> {
     const { self, members } = this.#deps;
     const { named, maps } = this.#answer(file, true);
@@ -76,12 +76,12 @@ export class Holders {
     return ((await named) ?? []).some((worker) => worker !== self && members.isInDomain(worker) && !heard.has(worker));
   }
 
-  /** Workers of the domain that hold any of the file, and what, as of now: a load asks once, and readers may have brought in much since others asked. */
+  /** Fresh holdings in this region: a load asks only once, and readers may have fetched much since the last query. */
   all(file: CachedFile): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
     return this.#answer(file, true).maps;
   }
 
-  /** Workers of other domains that hold any of the file, and what, as of some seconds ago. */
+  /** Holdings in other regions, up to a few seconds old. */
   elsewhere(file: Pick<CachedFile, "id" | "blockCount">): Promise<Held> {
     const nowMs = this.#deps.clock.monotonicMs();
     const known = this.#elsewhere.get(file.id);
@@ -89,13 +89,13 @@ export class Holders {
     const named = this.#namedElsewhere(file.id, known);
     const asked = named.then((workers) => this.#askElsewhere(file, workers));
     const answer = { held: known?.held ?? asked, named, askedMs: nowMs };
-    // A domain that is away answers nobody for a while: what was known counts meanwhile.
+    // An unreachable region takes a while to time out; use the previous result meanwhile.
     void asked.then(() => (answer.held = asked));
     this.#elsewhere.set(file.id, answer);
     return answer.held;
   }
 
-  /** Without masters those who were named before. */
+  /** Without a master, reuses the previously named workers. */
   async #namedElsewhere(id: FileVersionId, known: Elsewhere | undefined): Promise<readonly WorkerId[]> {
     const { ask, clock } = this.#deps;
     const answer = this.#answers.get(id);
@@ -106,11 +106,11 @@ export class Holders {
   #askElsewhere(file: Pick<CachedFile, "id" | "blockCount">, named: readonly WorkerId[]): Promise<Held> {
     const { members } = this.#deps;
     const others = named.filter((worker) => !members.isInDomain(worker) && members.domainOf(worker) !== undefined);
-    // Not all who ask come to the same.
+    // Spread the queries of different workers over the holders.
     const rank = new Map(others.map((worker) => [worker, hashText(`${members.self} ${worker}`, 0)]));
     others.sort((a, b) => (rank.get(a) ?? 0) - (rank.get(b) ?? 0));
     const domains = [...Map.groupBy(others, (worker) => members.domainOf(worker)).values()];
-    // One of each domain before the second of any: there may be more than are asked.
+    // One worker of each region first, because the number of queries is limited.
     const chosen = Array.from({ length: elsewherePerDomainMax }, (_, i) =>
       domains.flatMap((workers) => workers[i] ?? []),
     );
@@ -124,7 +124,7 @@ export class Holders {
     if (known !== undefined && known.listVersion === members.version && now - known.usedMs < restMs) {
       const isMoving = urgent || members.unchangedForMs < handoverMs;
       known.usedMs = now;
-      if (now - known.askedMs < (isMoving ? freshMs : keptMs)) return known;
+      if (now - known.askedMs < (isMoving ? freshMs : cachedMs)) return known;
     }
     const named = this.#deps.ask(file.id);
     const answer = { listVersion: members.version, askedMs: now, usedMs: now, named, maps: this.#askAll(file, named) };

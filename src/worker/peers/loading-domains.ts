@@ -1,10 +1,12 @@
-/** Which egress domains load a file at the same time, as load orders say: they bring in its blocks together. */
+/**
+ * Tracks which regions load a file at the same time, according to load orders. Those regions share its origin reads.
+ */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
 
-/** So long counts what a worker of another domain says of a load that no order has told of. */
+/** Lifetime of another region's report of a load for which no order has arrived. */
 const heardMs = 10_000;
 const heardMax = 1000;
 
@@ -21,13 +23,13 @@ export class LoadingDomains {
     this.#nowMs = nowMs;
   }
 
-  /** A worker of another domain asks for a block of the file, which these load. */
+  /** A worker of another region says that these regions are loading the file. */
   hear(id: FileVersionId, domains: readonly string[]): void {
     if (domains.length < 2 || this.#jobs.has(id)) return;
     this.#heard.set(id, { domains: domains as readonly PriceLocation[], untilMs: this.#nowMs() + heardMs });
   }
 
-  /** An order names files of a job, and the domains of all its workers. */
+  /** Records an order's files and the regions of all its workers. */
   begin(jobId: JobId, domains: readonly string[], files: Iterable<FileVersionId>): void {
     if (domains.length < 2) return;
     this.#byJob.set(jobId, domains as readonly PriceLocation[]);
@@ -43,7 +45,7 @@ export class LoadingDomains {
     for (const [id, jobs] of this.#jobs) if (jobs.delete(jobId) && jobs.size === 0) this.#jobs.delete(id);
   }
 
-  /** Empty: no load that is known here spans several domains. */
+  /** Empty if no known load of the file spans several regions. */
   of(id: FileVersionId): readonly PriceLocation[] {
     const jobs = this.#jobs.get(id);
     if (jobs === undefined) {

@@ -1,4 +1,4 @@
-/** Who is live, as the masters' versioned list says, and what that means here: the workers of this egress domain. */
+/** The live workers, from the masters' versioned list, and their ownership order within each region. */
 
 import type { ListedWorker } from "../../base/cluster.ts";
 import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
@@ -10,24 +10,24 @@ import type { Clock } from "../../io/clock.ts";
 /** The live workers under a version: `ListedWorkers`, or a list as masters know it. */
 export type MemberList = { readonly version: number; readonly workers: readonly ListedWorker[] };
 
-/** How long a worker that did not answer is passed over before it is tried again. */
+/** How long an unresponsive worker is skipped. */
 const suspicionMs = 2000;
-/** How long blocks come by a worker's other cards when one did not answer. */
-const brokenCardMs = 30_000;
-/** Files whose order is kept. */
+/** How long an unresponsive network interface of a worker is skipped. */
+const failedInterfaceMs = 30_000;
+/** Files whose coordinator order is cached. */
 const ordersMax = 2000;
 
 export class Members {
   readonly self: WorkerId;
-  /** The egress domain that this worker is in. */
+  /** This worker's region. */
   readonly domain: PriceLocation;
   readonly #clock: Clock;
   #list: MemberList = { version: 0, workers: [] };
   #changedMs = 0;
   #domainIds: readonly WorkerId[] = [];
-  /** Those of the domain that stay; all of them, if none does. */
+  /** The region's workers that are not draining; all of them if all are. */
   #ownerIds: readonly WorkerId[] = [];
-  /** The same of other domains, as far as they were asked for. */
+  /** The same for other regions, computed on demand. */
   readonly #ownersElsewhere = new Map<PriceLocation, readonly WorkerId[]>();
   readonly #byId = new Map<WorkerId, ListedWorker>();
   readonly #suspectedUntilMs = new Map<WorkerId, number>();
@@ -50,12 +50,12 @@ export class Members {
     return this.#list;
   }
 
-  /** The newest list; which master's word counts is for `masters/master-link.ts` to know. */
+  /** Sets the newest list. `masters/` decides which master's list counts. */
   setList(list: MemberList): void {
     if (list === this.#list) return;
     if (list.version !== this.#list.version) {
       this.#changedMs = this.#clock.monotonicMs();
-      // Whoever is in a new list may have come back: while some pass it over and it does not, a block has two owners.
+      // A worker in a new list may have returned. If some still skipped it, a block would have two owners.
       this.#suspectedUntilMs.clear();
     }
     this.#list = list;
@@ -79,12 +79,12 @@ export class Members {
     return this.#clock.monotonicMs() - this.#changedMs;
   }
 
-  /** The workers of this domain, the best owner of the block first. */
+  /** The workers of this region, the block's best owner first. */
   order(id: FileVersionId, block: BlockIndex): readonly WorkerId[] {
     return ownerOrder(id, block, this.#ownerIds);
   }
 
-  /** The same for one block of the file, which is asked for often: kept as long as the list is. */
+  /** Like `order`, for a frequently used block; cached until the list changes. */
   coordinatorOrder(id: FileVersionId, block: BlockIndex): readonly WorkerId[] {
     if (this.#orders.size >= ordersMax) this.#orders.clear();
     let order = this.#orders.get(id);
@@ -92,7 +92,7 @@ export class Members {
     return order;
   }
 
-  /** The workers of another domain, the best owner of the block there first. */
+  /** Like `order`, for another region. */
   orderIn(domain: PriceLocation, id: FileVersionId, block: BlockIndex): readonly WorkerId[] {
     let owners = this.#ownersElsewhere.get(domain);
     if (owners === undefined) this.#ownersElsewhere.set(domain, (owners = ownersAmong(this.#workersIn(domain))));
@@ -108,12 +108,12 @@ export class Members {
     return place === undefined ? undefined : locationOfPlace(place);
   }
 
-  /** All workers are in this domain. */
+  /** All workers are in this region. */
   get isAlone(): boolean {
     return this.#domainIds.length === this.#list.workers.length;
   }
 
-  /** The other workers of this domain. */
+  /** The other workers of this region. */
   peers(): readonly WorkerId[] {
     return this.#domainIds.filter((worker) => worker !== this.self);
   }
@@ -127,7 +127,7 @@ export class Members {
     return this.#byId.get(worker)?.data;
   }
 
-  /** Where it gives the block: its network cards take turns, but for those that did not answer lately. */
+  /** The address to fetch the block from: round robin over the worker's network interfaces, skipping failed ones. */
   blockAddress(worker: WorkerId, block: BlockIndex): string | undefined {
     const { data, cards = [] } = this.#byId.get(worker) ?? {};
     if (data === undefined || cards.length === 0) return data;
@@ -136,11 +136,11 @@ export class Members {
     return usable[block % usable.length] ?? data;
   }
 
-  /** Nothing came by this address. False: it is the worker's only one, or that of questions, so the worker itself does not answer. */
-  passOverCard(worker: WorkerId, address: string): boolean {
+  /** Skips a failed address. False if it is the worker's only or primary one, so that the worker itself has failed. */
+  skipInterface(worker: WorkerId, address: string): boolean {
     const { data, cards = [] } = this.#byId.get(worker) ?? {};
     if (address === data || !cards.includes(address)) return false;
-    this.#brokenUntilMs.set(address, this.#clock.monotonicMs() + brokenCardMs);
+    this.#brokenUntilMs.set(address, this.#clock.monotonicMs() + failedInterfaceMs);
     return true;
   }
 
@@ -164,7 +164,7 @@ export class Members {
     return [...this.#suspectedUntilMs.keys()].filter((worker) => this.isSuspected(worker));
   }
 
-  /** Before the first list came: waits for it, once and not for long. Later, and when none comes: at once. */
+  /** Waits for the first list, once and briefly. Later calls resolve at once. */
   async waitForFirst(timeoutMs: number): Promise<void> {
     if (this.#list.version > 0) return;
     this.#first ??= this.waitForVersion(1, timeoutMs);
@@ -193,7 +193,7 @@ export class Members {
   }
 }
 
-/** Those that stay; all of them, if none does. */
+/** The workers that are not draining; all of them if all are. */
 function ownersAmong(workers: readonly ListedWorker[]): readonly WorkerId[] {
   const staying = workers.filter(({ draining }) => draining !== true);
   return (staying.length > 0 ? staying : workers).map(({ id }) => id);

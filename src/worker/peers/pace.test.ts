@@ -48,7 +48,7 @@ test("who gets blocks at less than half of the pace of others is slow, until it 
   await pass(5 * MB, 2);
   assert.equal(pace.isSlow, true);
   assert.equal(Math.round(pace.own.bytesPerSecond / MB), 5);
-  assert.match(pace.problems().join(), /4\.8 MiB\/s, and at 21 MiB\/s on other workers/);
+  assert.match(pace.problems().join(), /4\.8 MiB\/s, other workers at 21 MiB\/s/);
   await pass(12 * MB, 3);
   assert.equal(pace.isSlow, true, "more than half is not enough to be fast again");
   await pass(20 * MB, 2);
@@ -89,7 +89,7 @@ test("who gets another file is not compared: it may come from a faster store", a
   assert.equal(pace.isSlow, false);
 });
 
-test("when nothing has been waited for lately, a slow worker is tried anew", async () => {
+test("a slow worker is tried again after an idle period", async () => {
   const { pace, pass } = setUp([20 * MB, 20 * MB, 20 * MB]);
   const end = pace.wait(file);
   await pass(5 * MB, 4);

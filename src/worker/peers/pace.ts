@@ -1,7 +1,7 @@
 /**
- * How fast blocks come in here while they are waited for, compared with others that get the same file, who are asked once a second. Who gets less than half of what
- * others get is slow, and lets nobody wait for what passes through here. The best of some seconds counts, because one that waits for others gets nothing meanwhile; seconds in which
- * nothing was waited for say nothing.
+ * Detects whether this worker is slow, by comparing its receive throughput with that of peers fetching the same file,
+ * polled once a second. Below half of theirs it is slow, and other workers stop depending on it. The best of several
+ * seconds counts, because a worker that waits for others receives nothing; idle seconds are ignored.
  */
 
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -10,26 +10,26 @@ import { formatBytes } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Members } from "./members.ts";
 
-const lookMs = 1000;
-const ratesKept = 10;
-/** A second counts if blocks were waited for in so much of it. */
+const sampleMs = 1000;
+const ratesMax = 10;
+/** A second counts if blocks were awaited for this fraction of it. */
 const busyShare = 0.8;
-/** Asked each time; so many answers are kept, and as many are needed to compare. */
+/** Peers polled each time, responses retained, and responses needed for a comparison. */
 const askedAtOnce = 4;
-const othersKept = 16;
+const othersMax = 16;
 const othersMin = 3;
-/** A first second tells little: connections are made, and blocks are found. */
+/** The first second is not representative: it includes connection setup and lookups. */
 const ratesMin = 2;
 const fasterShare = 0.75;
-/** Below this share of the others' pace a worker is slow; above the other one it is fast again. */
+/** Hysteresis: the fractions of the peers' throughput at which a worker becomes slow and fast again. */
 const slowShare = 0.5;
 const fastShare = 0.75;
 
-/** What a worker tells of itself. */
+/** The throughput that a worker reports to peers. */
 export type OwnPace = {
-  /** In the best of the last seconds that count; 0: there was none. */
+  /** The best of the recent busy seconds; 0 if there was none. */
   readonly bytesPerSecond: number;
-  /** The file of which a block was waited for last. */
+  /** The file whose block was awaited last. */
   readonly file: FileVersionId | undefined;
 };
 
@@ -37,57 +37,55 @@ export type PaceDependencies = {
   readonly clock: Clock;
   readonly random: Random;
   readonly members: Pick<Members, "peers" | "address">;
-  /** Asks the worker at an address; undefined: it does not answer. */
+  /** Polls the worker at an address; undefined if it does not respond. */
   readonly peers: { pace(address: string): Promise<OwnPace | undefined> };
-  /** Bytes that have come in so far, from wherever. */
+  /** Total bytes received from all sources. */
   readonly receivedBytes: () => number;
 };
 
 export class Pace {
   readonly #deps: PaceDependencies;
   readonly #rates: number[] = [];
-  /** When a block of each was waited for last, the oldest first. Files come from different stores, and some from a disk nearby. */
+  /** When each file was last awaited, oldest first. Throughput is only comparable per file, since sources differ. */
   readonly #filesMs = new Map<FileVersionId, number>();
-  /** Bytes per second of others that get one of these files, the oldest answer first. */
+  /** Bytes per second of peers that fetch one of these files, oldest response first. */
   readonly #others = new Map<WorkerId, number>();
   #receivedBytes = 0;
   #waiting = 0;
   #waitingSinceMs = 0;
   #waitedMs = 0;
-  #lookedMs = 0;
-  #isLooking = false;
+  #sampledMs = 0;
+  #isSampling = false;
   #isSlow = false;
-  /** What the faster ones of the others get: a slow one may hold up most of them. */
+  /** The throughput of the faster peers: one slow worker may hold back most of the others. */
   #usual = 0;
 
   constructor(dependencies: PaceDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Others get blocks much faster. */
   get isSlow(): boolean {
     return this.#isSlow;
   }
 
-  /** For people: that it is slow. */
   problems(): readonly string[] {
     if (!this.#isSlow) return [];
     const [own, usual] = [this.own.bytesPerSecond, this.#usual].map((rate) => `${formatBytes(rate)}/s`);
-    return [`blocks come in here at ${own}, and at ${usual} on other workers: those get none through this one`];
+    return [`this worker receives blocks at ${own}, other workers at ${usual}: they no longer fetch through it`];
   }
 
   get own(): OwnPace {
     return { bytesPerSecond: Math.max(0, ...this.#rates), file: [...this.#filesMs.keys()].at(-1) };
   }
 
-  /** A block of the file is waited for, until the function is called that comes back. */
+  /** Records a wait for a block of the file until the returned function is called. */
   wait(file: FileVersionId): () => void {
     const { clock } = this.#deps;
     this.#filesMs.delete(file);
     this.#filesMs.set(file, clock.monotonicMs());
     if (this.#waiting++ === 0) this.#waitingSinceMs = clock.monotonicMs();
-    if (!this.#isLooking) {
-      this.#isLooking = true;
+    if (!this.#isSampling) {
+      this.#isSampling = true;
       this.#beginSecond();
     }
     return () => {
@@ -95,23 +93,23 @@ export class Pace {
     };
   }
 
-  #look(): void {
+  #sample(): void {
     const { clock, receivedBytes } = this.#deps;
     const nowMs = clock.monotonicMs();
     if (this.#waiting > 0) {
       this.#waitedMs += nowMs - this.#waitingSinceMs;
       this.#waitingSinceMs = nowMs;
     }
-    const lengthMs = nowMs - this.#lookedMs;
+    const lengthMs = nowMs - this.#sampledMs;
     const isBusy = this.#waitedMs >= busyShare * lengthMs;
     this.#rates.push(isBusy ? ((receivedBytes() - this.#receivedBytes) * 1000) / lengthMs : 0);
-    if (this.#rates.length > ratesKept) this.#rates.shift();
+    if (this.#rates.length > ratesMax) this.#rates.shift();
     for (const [file, waitedMs] of this.#filesMs) {
-      if (waitedMs > nowMs - lookMs * ratesKept) break;
+      if (waitedMs > nowMs - sampleMs * ratesMax) break;
       this.#filesMs.delete(file);
     }
     if (this.own.bytesPerSecond === 0) {
-      this.#isLooking = false;
+      this.#isSampling = false;
       this.#isSlow = false;
       this.#others.clear();
       return;
@@ -122,10 +120,10 @@ export class Pace {
 
   #beginSecond(): void {
     const { clock, receivedBytes } = this.#deps;
-    this.#lookedMs = clock.monotonicMs();
+    this.#sampledMs = clock.monotonicMs();
     this.#receivedBytes = receivedBytes();
     this.#waitedMs = 0;
-    clock.timer(lookMs, () => this.#look());
+    clock.timer(sampleMs, () => this.#sample());
   }
 
   async #compare(): Promise<void> {
@@ -144,7 +142,7 @@ export class Pace {
       }),
     );
     for (const worker of this.#others.keys()) {
-      if (this.#others.size <= othersKept) break;
+      if (this.#others.size <= othersMax) break;
       this.#others.delete(worker);
     }
     if (this.#others.size < othersMin || this.#rates.filter((rate) => rate > 0).length < ratesMin) return;

@@ -9,7 +9,7 @@ function makeSlow(worker: Worker): void {
   mock.getter(worker.pace, "isSlow", () => true);
 }
 
-test("a slow worker has others bring in what it owns, and gets it from them", async () => {
+test("a slow worker hands its blocks over to peers, and gets them from there", async () => {
   await withCluster(async (cluster) => {
     const [slow = assert.fail(), ...others] = await cluster.addWorkers(5);
     const { file, bytes } = cluster.addFile(60 * testBlockBytes + 77);

@@ -1,27 +1,27 @@
 /**
- * Where a missing block comes from, decided from what is known; pure. Within an egress domain all workers rank each other by the
- * same hash over the same versioned list, so all name the same owner; only the owner reads the under store.
+ * Chooses the source of a missing block; pure. All workers of a region rank each other by the same hash over the same
+ * versioned list, so they agree on the owner. Only the owner reads the under store.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
 
-export type SourceQuestion = {
-  /** Undefined: the asker keeps nothing of the file, and is nobody's owner. */
+export type SourceInput = {
+  /** Undefined if the requester does not cache the file and so cannot be an owner. */
   readonly self: WorkerId | undefined;
-  /** The live workers of this domain, the best owner first; may lack `self` while it registers. */
+  /** The live workers of this region, best owner first; may lack `self` while it registers. */
   readonly order: readonly WorkerId[];
-  /** Workers that failed for this block, or do not answer anybody now. */
+  /** Workers that failed for this block or are unresponsive. */
   readonly avoid: ReadonlySet<WorkerId>;
-  /** The peers are not to be trusted with this file: its digest did not match. */
+  /** Peers are not trusted for this file, because its digest did not match. */
   readonly originOnly: boolean;
 };
 
 export type SourceChoice =
   | { readonly kind: "peer"; readonly worker: WorkerId; readonly skipped: readonly WorkerId[] }
-  /** `firstOwner`: by rank alone; false: because those before us cannot be asked, so somebody may hold the block. */
+  /** `firstOwner` is false if better-ranked workers were skipped, so that one of them may have the block. */
   | { readonly kind: "origin"; readonly firstOwner: boolean };
 
-export function chooseSource({ self, order, avoid, originOnly }: SourceQuestion): SourceChoice {
+export function chooseSource({ self, order, avoid, originOnly }: SourceInput): SourceChoice {
   if (originOnly) return { kind: "origin", firstOwner: true };
   const skipped: WorkerId[] = [];
   for (const worker of order) {
@@ -32,7 +32,7 @@ export function chooseSource({ self, order, avoid, originOnly }: SourceQuestion)
   return { kind: "origin", firstOwner: order.length === 0 };
 }
 
-/** Whether an asker that found `skipped` dead has come to the right one. */
+/** Whether this worker is the owner, given that the requester found `skipped` dead. */
 export function takesItselfForOwner(
   self: WorkerId,
   order: readonly WorkerId[],

@@ -12,7 +12,7 @@ test("a source is slow if another one gives blocks ten times as fast, and not be
   assert.equal(pace.isSlow("slow", 50, ["unknown"]), false);
 });
 
-test("who was passed over is tried again after a while, and judged anew", () => {
+test("a skipped source is tried and measured again after a while", () => {
   const pace = new SourcePace();
   for (let i = 0; i < 3; i++) pace.gave("b", 1000);
   pace.passOver("b", 500);

@@ -1,13 +1,13 @@
 /**
- * How fast blocks come from other egress domains and from the origin, each by its name; pure, time is an argument. One that gives nothing, or far less than the
- * others do, is passed over for a while.
+ * Tracks the throughput of other regions and of the origin; pure. A source that delivers nothing, or far less than the
+ * others, is skipped for a while.
  */
 
-/** Of so many blocks each the pace is known. */
+/** Blocks needed before a source's throughput counts as known. */
 const blocksMin = 2;
-/** Below this share of what the best other source gives on one connection, a source is slow: how many share a link makes less of a difference. */
+/** A source is slow below this fraction of the best other's per-connection throughput; link sharing explains less. */
 const slowShare = 0.1;
-/** How much the last block counts. */
+/** Weight of the latest block in the moving average. */
 const lastShare = 0.3;
 
 type Pace = { bytesPerMs: number; blocks: number };
@@ -16,7 +16,7 @@ export class SourcePace {
   readonly #paces = new Map<string, Pace>();
   readonly #passedUntilMs = new Map<string, number>();
 
-  /** A block has come at this pace, taken from its first byte on. */
+  /** Records a block's throughput, measured from its first byte. */
   gave(source: string, bytesPerMs: number): void {
     const pace = this.#paces.get(source);
     if (pace === undefined) this.#paces.set(source, { bytesPerMs, blocks: 1 });
@@ -26,7 +26,7 @@ export class SourcePace {
     }
   }
 
-  /** Whether a block that comes at this pace had better come from one of the others. */
+  /** Whether a block arriving at this rate should be fetched from one of the others instead. */
   isSlow(source: string, bytesPerMs: number, others: readonly string[]): boolean {
     return others.some((other) => {
       const pace = other === source ? undefined : this.#paces.get(other);
@@ -36,11 +36,11 @@ export class SourcePace {
 
   passOver(source: string, untilMs: number): void {
     this.#passedUntilMs.set(source, untilMs);
-    // It may be another one when it is tried again.
+    // Its throughput may differ on the next try.
     this.#paces.delete(source);
   }
 
-  /** Those that are passed over now. */
+  /** The sources that are currently skipped. */
   passedOver(nowMs: number): readonly string[] {
     return [...this.#passedUntilMs.keys()].filter((source) => this.isPassedOver(source, nowMs));
   }

@@ -157,7 +157,7 @@ export class PeerRoutes {
     for (const file of known) file.acquire();
     try {
       const isElsewhere = request.query.has(waitingParameter);
-      if (request.query.get("held") !== "1") await fetcher.bringInOwn(known, isElsewhere);
+      if (request.query.get("held") !== "1") await fetcher.fetchOwned(known, isElsewhere);
       const parts: Uint8Array[] = [];
       let leftBytes = groupBytesMax;
       for (const file of files) {

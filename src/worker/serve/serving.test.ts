@@ -136,7 +136,7 @@ test("a file without its digest is fetched once more, then called corrupt, and i
   });
 });
 
-test("what was read of a file before it was freed does not count for whoever loads it again", async () => {
+test("origin bytes read before a file was freed do not count for its next load", async () => {
   await withCluster(async (cluster) => {
     let originBytes = 0;
     hearHoldings(cluster, (holding) => void (originBytes = holding.originBytes));

@@ -44,7 +44,7 @@ function tailed(body: Uint8Array): HttpHandler {
   };
 }
 
-test("a block that arrives is given with its length and the checksum behind it, or in chunks to whoever does not ask so", async () => {
+test("an arriving block is sent with its length and a trailing checksum, or chunked if the peer does not ask for that", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     for (const asksTail of [true, false]) {

@@ -1,8 +1,7 @@
 /**
- * Reads in the background what is held and compares it with its checksums, so that damage is found before a reader or another
- * worker asks for it: least urgent of all, never faster than its rate, and not at all while other bytes are on their way. Files that
- * were there when the worker started come first; each comes again after a while. A damaged block is dropped and fetched again
- * from elsewhere (`cache/cached-file.ts` drops it, so that nobody gets it); masters hear of both.
+ * Background scrubber: verifies cached blocks against their checksums, to find damage before a reader or peer does. It
+ * has the lowest priority, is rate-limited, and pauses during other transfers. Files from before the start come first,
+ * and each is scrubbed periodically. A damaged block is dropped, reported to the masters and fetched again.
  */
 
 import { type HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -18,11 +17,11 @@ import { isRight } from "./scrub.ts";
 
 export type ScrubLimits = {
   readonly bytesPerSecond: number;
-  /** After its start a worker has other things to do. */
+  /** Initial delay: a starting worker is busy. */
   readonly firstAfterMs: number;
-  /** Each file is read again after so long. */
+  /** Interval between scrubs of one file. */
   readonly againAfterMs: number;
-  /** How often is looked whether something is due, or everything else has become quiet. */
+  /** Interval between checks whether a file is due or the worker is idle. */
   readonly lookMs: number;
 };
 
@@ -33,7 +32,7 @@ export const scrubLimits: ScrubLimits = {
   lookMs: 5000,
 };
 
-/** Behind every load. */
+/** Lower than any load. */
 export const scrubPriority: Priority = loadPriority(0) + 1;
 
 export type BackgroundScrubDependencies = {
@@ -52,7 +51,7 @@ export class BackgroundScrub {
   readonly #loop: Promise<void>;
   /** Monotonic times at which versions are due. */
   readonly #dueMs = new Map<FileVersionId, number>();
-  /** What was due at the last look, the longest last. */
+  /** Files due at the last scan, most overdue last. */
   #due: CachedFile[] = [];
   #bytes = 0;
   #rounds = 0;
@@ -67,12 +66,12 @@ export class BackgroundScrub {
     return this.#bytes;
   }
 
-  /** How often nothing more was due. */
+  /** How often the scrubber has caught up. */
   get roundCount(): number {
     return this.#rounds;
   }
 
-  /** The file is to be read before all others: it may be damaged anywhere. */
+  /** Scrubs the file next, because any block may be damaged. */
   hurry({ id }: CachedFile): void {
     this.#dueMs.set(id, Number.NEGATIVE_INFINITY);
     this.#due = [];
@@ -85,7 +84,7 @@ export class BackgroundScrub {
 
   async #run(signal: AbortSignal): Promise<void> {
     const { clock, limits, cache, logger } = this.#deps;
-    // Those that are there now come from an earlier life.
+    // These files are from a previous run.
     for (const { id } of cache.list()) this.#dueMs.set(id, clock.monotonicMs());
     await clock.sleep(limits.firstAfterMs, signal).catch(() => {});
     while (!signal.aborted) {
@@ -96,26 +95,26 @@ export class BackgroundScrub {
           await clock.sleep(limits.lookMs, signal);
           continue;
         }
-        // Not afterwards: it may have become due again meanwhile.
+        // Set before scrubbing: the file may become due again meanwhile.
         this.#dueMs.set(file.id, clock.monotonicMs() + limits.againAfterMs);
         await this.#scrub(file, signal);
       } catch (error) {
         if (signal.aborted) return;
         const { code, message }: HeadpondError = toHeadpondError(error);
-        logger.warn("a file could not be scrubbed: it comes again later", { id: file?.id, code, error: message });
+        logger.warn("a file could not be scrubbed: will retry later", { id: file?.id, code, error: message });
       }
     }
   }
 
-  /** The one that has waited longest. All files are looked at once for all that are due, not once for each. */
+  /** The most overdue file. One scan serves all files that are due. */
   #nextDue(): CachedFile | undefined {
     for (let next = this.#due.pop(); next !== undefined; next = this.#due.pop()) if (!next.isGone) return next;
-    this.#due = this.#look();
+    this.#due = this.#scan();
     return this.#due.pop();
   }
 
-  /** Versions that are gone are forgotten, new ones noted. */
-  #look(): CachedFile[] {
+  /** Forgets removed versions and schedules new ones. */
+  #scan(): CachedFile[] {
     const { cache, clock, limits } = this.#deps;
     const nowMs = clock.monotonicMs();
     for (const id of this.#dueMs.keys()) if (cache.get(id) === undefined) this.#dueMs.delete(id);
@@ -141,7 +140,7 @@ export class BackgroundScrub {
       onBytes?.(length);
       if (file.isGone) return;
       if (file.has(block)) continue;
-      // Who reads it next may be luckier; that it was damaged is told all the same.
+      // If this fails, the next reader tries again. The damage is reported either way.
       await fetcher.start(file, block, { priority: scrubPriority }).stored.then(
         () => logger.info("a damaged block was fetched again", { id: file.id, path: file.descriptor.path, block }),
         (error: unknown) =>

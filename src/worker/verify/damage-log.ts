@@ -1,9 +1,8 @@
-/** What was found damaged since the worker started: a disk that has changed bytes once will do so again, so it is shown until then. */
+/** Records damaged blocks until the worker restarts: a disk that corrupted data once is likely to do so again. */
 
 import type { BlockIndex } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 
-/** Cache directories that are named. */
 const directoriesMax = 100;
 
 type Damage = { count: number; path: string; block: BlockIndex };
@@ -17,7 +16,7 @@ export class DamageLog {
     this.#byDirectory.set(directory.path, { count: (known?.count ?? 0) + 1, path: descriptor.path, block });
   }
 
-  /** One line a cache directory. */
+  /** One line per cache directory. */
   problems(): readonly string[] {
     return [...this.#byDirectory].map(
       ([directory, { count, path, block }]) =>

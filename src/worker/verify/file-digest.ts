@@ -1,7 +1,7 @@
 /**
- * The digest of a whole file, where its under store vouches for one. Computed block by block as soon as blocks are
- * there, in slices, and remembered in the index when it matches. When it does not, all blocks of the version go and it is
- * fetched once more, straight from the under store if there is one; a second mismatch makes the version `corrupt` for a while.
+ * Verifies the digest of a whole file, if its under store provides one. Hashes blocks as they arrive and records a
+ * match in the index. On a mismatch all blocks are dropped and fetched once more, directly from the under store if
+ * there is one. A second mismatch makes the version `corrupt` for a while.
  */
 
 import { present } from "../../base/assert.ts";
@@ -19,32 +19,32 @@ import { loadPriority } from "../slots.ts";
 
 /** How long a version that failed twice is refused before it is tried again. */
 const corruptMs = 60_000;
-/** Summed at once: one such piece, while the next one is read. */
+/** One piece is hashed while the next is read. */
 const pieceBytes = MiB;
 
 export type FileDigestDependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Files summed at the same time, each on a thread of its own. */
+  /** Files hashed concurrently, one thread each. */
   readonly threadsMax: number;
   readonly fetcher: Fetcher;
   readonly onMismatch: (file: CachedFile) => void;
-  /** Whether only other workers can give the file again. */
+  /** Whether the file has no under store, so that only peers can supply it. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
 };
 
 export type PassingDigest = {
   update(bytes: Uint8Array): void;
-  /** All bytes have passed. Throws `corrupt`. */
+  /** Call after the last byte. Throws `corrupt`. */
   verify(): void;
 };
 
 type Task = {
   readonly file: CachedFile;
   readonly done: Promise<void>;
-  /** Somebody waits: missing blocks are fetched for it. */
+  /** A caller is waiting, so missing blocks are fetched. */
   demanded: boolean;
-  /** Raised when a block went: what was hashed so far may not be what will be there. */
+  /** Incremented when a block is dropped, which invalidates the hash so far. */
   generation: number;
   wake: () => void;
 };
@@ -66,7 +66,7 @@ export class FileDigests {
     return file.descriptor.digest !== undefined && !file.digestVerified;
   }
 
-  /** A block came or went. */
+  /** A block was added or removed. */
   noteChange(file: CachedFile, removed: boolean): void {
     if (this.#closed || !this.isPending(file)) return;
     const task = this.#tasks.get(file);
@@ -88,16 +88,16 @@ export class FileDigests {
     await untilAborted(task.done, signal);
   }
 
-  /** Files that an earlier life had whole and not compared, one after the other. Never rejects. */
+  /** Verifies, one at a time, the complete but unverified files of a previous run. Never rejects. */
   async catchUp(files: readonly CachedFile[]): Promise<void> {
     for (const file of files) {
       if (this.#closed) return;
-      // What is wrong is named and dropped by `verify` itself.
+      // `verify` logs and drops a bad file itself.
       if (file.isComplete && !file.isGone) await this.verify(file).catch(() => {});
     }
   }
 
-  /** For a file that is not kept: the digest of its bytes as they pass, all of them and in order. Undefined: there is none to compare with. */
+  /** Hashes a pass-through file, which must be fed completely and in order. Undefined if it has no digest. */
   follow(file: CachedFile): PassingDigest | undefined {
     const { digest } = file.descriptor;
     if (digest === undefined || !this.isPending(file)) return undefined;
@@ -165,18 +165,15 @@ export class FileDigests {
     const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
     this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
     const { digest, path } = file.descriptor;
-    this.#deps.logger.error(
-      "a file does not have the digest that its under store vouches for: its blocks are dropped",
-      {
-        id: file.id,
-        path,
-        algorithm: digest?.algorithm,
-        expected: digest?.value,
-        computed: value,
-        mismatches: count,
-      },
-    );
-    // One that passes is forgotten with its last reader, and so would be this.
+    this.#deps.logger.error("a file does not match the digest from its under store: dropping its blocks", {
+      id: file.id,
+      path,
+      algorithm: digest?.algorithm,
+      expected: digest?.value,
+      computed: value,
+      mismatches: count,
+    });
+    // A pass-through file is forgotten with its last reader, so this state would be lost.
     if (!file.isPassing && !this.#deps.isNowhereElse(file)) this.#deps.fetcher.distrustPeers(file);
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
     this.#deps.onMismatch(file);
@@ -193,7 +190,7 @@ export class FileDigests {
     }
   }
 
-  /** All of the file, in order. False: start over. */
+  /** Hashes the whole file in order. False: start over. */
   async #sum(task: Task, digest: ThreadedDigest): Promise<boolean> {
     const { file, generation } = task;
     const { fetcher } = this.#deps;

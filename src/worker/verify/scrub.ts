@@ -1,4 +1,4 @@
-/** Reads held blocks back and compares them with their checksums; damaged ones are dropped and fetched again. */
+/** Verifies cached blocks against their checksums; damaged ones are dropped and fetched again. */
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
@@ -26,7 +26,7 @@ export async function scrub(
         blocks++;
         bytes += file.blockLength(block);
         if (file.has(block)) continue;
-        // Who reads it next may be luckier than we; that it was damaged is told all the same.
+        // If this fails, the next reader tries again. The damage is reported either way.
         await fetcher.start(file, block, { priority: loadPriority(0) }).stored.catch(() => {});
       }
     } finally {
