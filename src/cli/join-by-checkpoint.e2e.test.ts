@@ -32,7 +32,7 @@ test("a master joins a cluster whose log was cut: by a checkpoint, then by the l
         await own.close();
       }
       const joined = await masters.join();
-      assert.match(joined.log, /the state is a checkpoint of the leader/);
+      assert.match(joined.log, /installed a checkpoint from the leader/);
       await client.create("/after");
       await masters.settled();
     },

@@ -1,6 +1,6 @@
 /**
- * `journal.json` in a journal's directory (docs/formats/wal.md): whose journal it is. And the small files beside it
- * that are replaced as a whole: each is JSON with a checksum, written to a temporary name, flushed and renamed.
+ * The layout of a journal directory, and `journal.json`, which names its cluster (docs/formats/wal.md). This file and
+ * the other small metadata files are JSON with a checksum, replaced atomically: write, flush, rename.
  */
 
 import { errnoOf, HeadpondError } from "../base/errors.ts";
@@ -27,7 +27,7 @@ export function checkpointDirectory(directory: string): string {
   return `${directory}/checkpoints`;
 }
 
-/** The names in a part of the journal; a directory that is gone is as good as an empty one, and what that means is for the caller to say. */
+/** Lists a journal subdirectory. A missing directory counts as empty; the caller decides what that means. */
 export async function namesIn(disk: Disk, part: string): Promise<readonly string[]> {
   try {
     return await disk.list(part);
@@ -41,7 +41,7 @@ export function lockPath(directory: string): string {
   return `${directory}/lock`;
 }
 
-/** Does `work` on a journal that no process uses. Throws `unavailable` while one does; `master` names it in the advice to stop it. */
+/** Runs `work` on an offline journal. Throws `unavailable` while it is in use; the message names `master`. */
 export async function whileAtRest<T>(
   disk: Disk,
   directory: string,
@@ -115,10 +115,10 @@ export async function readCheckedJson(
     const document = JSON.parse(text) as { crc32?: unknown; value?: unknown };
     const value = document.value as Record<string, unknown>;
     const expected = crc32(JSON.stringify(value)).toString(16).padStart(8, "0");
-    // Written again, the text is the same to the byte: a change that JSON overlooks is found too.
+    // Re-encoding must give identical bytes, which also detects changes that JSON parsing ignores.
     if (document.crc32 === expected && text === `${JSON.stringify({ crc32: expected, value })}\n`) return value;
   } catch {
-    // Not even JSON: the same answer.
+    // Invalid JSON is reported like a wrong checksum.
   }
   throw new HeadpondError("corrupt", `${path}: offset 0: damaged (its checksum does not match)`, {
     details: { file: path, offset: 0 },
@@ -135,7 +135,7 @@ export async function readText(disk: Disk, path: string, bytesMax = maxFileBytes
     throw error;
   }
   try {
-    // Not by the size that stat gives: files of the kernel say 0.
+    // Ignores the size from stat, which is 0 for kernel files.
     const bytes = Buffer.alloc(bytesMax);
     return bytes.toString("utf8", 0, await readFully(file, bytes, 0));
   } finally {

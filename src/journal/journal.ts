@@ -1,9 +1,8 @@
 /**
- * The journal makes the masters' commands durable and ordered. This is the interface that the local, the Raft and the
- * shared-storage implementations have in common; `testing/contracts/journal.ts` is the test suite that each of them passes.
- *
- * WAL first, no speculation: a command changes the state only when it is committed, and it is applied in the order of
- * its index on every master. So there is nothing to roll back when leadership is lost.
+ * The journal interface, which makes the masters' commands durable and ordered. The local, Raft and shared journals
+ * implement it, and each passes `testing/contracts/journal.ts`.
+ * A command changes the state only after it is committed, and every master applies commands in index order. Losing
+ * leadership therefore never requires a rollback.
  */
 
 import type { JournalType, MoveMember, MovePlan, MoveReport } from "./migration.ts";
@@ -40,10 +39,10 @@ export interface StateMachine<Result> {
     readonly index: number;
     readonly term: number;
     readonly digest: string;
-    /** Of the file, by a machine that summed what it wrote: then nobody needs to read it again. */
+    /** The file's checksum, if computed while writing, which saves reading the file again. */
     readonly sum?: { readonly bytes: number; readonly xxh64: string } | undefined;
   }>;
-  /** While the state's own disk is far behind: resolves when it is level enough to apply more. Undefined: apply. */
+  /** Resolves when the state's disk has caught up enough to apply more. Undefined: no need to wait. */
   backPressure?(): Promise<void> | undefined;
   /**
    * Makes the state as it is at the call durable on its own disk. The journal calls it before it leaves the mark that
@@ -68,9 +67,9 @@ export type JournalStatus = {
   readonly appliedIndex: number;
   readonly checkpointIndex: number;
   readonly bytes: number;
-  /** Of a journal whose primary is elected by a service beside it. */
+  /** Present if an external service elects the primary. */
   readonly election?: {
-    /** The service answers. A primary goes on without it; nobody else can become one. */
+    /** The service is reachable. Without it a primary continues, but no other master can take over. */
     readonly connected: boolean;
     readonly candidates: number;
     /** Why this master cannot take part. */
@@ -83,7 +82,7 @@ export type JournalMember = {
   readonly id: string;
   /** Of the journal's own traffic, `host:port`; empty if it has none. */
   readonly address: string;
-  /** For clients and workers; `undefined` while nothing was heard of it. */
+  /** For clients and workers; `undefined` while the peer stopped responding. */
   readonly rpc: string | undefined;
   readonly http: string | undefined;
   readonly voter: boolean;
@@ -97,9 +96,9 @@ export type JournalMember = {
   readonly featureLevel: number | undefined;
   /** What its wall clock showed when the monotonic clock of this machine was 0, by its last report. Absent: not known. */
   readonly clockEpochMs?: number | undefined;
-  /** It was added, and no disk has come under its id yet: once it is removed, the id is free. Absent: one has. */
+  /** Added, but no disk has joined under this id yet, so the id can be reused after removal. */
   readonly awaited?: boolean;
-  /** Why this master refuses whoever came under that id lately. Absent: nobody was refused. */
+  /** Why this master recently refused a peer with this id. */
   readonly refused?: string | undefined;
   /** Heard of within the last seconds. */
   readonly reachable: boolean;
@@ -112,19 +111,22 @@ export type MemberChange =
   | { readonly kind: "promote"; readonly id: string }
   | { readonly kind: "remove"; readonly id: string };
 
-/** What journals with several masters have beside; the local one answers `unsupported`. */
+/** The additional operations of journals with several masters. The local journal responds `unsupported`. */
 export interface JournalCluster {
-  /** Of any master: what it knows. */
+  /** The members as this master knows them. Works on any master. */
   members(): readonly JournalMember[];
   /** Ids of masters that were removed, which no other disk may have. Absent: ids are free again. */
   removed?(): readonly string[];
-  /** Called, at once, when the members, an address or a feature level of theirs change, and when another one leads or none: clients wait for it. */
+  /** Called immediately when the leader, the members, or their addresses or feature levels change. */
   onMembersChange(listener: () => void): void;
-  /** Of the leader. Resolves when the change is committed and no longer joint. `not-leader`, `invalid`, `overloaded` (one at a time), `timeout`. */
+  /**
+   * Leader only. Resolves when the change is committed and no longer joint. Throws `not-leader`, `invalid`,
+   * `overloaded` (one change at a time) or `timeout`.
+   */
   changeMembers(change: MemberChange, signal?: AbortSignal): Promise<void>;
-  /** Of the leader: hands over to `id`, or to the most advanced voter. Resolves when another one leads. */
+  /** Leader only. Hands over to `id`, or to the most advanced voter. Resolves when another master leads. */
   transferLeadership(id: string | undefined, signal?: AbortSignal): Promise<void>;
-  /** Milliseconds since which the local state is known to hold all that was acknowledged; `undefined`: never was. */
+  /** Milliseconds since the local state was last known to be current; `undefined`: never. */
   freshnessMs(): number | undefined;
 }
 
@@ -145,9 +147,11 @@ export interface JournalMoves {
   report(): MoveReport;
   /** May be asked for again. Throws `invalid`, `already-exists` while another move is prepared. */
   prepare(plan: MovePlan): Promise<MoveReport>;
-  /** Of the leader: ends the journal in force. Resolves when this master has opened the new one. */
+  /** Leader only. Ends the active journal. Resolves when this master has opened the new one. */
   commit(move: string, members: Readonly<Record<string, MoveMember>>): Promise<MoveReport>;
-  /** Takes back what is prepared. Throws `invalid` when the mark is committed. Of the leader first: then it cannot be committed any more. */
+  /**
+   * Undoes `prepare`. Throws `invalid` once the mark is committed. Abort on the leader first, which prevents a commit.
+   */
   abort(move: string): Promise<MoveReport>;
 }
 
@@ -157,7 +161,9 @@ export interface Journal<Result> {
   readonly role: Role;
   /** Where the leader is, as far as known (`host:port` of its RPC). */
   readonly leaderAddress: string | undefined;
-  /** Why the own disk takes no more of the log for now; reads go on. Absent: it does, or the journal does not tell. */
+  /**
+   * Why the local disk currently refuses log writes; reads continue. Absent if it has space or the journal cannot tell.
+   */
   readonly noSpace?: string | undefined;
   /** `undefined`: this journal has one member. */
   readonly cluster: JournalCluster | undefined;

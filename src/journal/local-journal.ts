@@ -1,13 +1,10 @@
 /**
- * The journal of one master: the log of `log/wal.ts`, one member, no replication. It is the embedded default, and what a
- * cluster grows from.
- *
- * Group commit: while one batch is being flushed the next one gathers, and while that is being flushed the first one is
- * applied. A proposal is acknowledged when it is on the disk and applied, never before. Its order and index are fixed
- * when its batch is written; until then it can be refused without a trace.
- *
- * The state machine's own disk is behind the log or level with it, and is trusted as far as `state/trust.ts` says. A
- * trusted state that is ahead of its log proves that the log lost something: that is damage (docs/formats/wal.md).
+ * The default journal: a single master with a write-ahead log (`log/wal.ts`) and no replication.
+ * Group commit is pipelined: one batch accumulates while the previous one is flushed and the one before is applied. A
+ * proposal is acknowledged only when it is durable and applied. Its index is fixed when its batch is written; until
+ * then it can be refused without effect.
+ * The state on disk never runs ahead of the log, and `state/trust.ts` decides whether it can be used. A trusted state
+ * that is ahead of the log proves that the log lost entries, which is reported as damage (docs/formats/wal.md).
  */
 
 import { assert } from "../base/assert.ts";
@@ -34,21 +31,20 @@ import { closed, overloadedProposals, wrongSize } from "./state/refusals.ts";
 
 export type LocalJournalLimits = {
   readonly maxPayloadBytes: number;
-  /** Proposals that wait for their flush, beyond which new ones are refused with `overloaded`. */
+  /** Maximum proposals waiting for a flush. More are refused with `overloaded`. */
   readonly maxQueuedEntries: number;
   readonly maxQueuedBytes: number;
-  /** One flush takes at most so many. */
+  /** Maximum size of one flush. */
   readonly maxBatchEntries: number;
   /**
-   * One call of `apply` takes at most so many; then others have their turn. Clients get their answers while the rest is
-   * applied, and what they send next is flushed meanwhile: without it all clients move in step, and disk, state and clients wait
-   * for each other (measured: 62,000 creates/s in slices of a whole batch).
+   * Maximum entries per `apply` call before yielding. Slices let early responses and new proposals overlap with the
+   * rest of the batch. Without them clients, disk and state run in lockstep (measured: 62,000 creates/s).
    */
   readonly applySliceEntries: number;
-  /** A checkpoint is made after so many bytes of payload or entries, whichever comes first. */
+  /** A checkpoint is made after this many payload bytes or entries, whichever comes first. */
   readonly checkpointEveryBytes: number;
   readonly checkpointEveryEntries: number;
-  /** The log rests so long before it is witnessed (`Wal.witness`). */
+  /** Idle time before the log gets a witness record (`Wal.witness`). */
   readonly restMs: number;
   readonly feed: FeedLimits;
   readonly wal: WalLimits;
@@ -90,7 +86,7 @@ type Batch = {
   readonly flushed: Promise<number>;
 };
 
-/** What there is between `start` and `close`. */
+/** The components that exist between `start` and `close`. */
 type Parts = JournalPlace & { readonly wal: Wal; readonly checkpointer: Checkpointer };
 
 type State = "new" | "starting" | "open" | "closing" | "closed";
@@ -174,7 +170,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     return this.#proposals.add(payload);
   }
 
-  /** Nobody else can have committed anything. */
+  /** No other master can have committed anything. */
   get mayRead(): boolean {
     return this.#role === "leader";
   }
@@ -256,7 +252,7 @@ export class LocalJournal<Result> implements Journal<Result> {
       await this.#replay(wal);
       this.#term = wal.hardState.term + 1;
       await this.#recordTerm(wal).catch((error: unknown) => {
-        // A full disk keeps nobody from reading.
+        // A full disk must not block reads.
         if (!isHeadpondError(error, "no-space")) throw error;
         logger.warn("the disk is full: nothing can be changed", { error: error.message });
       });
@@ -285,12 +281,12 @@ export class LocalJournal<Result> implements Journal<Result> {
     await wal.append([{ type: recordType.hardState, index: wal.lastIndex + 1, term: this.#term, payload }]);
   }
 
-  /** Of one master all that is durable is committed. */
+  /** With a single master, every durable entry is committed. */
   async #replay(wal: Wal): Promise<void> {
     const machine = this.#machine;
     for (let next = machine.applied.index + 1; next <= wal.lastIndex; next = machine.applied.index + 1) {
       machine.apply(await wal.read(next));
-      // A state that cannot be written is told of later, by whoever serves it.
+      // The master reports an unwritable state later.
       await machine.backPressure?.()?.catch(() => {});
     }
   }
@@ -358,7 +354,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     this.#proposals.appended(pending, this.#term, firstIndex);
     const isTermRecorded = wal.hardState.term === this.#term;
     const flushed = isTermRecorded ? wal.append(records) : this.#recordTerm(wal).then(() => wal.append(records));
-    // Whoever applies the batch before sees to it in time; until then a failure is not unheard.
+    // The loop awaits this after applying the previous batch. Until then a failure must not be an unhandled rejection.
     flushed.catch(() => {});
     return { records, flushed };
   }
@@ -382,7 +378,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     this.#options.onFatal(error);
   }
 
-  /** Nothing is being written: soon the last batch gets its witness. */
+  /** The log is idle: schedules a witness record for the last batch. */
   #rest(): void {
     this.#restTimer ??= this.#options.clock.timer(this.#limits.restMs, () => {
       this.#restTimer = undefined;

@@ -1,6 +1,6 @@
 /**
- * The words of a move from one journal to another while the masters run (docs/migration.md): the mark that ends the old one, what a master
- * reports, and the small files that remember a move. `move/moving-journal.ts` does it.
+ * Types and metadata files for online migration ("move") between journals (docs/migration.md): the mark that ends the
+ * old journal, each master's status, and the files that record progress. `move/moving-journal.ts` migrates.
  */
 
 import type { Disk } from "../io/disk/disk.ts";
@@ -13,14 +13,14 @@ export type MoveSettings = Readonly<Record<string, unknown>>;
 
 export type MoveMember = { readonly address: string; readonly incarnation: string };
 
-/** What all masters agree on: the entry at which the old journal ends. */
+/** The entry at which the old journal ends. */
 export type MoveMark = {
   readonly move: string;
   /** Of the new journal. */
   readonly generation: number;
   readonly from: JournalType;
   readonly to: JournalType;
-  /** Who led when the mark was proposed, and should lead next. */
+  /** The leader when the mark was proposed, which should also lead the new journal. */
   readonly leader: string;
   /** With whom the new journal begins. */
   readonly members: Readonly<Record<string, MoveMember>>;
@@ -134,8 +134,8 @@ export function targetDirectory(move: string): string {
 }
 
 /**
- * Before a start, of a locked master's directory: the journal in force gets its usual name, and those of before and unfinished copies go.
- * A crash at any step leaves something that the next call finishes.
+ * Cleans up a locked master directory before startup: renames the active journal to its usual name, and removes former
+ * journals and unfinished copies. The next call completes the work after a crash.
  */
 export async function settleMoves(disk: Disk, master: string): Promise<void> {
   const current = (await readCheckedJson(disk, `${master}/${currentName}`))?.["directory"];

@@ -1,8 +1,7 @@
 /**
- * Who leads, and who may be elected when: term and vote, the election timer, the campaign under way, and the promise that
- * makes leases safe. A member that heard from a leader, or restarted and so forgot whether it had, helps nobody into
- * power for one election timeout. The timer counts ticks, so a pause does not run it out; the promise goes by the clock,
- * as the leader's lease does.
+ * Election state: term, vote, election timer, current campaign, and the promise that makes leases safe. A member that
+ * heard from a leader, or restarted and so cannot know, grants no vote for one election timeout. The timer counts
+ * ticks, so a process pause does not expire it; the promise uses the clock, as the leader's lease does.
  */
 
 import { assert } from "../base/assert.ts";
@@ -27,9 +26,9 @@ export type ElectionOptions = {
   readonly admitted: boolean;
 };
 
-/** Of the time by which patience exceeds the least wait: what is left of it when the connection to the leader broke. */
-const patienceShareWithoutConnection = 0.4;
-/** Whoever was granted a pre-vote is given this share of an election timeout to win, before this member tries itself. */
+/** The share of the timeout's random part that remains after the connection to the leader breaks. */
+const jitterShareWithoutConnection = 0.4;
+/** After granting a pre-vote, this member waits this share of an election timeout before it campaigns itself. */
 const yieldShare = 0.25;
 
 export class Election {
@@ -40,15 +39,15 @@ export class Election {
   #leader: NodeId | undefined;
   #heardAtMs = Number.NEGATIVE_INFINITY;
   #silentMs = 0;
-  /** Drawn anew for each wait, so that two members rarely campaign together. */
-  #patienceMs = 0;
+  /** Randomized for each wait, so that two members rarely campaign together. */
+  #randomTimeoutMs = 0;
   /** The connection to the leader broke since it was last heard. */
   #isLeaderLost = false;
   /** The first answer of each. */
   readonly #votes = new Map<NodeId, boolean>();
-  /** Until then it neither votes nor stands: its disk may have forgotten what it once promised. */
+  /** Until then it neither votes nor stands, because its disk may have lost earlier votes. */
   #admitted: boolean;
-  /** Whoever cannot answer for its state votes, and does not stand. */
+  /** False while the member's state is unreliable: it votes but does not stand. */
   mayStand = true;
 
   constructor(options: ElectionOptions) {
@@ -99,8 +98,8 @@ export class Election {
   }
 
   /**
-   * The connection to the leader broke, as that of a process that died does. A sign, no proof: what others were promised holds,
-   * so the wait gets shorter, but not shorter than one election timeout.
+   * The connection to the leader broke, which suggests but does not prove that it died. The wait is shortened, but
+   * never below one election timeout, because the leader's lease still holds.
    */
   lostLeader(): void {
     this.#isLeaderLost = true;
@@ -116,12 +115,12 @@ export class Election {
     this.#silentMs += elapsedMs;
   }
 
-  /** Whether this member should campaign: nobody was heard for longer than it is patient. */
+  /** Whether the election timeout has passed, so that this member should campaign. */
   get isDue(): boolean {
     const { current, index } = this.#options.membership;
-    // Nobody else could lead. A leader that is on its way out counts on this member until its departure is committed.
+    // No other member could lead. An outgoing leader counts on this member until its removal is committed.
     const isAlone = membersOf(current).length === 1 && index <= this.#options.log.commit;
-    return this.#silentMs >= this.#patience() || (isAlone && this.#role === "follower");
+    return this.#silentMs >= this.#timeoutMs() || (isAlone && this.#role === "follower");
   }
 
   admit(): void {
@@ -133,7 +132,7 @@ export class Election {
     return this.#admitted && this.mayStand && membership.isVoterSince(log.commit, id);
   }
 
-  /** `pre` asks first whether an election could be won, so that a hopeless one disturbs nobody with a new term. */
+  /** With `pre`, first checks that an election could be won, so that a hopeless one does not raise the term. */
   campaign(kind: "pre" | "real" | "transfer"): void {
     const { id, log, membership, outbox } = this.#options;
     this.#leader = undefined;
@@ -176,11 +175,11 @@ export class Election {
     outbox.hold({ type: "vote-reply", ...reply, term: this.#term });
   }
 
-  /** Two that try at once take the votes from each other, and both lose a whole wait. */
+  /** Two simultaneous candidates would split the vote, and both lose a whole timeout. */
   #yieldTo(candidate: NodeId): void {
     const { id, electionTimeoutMs } = this.#options;
     if (this.#role === "pre-candidate" && candidate < id) this.follow(this.#term, undefined);
-    this.#silentMs = Math.min(this.#silentMs, this.#patience() - yieldShare * electionTimeoutMs);
+    this.#silentMs = Math.min(this.#silentMs, this.#timeoutMs() - yieldShare * electionTimeoutMs);
   }
 
   /** Whether the election is won. */
@@ -200,16 +199,16 @@ export class Election {
     return false;
   }
 
-  #patience(): number {
+  #timeoutMs(): number {
     const { electionTimeoutMs } = this.#options;
-    const share = this.#isLeaderLost ? patienceShareWithoutConnection : 1;
-    return electionTimeoutMs + share * (this.#patienceMs - electionTimeoutMs);
+    const share = this.#isLeaderLost ? jitterShareWithoutConnection : 1;
+    return electionTimeoutMs + share * (this.#randomTimeoutMs - electionTimeoutMs);
   }
 
-  /** Begins a new wait for signs of a leader. */
+  /** Restarts the election timer. */
   #wait(): void {
     this.#silentMs = 0;
     this.#isLeaderLost = false;
-    this.#patienceMs = this.#options.electionTimeoutMs * (1 + this.#options.random.float());
+    this.#randomTimeoutMs = this.#options.electionTimeoutMs * (1 + this.#options.random.float());
   }
 }

@@ -1,7 +1,6 @@
 /**
- * How a member takes over the log of its leader: entries that continue what both share, or a snapshot where that is no
- * longer possible. What contradicts a committed entry ends the process: some member has lost what it acknowledged, and
- * going on would spread that.
+ * The follower side of log replication: accepts entries that extend the shared prefix, or a snapshot. A conflict with a
+ * committed entry is fatal: some member has lost acknowledged data, and continuing would spread the loss.
  */
 
 import { assert } from "../base/assert.ts";

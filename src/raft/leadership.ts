@@ -1,7 +1,6 @@
 /**
- * One term of leading: what the other members have, what to send them, what is committed, how long the lease lasts and
- * whether a quorum is still there. Made when an election is won and thrown away when the term ends, so nothing of one
- * term is taken for something of another.
+ * The leader's state for one term: follower progress, replication, commit index, lease and quorum check. Created when
+ * an election is won and discarded when the term ends, so no state leaks between terms.
  */
 
 import { present } from "../base/assert.ts";
@@ -122,7 +121,8 @@ export class Leadership {
         `the change to ${describeConfiguration(current)} is not finished: try again then`,
       );
     }
-    // What an older leader began may still be in some log: two changes at once could be decided by disjoint majorities.
+    // A former leader's change may still be in some log: two concurrent changes could be decided by disjoint
+    // majorities.
     if (!this.#hasCommitted) return refused("not-ready", `term ${term} has committed nothing yet: try again`);
     try {
       return { accepted: true, term, index: this.#appendConfiguration(changed(current, changes)) };
@@ -142,7 +142,7 @@ export class Leadership {
     this.#appendConfiguration(withoutOutgoing(this.#options.membership.current));
   }
 
-  /** Commits what a quorum holds. Whether that is news. */
+  /** Commits what a quorum has stored. Returns whether the commit index advanced. */
   advanceCommit(): boolean {
     const { log, term } = this.#options;
     const index = this.#quorum(log.stableIndex, ({ match }) => match);
@@ -250,13 +250,13 @@ export class Leadership {
     const transfer = this.#transfer;
     if (transfer === undefined || transfer.sent || log.commit < log.lastIndex) return;
     if ((this.#peers.get(transfer.target)?.match ?? 0) < log.lastIndex) return;
-    // First no more lease, then the message: whoever it makes leader commits without waiting for any promise.
+    // The lease ends before the message is sent, because the new leader commits without waiting for it to expire.
     this.#leaseEnded = true;
     transfer.sent = true;
     outbox.send({ type: "timeout-now", from: id, to: transfer.target, term });
   }
 
-  /** The voter that a leader who must go leaves the cluster to. */
+  /** The voter that an outgoing leader hands over to. */
   get successor(): NodeId | undefined {
     const { id, config, membership } = this.#options;
     const candidates = [...this.#peers]
@@ -347,7 +347,7 @@ export class Leadership {
 
   #sendSnapshot(to: NodeId, peer: Progress, nowMs: number): void {
     const { id, term, log, outbox, config } = this.#options;
-    // A dead member gets none: the transfer is dear, and would have to fail first before the next is tried.
+    // No snapshot for a dead member: the transfer is expensive, and would have to fail before it is retried.
     if (this.#uptimeMs - peer.activeAtMs >= config.electionTimeoutMs) return;
     const snapshot = this.#options.storage.snapshot;
     if (snapshot === undefined || snapshot.index < log.firstIndex - 1) {

@@ -1,10 +1,8 @@
 /**
- * The log as consensus sees it: the durable part behind `LogStorage`, and the tail in memory that has not reached the
- * disk. Several writes may be under way; each has a token, and they end in order.
- *
- * Promises: `stableIndex` never counts an entry whose latest write has not ended, also if the same entry was written,
- * overwritten and written again (each truncation shortens what earlier tokens stand for). Nothing at or below `commit`
- * is ever overwritten: an attempt ends the process.
+ * The Raft core's view of the log: the durable part in `LogStorage`, and the unstable tail in memory. Several writes
+ * may be in flight; each has a token, and they complete in order.
+ * `stableIndex` never includes an entry whose latest write is incomplete, even if it was written, overwritten and
+ * written again (a truncation shortens what earlier tokens cover). Overwriting an entry at or below `commit` is fatal.
  */
 
 import { assert, present } from "../base/assert.ts";

@@ -41,7 +41,7 @@ test("a learner is promoted, a voter demoted, an address replaced", () => {
   assert.equal(moved.members["a"]?.address, "elsewhere:1");
 });
 
-test("a member that is described anew keeps its part", () => {
+test("a member that gets a new description keeps its role", () => {
   const withLearner = changed(three, [{ type: "add-learner", id: "d" }]);
   const member = { address: "d:2", incarnation: "i", rpc: "d:3", http: "d:4" };
   const described = changed(withLearner, [
@@ -54,7 +54,7 @@ test("a member that is described anew keeps its part", () => {
   assert.throws(() => changed(described, [{ type: "describe", id: "d", member }]), { code: "invalid" });
 });
 
-test("who is removed stays described, and is described anew when it comes back", () => {
+test("a removed member keeps its description, and gets a new one when it returns", () => {
   const member = { address: "c:1", incarnation: "i" };
   const joint = changed(changed(three, [{ type: "describe", id: "c", member }]), [{ type: "remove", id: "c" }]);
   const without = withoutOutgoing(joint);
@@ -73,7 +73,7 @@ test("impossible changes are refused with what is wrong", () => {
   refused([{ type: "add-voter", id: "" }], /needs an id/);
   refused(
     three.voters.map((id) => ({ type: "remove", id })),
-    /without voters/,
+    /at least one voter/,
   );
 });
 

@@ -1,7 +1,7 @@
 /**
- * Who votes and who only listens. An entry of the log carries a whole configuration, and a member goes by the last one
- * in its log, committed or not; so a truncated log, a snapshot or a restart never leave it with a wrong one. Voters
- * change by way of a joint configuration, whatever the change; learners alone change in one step.
+ * Raft membership: voters and learners. A log entry carries a complete configuration, and a member uses the last one in
+ * its log, committed or not, so truncations, snapshots and restarts leave it consistent. Every change of voters goes
+ * through a joint configuration; a change of learners alone takes one step.
  */
 
 import { assert, present } from "../base/assert.ts";
@@ -13,7 +13,7 @@ export type MembershipChange =
   | { readonly type: "add-voter" | "add-learner"; readonly id: NodeId; readonly member?: MemberDescription }
   /** A member votes, whatever it did before; never one that was removed meanwhile. */
   | { readonly type: "promote"; readonly id: NodeId; readonly member?: never }
-  /** Only describes a member anew. */
+  /** Updates only a member's description. */
   | { readonly type: "describe"; readonly id: NodeId; readonly member: MemberDescription }
   | { readonly type: "remove"; readonly id: NodeId };
 
@@ -52,10 +52,11 @@ export function changed(from: Configuration, changes: readonly MembershipChange[
     }
     if (change.type === "add-voter" || change.type === "promote") voters.add(id);
     else if (change.type === "add-learner") learners.add(id);
-    // Who is removed stays described: the joint state still needs its vote, and the journal knows later whose id it was.
+    // A removed member keeps its description: the joint state needs its vote, and the journal must recognize its id
+    // later.
     if (change.type !== "remove" && change.member !== undefined) members[id] = change.member;
   }
-  if (voters.size === 0) throw new HeadpondError("invalid", "a cluster without voters decides nothing: keep one");
+  if (voters.size === 0) throw new HeadpondError("invalid", "a cluster needs at least one voter");
   const to = { voters: [...voters].sort(), outgoing: [], learners: [...learners].sort(), members };
   if (sameConfiguration(from, to)) throw new HeadpondError("invalid", `nothing changes: ${describeConfiguration(to)}`);
   return sameIds(from.voters, to.voters) ? to : { ...to, outgoing: from.voters };

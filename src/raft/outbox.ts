@@ -1,7 +1,6 @@
 /**
- * What leaves a member: messages, and writes to its disk. Some messages may leave only when what they promise is durable
- * (a vote, an acknowledged entry, a candidacy): they are held until the write that makes them true has ended, and are
- * lost with the process if it does not.
+ * A member's outgoing messages and disk writes. Votes, acknowledgements and vote requests are held until the write that
+ * they depend on is durable, and are lost if the process dies first.
  */
 
 import { assert } from "../base/assert.ts";
@@ -70,8 +69,8 @@ export class Outbox {
   }
 
   /**
-   * Lets go what need not wait any longer, and returns what the member told itself. What was said in an earlier term is
-   * dropped: whoever it was for has moved on, too, or will.
+   * Releases the messages whose writes are durable, and returns those addressed to this member. Drops messages from
+   * earlier terms, which their recipients no longer need.
    */
   release(term: number): Message[] {
     const endedToken = (this.#writes[0]?.token ?? this.#lastToken + 1) - 1;

@@ -4,7 +4,7 @@ import { Progress } from "./progress.ts";
 
 const limits = { inflightMessages: 2, inflightBytes: 100 };
 
-test("one probe at a time, until its answer or a sign of life", () => {
+test("one probe at a time, until its response or a heartbeat response", () => {
   const progress = new Progress(10, 0, limits);
   progress.sent(12, 30);
   assert.equal(progress.isPaused, true);

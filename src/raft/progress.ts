@@ -1,11 +1,9 @@
 /**
- * What a leader knows of one other member's log, and how much it sends ahead of the answers.
- *
- * - `probe`: where the logs part is not known. One append, then silence until it or a heartbeat is answered.
- * - `replicate`: the member follows. Appends go out ahead of answers, within a window of messages and bytes.
- * - `snapshot`: what it needs was cut away. Nothing but heartbeats until the snapshot is there, fails or times out.
- *
- * Every state can be left without the member's help, and `match` never falls: an answer that says less is old.
+ * The leader's replication progress and flow control for one member.
+ * - `probe`: the point where the logs diverge is unknown. One append is sent until it or a heartbeat gets a response.
+ * - `replicate`: appends are pipelined, within a window of messages and bytes.
+ * - `snapshot`: the needed entries were compacted. Only heartbeats are sent until the snapshot ends or times out.
+ * The leader can leave every state without the member's help. `match` never decreases: a lower response is stale.
  */
 
 import { assert } from "../base/assert.ts";
@@ -138,7 +136,7 @@ export class Progress {
     this.#snapshotSinceMs = nowMs;
   }
 
-  /** The next try waits for a sign of life. */
+  /** The retry waits for a response from the member. */
   snapshotFailed(): void {
     if (this.#state !== "snapshot") return;
     const next = this.#snapshotDelivered ? Math.max(this.#match, this.#snapshotIndex) + 1 : this.#match + 1;

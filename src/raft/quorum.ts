@@ -1,6 +1,6 @@
 /**
- * Majorities, also of two configurations at once. A quorum of nobody agrees to everything, so that an ordinary
- * configuration is a joint one whose outgoing half is empty.
+ * Majorities of simple and joint configurations. An empty set of voters agrees to everything, so a simple configuration
+ * is a joint one with an empty outgoing half.
  */
 
 import type { Configuration, NodeId } from "./types.ts";

@@ -1,11 +1,9 @@
 /**
- * One member's part in the consensus: the Raft protocol as a synchronous state machine (docs/raft.md). Messages, ticks
- * and acknowledgements of finished work go in; `ready` says what to send, write, apply and answer. It reads no clock,
- * does no input or output, and two members that are told the same do the same.
- *
- * Promises: at most one leader per term; what is committed is never lost or changed while a majority keeps its disks;
- * a read index is never older than what was committed before the read; what was refused never happens. Leaves out: how
- * bytes travel and where they are kept, who may join with which disk, and what entries mean.
+ * The Raft protocol of one member, as a deterministic, synchronous state machine without clock or I/O (docs/raft.md).
+ * Inputs are messages, ticks and completed work; `ready` returns what to send, write, apply and respond.
+ * Guarantees: at most one leader per term; committed entries are never lost or changed while a majority keeps its
+ * disks; a read index covers everything committed before the read; a refused proposal never takes effect. Transport,
+ * storage, disk identity and the meaning of entries are left to the journal.
  */
 
 import { assert, unreachable } from "../base/assert.ts";
@@ -102,7 +100,7 @@ export class Raft {
     this.#observe(nowMs);
     this.#lastTickMs = this.#nowMs;
     this.#uptimeMs += elapsedMs;
-    // The first tick after a pause draws no conclusions: what others said meanwhile may still be on its way in.
+    // The first tick after a pause detects no failures, because messages may still be waiting to be read.
     const isLate = gapMs > this.#config.heartbeatMs;
     const judge = !isLate || this.#wasLate;
     this.#wasLate = isLate;
@@ -191,7 +189,7 @@ export class Raft {
     if (peer === this.#election.leader) this.#election.lostLeader();
   }
 
-  /** Campaigns now instead of when it gets impatient, unless a leader counts on this member. */
+  /** Campaigns before the election timeout, unless a leader's lease depends on this member. */
   campaign(nowMs: number): void {
     this.#observe(nowMs);
     if (this.#mayCampaign() && !this.#election.isPromised(this.#nowMs)) this.#campaign("pre");
@@ -318,7 +316,7 @@ export class Raft {
     // The leader may be reading under a lease that counts on this. It gave the lease up before it asked for a transfer.
     const isTransfer = type === "vote" && message.transfer;
     if (asksForVote && !isTransfer && this.#election.isPromised(this.#nowMs)) return false;
-    // These speak of a term that is only wished for.
+    // Pre-vote messages carry a prospective term.
     if (type === "pre-vote" || (type === "pre-vote-reply" && message.granted)) return true;
     if (term > this.term) this.#follow(term, undefined);
     if (type === "append" || type === "heartbeat" || type === "commit" || type === "snapshot") {
@@ -349,7 +347,7 @@ export class Raft {
       if (lastIndex > commit) this.#unknown = { term: this.term, firstIndex: commit + 1, lastIndex };
       this.#leadership = undefined;
     }
-    // Nobody answers what was asked of the leader of before.
+    // Requests to the previous leader will get no response.
     if (leader !== this.leader) this.#reads.refuseAll();
     this.#election.follow(term, leader);
   }

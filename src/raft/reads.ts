@@ -1,9 +1,8 @@
 /**
- * Linearizable reads. A leader answers at once while its lease holds; else it asks a quorum, in a round of heartbeats
- * that begins after the read came in, whether it still leads. A follower asks the leader. What is promised is an index:
- * any state in which it is applied sees all that was acknowledged before the read.
- *
- * A new leader may not know yet what was committed before it, so its reads wait for the first commit of its term.
+ * Linearizable reads. A leader grants a read at once while its lease is valid; otherwise it confirms its leadership
+ * with a heartbeat round that starts after the read arrived. A follower asks the leader. The result is a read index: a
+ * state that has applied it reflects everything acknowledged before the read.
+ * A new leader does not know the commit index yet, so its reads wait for the first commit of its term.
  */
 
 import type { Random } from "../base/random.ts";
@@ -11,7 +10,7 @@ import type { Outbox } from "./outbox.ts";
 import type { NodeId, ReadGrant, ReadRefusal, RefusalReason } from "./types.ts";
 
 type Read = {
-  /** Who asked: this member or a follower. */
+  /** The requester: this member or a follower. */
   readonly from: NodeId;
   /** The context of an own read, the request number of a follower's. */
   readonly context: number;
@@ -38,7 +37,7 @@ export class Reads {
   constructor(options: { readonly id: NodeId; readonly outbox: Outbox; readonly random: Random }) {
     this.#id = options.id;
     this.#outbox = options.outbox;
-    // An answer to a request of an earlier life of this member must not answer one of this life.
+    // A response to a request from before a restart must not match a new request.
     this.#lastRequest = options.random.uint32() * 2 ** 20;
   }
 
@@ -113,7 +112,7 @@ export class Reads {
     }
   }
 
-  /** The leader, this member or another, is no more: nothing that waits will be answered. Followers find out by themselves. */
+  /** The leader has changed, so no waiting read will be granted. Followers find out by themselves. */
   refuseAll(): void {
     for (const { from, context } of [...this.#waiting, ...this.#roundless, ...this.#asked]) {
       if (from === this.#id) this.refuse(context, "not-leader");

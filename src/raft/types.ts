@@ -1,7 +1,6 @@
 /**
- * The words of the consensus core: entries, messages, what it is told and what it asks for. All of it is plain data; a
- * journal encodes it for disk and wire. Terms and indexes are numbers below 2^53; positions count from 1, and 0 means
- * "before the first".
+ * The types of the Raft core: entries, messages, inputs and outputs. All are plain data, which the journal encodes.
+ * Terms and indexes are below 2^53. Indexes start at 1, and 0 means "before the first".
  */
 
 import { assert } from "../base/assert.ts";
@@ -55,8 +54,8 @@ export type SnapshotPoint = {
 type Envelope = { readonly from: NodeId; readonly to: NodeId; readonly term: number };
 
 /**
- * `sentAtMs` is the leader's own clock at sending. Followers give it back unread: what a quorum gave back began the lease.
- * The term is the sender's, but that of a pre-vote and of its grant is the one the sender would like to reach.
+ * `sentAtMs` is the leader's clock at sending. Followers echo it, and the lease starts at the value that a quorum
+ * echoed. The term is the sender's, except that a pre-vote and its grant carry the prospective term.
  */
 export type Message = Envelope &
   (
@@ -85,7 +84,7 @@ export type Message = Envelope &
       }
     | { readonly type: "heartbeat"; readonly round: number; readonly commit: number; readonly sentAtMs: number }
     | { readonly type: "heartbeat-ok"; readonly round: number; readonly sentAtMs: number }
-    /** News of the commit index for one who has all entries. Not answered. */
+    /** Announces the commit index to a member that has all entries. Has no response. */
     | { readonly type: "commit"; readonly commit: number }
     /** The journal sends the checkpoint along with it, and hands it to the receiver's core when all has arrived. */
     | { readonly type: "snapshot"; readonly snapshot: SnapshotPoint; readonly sentAtMs: number }
@@ -102,14 +101,14 @@ export type Message = Envelope &
 export type Role = "follower" | "pre-candidate" | "candidate" | "leader";
 
 export type RaftConfig = {
-  /** `tick` is called so often. One call counts for at most this much, however long the process stood still. */
+  /** Tick interval. One tick counts for at most this, however long the process was paused. */
   readonly tickMs: number;
   readonly heartbeatMs: number;
-  /** Elections begin after a silence drawn from [this, 2 x this). */
+  /** Elections start after a random time without a leader, between one and two times this. */
   readonly electionTimeoutMs: number;
-  /** How long a quorum's answer lets the leader read without asking; less than the election timeout by more than clocks drift. */
+  /** Duration of the leader's read lease. Must be below the election timeout by more than the clock drift. */
   readonly leaseMs: number;
-  /** A snapshot of which nothing is heard for so long has failed. */
+  /** A snapshot transfer fails after this long without progress. */
   readonly snapshotTimeoutMs: number;
 };
 
@@ -122,16 +121,16 @@ export const defaultRaftConfig: RaftConfig = {
 };
 
 export type RaftLimits = {
-  /** Entries in one message; a single larger entry travels alone. */
+  /** Maximum entry bytes per message. A larger entry is sent alone. */
   readonly messageBytes: number;
   /** Unanswered appends to one member. */
   readonly inflightMessages: number;
   readonly inflightBytes: number;
-  /** What a leader accepted and is not yet both committed and on its own disk. More is refused as `overloaded`. */
+  /** Maximum proposals that are not yet both committed and durable on the leader. More are refused as `overloaded`. */
   readonly uncommittedBytes: number;
-  /** Handed out to be applied at once. */
+  /** Maximum bytes handed out for applying at once. */
   readonly applyBytes: number;
-  /** Reads that wait, for a round or for the leader's answer. */
+  /** Maximum reads waiting for a heartbeat round or for the leader. */
   readonly pendingReads: number;
 };
 
@@ -198,7 +197,7 @@ export type ReadGrant = { readonly context: number; readonly index: number; read
 export type ReadRefusal = { readonly context: number; readonly reason: RefusalReason };
 
 export type RoleChange = { readonly role: Role; readonly term: number; readonly leader: NodeId | undefined };
-/** Entries that a leader accepted and no longer leads to a decision: they may be committed or not. */
+/** Entries that a deposed leader had accepted. They may or may not be committed. */
 export type UnknownRange = { readonly term: number; readonly firstIndex: number; readonly lastIndex: number };
 
 /** What the core wants done. Everything in it is handed out once. */

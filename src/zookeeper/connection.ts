@@ -1,6 +1,6 @@
 /**
- * One connection to one server of the ensemble: the handshake, frames, and the order of requests. Answers come in the order of
- * the requests, except those with a reserved number. Knows no session rules; the session (session.ts) does.
+ * One connection to a ZooKeeper server: handshake, framing and request order. Responses arrive in request order, except
+ * those with a reserved xid. Session rules are in session.ts.
  */
 
 import { HeadpondError } from "../base/errors.ts";

@@ -10,26 +10,26 @@ export class JuteWriter {
   #length = 0;
 
   int(value: number): this {
-    this.#room(4);
+    this.#reserve(4);
     this.#length = this.#bytes.writeInt32BE(value, this.#length);
     return this;
   }
 
   long(value: bigint): this {
-    this.#room(8);
+    this.#reserve(8);
     this.#length = this.#bytes.writeBigInt64BE(value, this.#length);
     return this;
   }
 
   boolean(value: boolean): this {
-    this.#room(1);
+    this.#reserve(1);
     this.#bytes[this.#length++] = value ? 1 : 0;
     return this;
   }
 
   buffer(value: Uint8Array): this {
     this.int(value.length);
-    this.#room(value.length);
+    this.#reserve(value.length);
     this.#bytes.set(value, this.#length);
     this.#length += value.length;
     return this;
@@ -53,7 +53,7 @@ export class JuteWriter {
     return frame;
   }
 
-  #room(count: number): void {
+  #reserve(count: number): void {
     const needed = this.#length + count;
     if (needed <= this.#bytes.length) return;
     const larger = Buffer.allocUnsafe(Math.max(needed, 2 * this.#bytes.length));

@@ -1,7 +1,7 @@
 /**
- * The words of ZooKeeper's wire protocol as far as Headpond speaks them (zookeeper.jute, ZooDefs and KeeperException of ZooKeeper
- * 3.8). All servers since 3.4 know what the election uses. Containers and TTL nodes came with 3.5 (the latter need `extendedTypesEnabled`),
- * watches that stay with 3.6.
+ * The subset of ZooKeeper's wire protocol that Headpond uses (zookeeper.jute, ZooDefs and KeeperException of ZooKeeper
+ * 3.8). The election works with 3.4 and later. Containers and TTL nodes need 3.5 (the latter also
+ * `extendedTypesEnabled`), and persistent watches 3.6.
  */
 
 import { type ErrorCode, HeadpondError, type Outcome } from "../base/errors.ts";
@@ -90,9 +90,9 @@ export function readStat(reader: JuteReader): Stat {
 export const permission = { read: 1, write: 2, create: 4, delete: 8, admin: 16, all: 31 } as const;
 
 export type Acl = { readonly permissions: number; readonly scheme: string; readonly id: string };
-/** Anybody may do anything. */
+/** Full access for all clients. */
 export const openAcl: readonly Acl[] = [{ permissions: permission.all, scheme: "world", id: "anyone" }];
-/** Whoever has authenticated as this session has. */
+/** Full access for the identities with which this session authenticated. */
 export const creatorAcl: readonly Acl[] = [{ permissions: permission.all, scheme: "auth", id: "" }];
 
 export function writeAcl(writer: JuteWriter, acl: readonly Acl[]): void {

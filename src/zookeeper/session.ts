@@ -1,10 +1,9 @@
 /**
- * A session with a ZooKeeper ensemble, by the rules of the Java client: a server that is silent for two thirds of the session
- * timeout is given up, sooner while it is to take up the session, a ping goes out after half of that, and a client that reached nobody for
- * four thirds of the timeout knows by itself that its session is over. A lost connection is not a lost session: only `expired` is, and that is for ever.
- *
- * Requests go out in the order in which they were made and are answered in it. Those on a connection that breaks end as lost, with
- * an unknown outcome if they may have changed something; those that were made while there was no connection wait for the next one.
+ * A ZooKeeper session, with the timing rules of the Java client. A server is abandoned after two thirds of the session
+ * timeout without a response (sooner during the handshake), and pinged after half of that. A client that reaches no
+ * server for four thirds of the timeout declares the session expired. A lost connection does not end the session.
+ * Requests are sent and completed in order. If the connection breaks, those in flight fail, with an unknown outcome if
+ * they were writes. Requests made without a connection wait for the next one.
  */
 
 import { type Address, formatAddress } from "../base/address.ts";
@@ -24,7 +23,7 @@ import { Watches } from "./watches.ts";
 export type SessionState = "connecting" | "connected" | "expired" | "closed" | "auth-failed";
 
 export type SessionLimits = {
-  /** Requests that are made and not answered. */
+  /** Maximum pending requests. */
   readonly requestsMax: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
@@ -38,11 +37,11 @@ export type SessionOptions = {
   readonly logger: Logger;
   readonly random: Random;
   readonly servers: readonly Address[];
-  /** Wanted; the servers may decide otherwise. */
+  /** Requested timeout; the servers may negotiate another. */
   readonly sessionTimeoutMs: number;
   /** Presented at each new connection, e.g. `{ scheme: "digest", auth: "user:password" }`. */
   readonly auth?: readonly { readonly scheme: string; readonly auth: string }[];
-  /** Proves who we are before anything else is asked. */
+  /** Authenticates before any other request. */
   readonly sasl?: DigestMd5;
   readonly limits?: Partial<SessionLimits>;
   readonly onState: (state: SessionState) => void;
@@ -158,7 +157,7 @@ export class Session {
       case "closed":
         return new HeadpondError("unavailable", `ZooKeeper: ${what}: the session is closed`, { retryable: false });
       case "auth-failed":
-        return new HeadpondError("denied", `ZooKeeper: ${what}: the servers did not accept who we say we are`);
+        return new HeadpondError("denied", `ZooKeeper: ${what}: the servers rejected the credentials`);
       case "connecting":
       case "connected": {
         if (this.#waiting.length + this.#sent.length < this.#limits.requestsMax) return undefined;
@@ -191,7 +190,7 @@ export class Session {
     let lostMs = clock.monotonicMs();
     let failures = 0;
     for (let attempts = 0; !this.#isOver; attempts++) {
-      // Never the one again that was just lost: it may hang, and the session has no time for that twice.
+      // Avoids the server that was just lost: it may hang, and the session cannot afford that twice.
       const server = this.#servers[attempts % this.#servers.length] as Address;
       const leftMs = this.#sessionId === 0n ? Number.POSITIVE_INFINITY : lostMs + this.#graceMs - clock.monotonicMs();
       const beganMs = clock.monotonicMs();
@@ -202,7 +201,7 @@ export class Session {
       // A server that takes up the session and refuses what comes next must not be asked again and again without a pause.
       if (wasConnected && nowMs - beganMs >= this.#limits.backoffMaxMs) failures = 0;
       failures++;
-      // Whoever reaches no server cannot be told that the session is over, and must not go on believing in it.
+      // A client that reaches no server cannot be told that its session expired, so it must assume so.
       if (this.#sessionId !== 0n && nowMs - lostMs >= this.#graceMs) {
         this.#logger.warn("no server was reached in time: the session is over", { sessionId: this.#sessionText });
         this.#finish("expired");
@@ -286,7 +285,7 @@ export class Session {
       sessionId: this.#sessionText,
       sessionTimeoutMs,
     });
-    // Who we are and what we watch goes before all that waits.
+    // Authentication and watches are sent before the queued requests.
     if (this.#options.sasl !== undefined) {
       this.#authenticate(this.#options.sasl, server);
       return;
@@ -341,7 +340,7 @@ export class Session {
   }
 
   #refused(error: HeadpondError): void {
-    this.#logger.error("the servers do not accept who we are", { error });
+    this.#logger.error("the servers rejected the credentials", { error });
     this.#finish("auth-failed");
   }
 
@@ -389,7 +388,7 @@ export class Session {
     }
   }
 
-  /** Pings when nothing else was sent for a while, and gives up a server that says nothing. */
+  /** Pings an idle connection, and abandons an unresponsive server. */
   #watchSilence(server: ServerConnection): void {
     const { clock } = this.#options;
     const isTakingUp = this.#state === "connecting" && this.#sessionId !== 0n;
@@ -397,7 +396,7 @@ export class Session {
     const nowMs = clock.monotonicMs();
     const silentMs = nowMs - this.#lastHeardMs;
     if (silentMs >= readTimeoutMs) {
-      const message = `${server.remote} has said nothing for ${Math.round(silentMs)} ms`;
+      const message = `${server.remote} has not responded for ${Math.round(silentMs)} ms`;
       server.destroy(new HeadpondError("unavailable", `ZooKeeper: ${message}`));
       return;
     }
@@ -414,7 +413,7 @@ export class Session {
 
   // Endings.
 
-  /** Nobody waits longer than a session lasts. */
+  /** No request waits longer than the session timeout. */
   #giveUpWaiting(madeBeforeMs: number): void {
     const old = this.#waiting.filter(({ madeAtMs }) => madeAtMs < madeBeforeMs);
     if (old.length === 0) return;

@@ -1,6 +1,6 @@
 /**
- * Who wants to hear of which nodes. Watches live on the server that the session is connected with, so a new connection sets them
- * again, with the last transaction that was seen: the server answers at once with what was missed.
+ * The registry of watches. Watches live on the connected server, so each new connection sets them again with the last
+ * seen zxid, and the server immediately delivers the missed events.
  */
 
 import { JuteWriter } from "./jute.ts";
@@ -9,7 +9,7 @@ import { operation, reservedXid, type WatchEventType } from "./protocol.ts";
 export type WatchEvent = { readonly type: WatchEventType; readonly path: string };
 export type WatchListener = (event: WatchEvent) => void;
 
-/** `data`, `exists` and `children` are heard once; `persistent` and `recursive` until they are removed. */
+/** `data`, `exists` and `children` fire once; `persistent` and `recursive` fire until they are removed. */
 export type WatchKind = "data" | "exists" | "children" | "persistent" | "recursive";
 
 const oneShotKinds = ["data", "exists", "children"] as const satisfies readonly WatchKind[];
@@ -46,7 +46,7 @@ export class Watches {
     return this.#listeners[kind].has(path);
   }
 
-  /** The servers may still tell of it; nobody hears it then. */
+  /** The servers may still send its events, which are ignored. */
   remove(kind: WatchKind, path: string, listener: WatchListener): void {
     const listeners = this.#listeners[kind].get(path);
     listeners?.delete(listener);

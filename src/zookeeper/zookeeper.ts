@@ -1,9 +1,9 @@
 /**
- * A small client of ZooKeeper: what an election and a pointer need, done by the rules of the Java client (session.ts). Neither client on
- * npm can be used for fencing: one turns `check(path, 0)` into "any version" and never notices a dead session, the other has no `multi`.
- *
- * One object is one session. When it has expired the object is of no more use: ephemeral nodes are gone, and whatever was
- * believed because of them is not true any more. Leaves out: reconfiguration, quotas, read-only servers.
+ * A small ZooKeeper client for elections, which follows the Java client's rules (session.ts). Neither client on npm is
+ * safe for fencing: one turns `check(path, 0)` into "any version" and never notices a dead session, and the other has
+ * no `multi`.
+ * One object is one session. After expiry its ephemeral nodes are gone and the object is unusable. Reconfiguration,
+ * quotas and read-only servers are not supported.
  */
 
 import { HeadpondError } from "../base/errors.ts";
@@ -178,7 +178,7 @@ export class ZooKeeper {
     });
   }
 
-  /** What is read after it is at least as new as what anybody had written before it. */
+  /** Later reads see at least all writes that completed before this call. */
   sync(path: string): Promise<void> {
     checkNodePath(path);
     return this.#ask({

@@ -178,7 +178,7 @@ export function electionPreparation(
 ): (signal: AbortSignal) => Promise<void> {
   const connect = zookeeperBy(config, runtime, logger, new Random(randomBytes(4).readUInt32LE()));
   const root = config["journal.zookeeper.root"];
-  const options = { connect, clock: runtime.clock, root, acl: aclOf(config), clusterId, patienceMs: prepareTimeoutMs };
+  const options = { connect, clock: runtime.clock, root, acl: aclOf(config), clusterId, timeoutMs: prepareTimeoutMs };
   return (signal) => prepareElection(options, signal);
 }
 

@@ -1,6 +1,6 @@
 /**
- * Who should try to lead, for the shared journal: liveness only. Nothing that an election says makes a write count or a read
- * fresh; that is the storage's part (docs/shared-journal.md). `zookeeper-election.ts` asks ZooKeeper; simulations have their own.
+ * The leader election interface of the shared journal. Election provides liveness only: the store decides which writes
+ * commit and which reads are current (docs/shared-journal.md). `zookeeper-election.ts` implements it.
  */
 
 /** A master that takes part. */
@@ -14,14 +14,14 @@ export type Candidate = {
 
 export type ElectionView = {
   /**
-   * This master should lead, or try to: claim an epoch. Stays true for one that has announced that it leads while the service does not
-   * answer. Who should and cannot (no storage, damage) yields, or nobody leads.
+   * This master should try to claim an epoch. Stays true for an announced leader while the election service is down. A
+   * master that cannot lead (no storage, damage) must yield, or the cluster has no leader.
    */
   readonly shouldLead: boolean;
-  /** Who said last that it leads, since which epoch, if it still takes part: that somebody should lead makes no leader of it. */
+  /** The candidate that last announced its leadership, with its epoch. Being elected is not enough. */
   readonly leader: { readonly id: string; readonly epoch: number } | undefined;
   readonly candidates: readonly Candidate[];
-  /** Masters that took part once, do not now, and were not taken out: they may come back. */
+  /** Former candidates that were not removed and may return. */
   readonly absent?: readonly Candidate[];
   /** The service answers: a view that is not connected may be old. */
   readonly connected: boolean;
@@ -32,16 +32,16 @@ export type ElectionView = {
 export interface Election {
   readonly view: ElectionView;
   onChange(listener: (view: ElectionView) => void): void;
-  /** Takes part from then on; resolves without waiting for the service, which is sought for as long as it takes. */
+  /** Joins the election. Resolves without waiting for the service, which is retried indefinitely. */
   start(): Promise<void>;
-  /** Who leads tells the others that it does, since it claimed `epoch`: for status and clients. */
+  /** Announces that this master has claimed `epoch` and leads. Used for status and to redirect clients. */
   announce(epoch: number): void;
   /**
-   * Steps back, at once: behind the others, or so that `id` is the next. Without `id` it holds even when the service does not answer,
-   * and is made known when it does; with one it rejects then. `not-found`: that one does not take part.
+   * Steps back at once: to the end of the queue, or in favor of `id`. If the service is down, a call without `id` takes
+   * effect locally and is published later, and a call with `id` rejects. `not-found`: `id` is not a candidate.
    */
   yieldTo(id: string | undefined, signal?: AbortSignal): Promise<void>;
-  /** Takes a master that is absent out for good. `not-found`, `invalid`: it takes part. */
+  /** Permanently removes an absent master. Throws `not-found`, or `invalid` if it is still a candidate. */
   forget?(id: string): Promise<void>;
   /** Leaves at once, so that the next need not wait for a session to expire. */
   close(): Promise<void>;

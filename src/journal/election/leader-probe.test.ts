@@ -97,7 +97,7 @@ test("a leader that hangs is a hint after the silence that was named, and not be
   stage.probe?.close();
 });
 
-test("a connection that breaks while somebody listens is no hint", async () => {
+test("a connection that breaks while the leader still listens raises no suspicion", async () => {
   const stage = new Stage();
   await stage.listen();
   stage.begin();

@@ -1,7 +1,6 @@
 /**
- * Whether the leader's process still answers, seen by the next in line: a connection to its RPC port on which nothing is asked for but
- * signs of life. A refused connection, or none of these signs for a while, is a hint that it is gone, long before its session has
- * expired. A hint proves nothing: it lets the next one try, and storage decides.
+ * Liveness probe from the next candidate to the leader's RPC port. A refused connection or missed pings suggest that
+ * the leader is down long before its session expires. This only lets the candidate try: the store decides.
  */
 
 import { type Address, formatAddress } from "../../base/address.ts";
@@ -14,9 +13,8 @@ import { masterService } from "../../rpc/master-service.ts";
 import { Outbox } from "../../rpc/outbox.ts";
 
 export type LeaderProbeLimits = {
-  /** A sign of life is asked for so often. */
   readonly pingEveryMs: number;
-  /** After so long without any, connected or not, the leader seems gone. */
+  /** The leader is suspected after this long without a response, connected or not. */
   readonly silenceMs: number;
 };
 
@@ -27,11 +25,11 @@ export type LeaderProbeOptions = {
   readonly address: Address;
   readonly self: PeerInfo;
   readonly limits: LeaderProbeLimits;
-  /** True: it seems gone. False: it was heard again. */
+  /** True: the leader is suspected. False: it responded again. */
   readonly onHint: (isGone: boolean) => void;
 };
 
-/** Of what the server may send at once; it is not looked at. */
+/** Maximum frame size. Frame contents are ignored. */
 const frameBytesMax = 64 * 1024;
 
 export class LeaderProbe {
@@ -40,7 +38,7 @@ export class LeaderProbe {
   #connection: { readonly outbox: Outbox; readonly end: () => void; wasHeard: boolean } | undefined;
   #attempt: AbortController | undefined;
   #timer: Timer | undefined;
-  #isHeard = false;
+  #hasResponded = false;
   /** Counted in ticks: while this process itself stands still, its silence says nothing of the other. */
   #silentMs = 0;
   #isGone = false;
@@ -65,11 +63,11 @@ export class LeaderProbe {
   #tick(): void {
     const { clock, limits } = this.#options;
     this.#timer = clock.timer(limits.pingEveryMs, () => {
-      this.#silentMs = this.#isHeard ? 0 : this.#silentMs + limits.pingEveryMs;
-      this.#isHeard = false;
+      this.#silentMs = this.#hasResponded ? 0 : this.#silentMs + limits.pingEveryMs;
+      this.#hasResponded = false;
       if (this.#silentMs >= limits.silenceMs) {
-        this.#tell(true, `no sign of life for ${this.#silentMs} ms`);
-        // What hangs is left; the next attempt may be answered by whoever listens there then.
+        this.#report(true, `no ping response for ${this.#silentMs} ms`);
+        // Abandons the hung attempt; the next one may reach a restarted leader.
         this.#attempt?.abort(new Error("no connection in time"));
         if (this.#silentMs >= 2 * limits.silenceMs) this.#connection?.end();
       }
@@ -92,7 +90,7 @@ export class LeaderProbe {
       (error: unknown) => {
         this.#attempt = undefined;
         const code = (error as NodeJS.ErrnoException | undefined)?.code;
-        if (code === "ECONNREFUSED" || code === "ECONNRESET") this.#tell(true, "nobody listens");
+        if (code === "ECONNREFUSED" || code === "ECONNRESET") this.#report(true, "nobody listens");
       },
     );
   }
@@ -103,14 +101,14 @@ export class LeaderProbe {
     this.#connection = current;
     connection.onData = () => {
       current.wasHeard = true;
-      this.#isHeard = true;
-      this.#tell(false, "");
+      this.#hasResponded = true;
+      this.#report(false, "");
     };
     connection.onClose = () => {
       outbox.close();
       if (this.#connection !== current) return;
       this.#connection = undefined;
-      // It was good and broke: whether anybody is there, the next attempt tells at once.
+      // A working connection broke. An immediate retry shows whether the leader is still there.
       if (current.wasHeard && !this.#closing.signal.aborted) this.#connect();
     };
     outbox.ensure(preface.length);
@@ -127,7 +125,7 @@ export class LeaderProbe {
     outbox.endFrame();
   }
 
-  #tell(isGone: boolean, why: string): void {
+  #report(isGone: boolean, why: string): void {
     if (this.#isGone === isGone || this.#closing.signal.aborted) return;
     this.#isGone = isGone;
     const { address, logger, onHint } = this.#options;

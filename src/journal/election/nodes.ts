@@ -1,9 +1,7 @@
 /**
- * What an election keeps in ZooKeeper (docs/formats/zookeeper.md), and what it follows from: who should lead, who is next, whom each
- * one watches. Pure; `zookeeper-election.ts` asks and writes.
- *
- * A *mark* is a random text that names one candidacy, so that a node whose creation was not answered is found again, and so that
- * a candidacy can go on in another session. Whoever steps back takes a new mark.
+ * The election's nodes in ZooKeeper (docs/formats/zookeeper.md), and the candidate ranking derived from them. No I/O.
+ * A *mark* is a random string that identifies one candidacy. It finds a node whose create got no response, and lets a
+ * candidacy continue in a new session. A candidate that steps back takes a new mark.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -28,33 +26,33 @@ export function electionPaths(root: string): ElectionPaths {
 
 /** What a candidate's node holds. */
 export type CandidateData = Candidate & {
-  /** Of the directory that it works on, which is locked by one process: another mark with the same one is of a dead process. */
+  /** Identifies the master's locked directory. Another mark with the same incarnation belongs to a dead process. */
   readonly incarnation: string;
 };
 
 export type CandidateNode = CandidateData & { readonly name: string; readonly mark: string; readonly number: number };
 
-/** What the leader's node holds: who said last that it leads, or whom the last one made its successor. */
+/** The leader node's content: the last announced leader, or the successor that it appointed. */
 export type LeaderData = {
   readonly id: string;
   readonly mark: string;
   readonly epoch: number;
-  /** Of who was made the next one, until it has announced its own epoch. */
+  /** The appointed successor's mark, until it announces its own epoch. */
   readonly successor: string | undefined;
 };
 
 export type Ranking = {
-  /** Who should lead first; then by age. */
+  /** The elected candidate first, then the others by age. */
   readonly order: readonly CandidateNode[];
-  /** The one that said that it leads, if it still takes part. */
+  /** The last announced leader, if it is still a candidate. */
   readonly leader: CandidateNode | undefined;
   /** The same one, and the epoch that it said. */
   readonly leads: { readonly id: string; readonly epoch: number } | undefined;
 };
 
 /**
- * Who was made the successor leads; else who said last that it does; else the oldest. So a leader whose session has ended keeps its
- * place if nobody has claimed it meanwhile.
+ * Ranks the appointed successor first, else the last announced leader, else the oldest candidate. A leader whose
+ * session expired thus keeps its position unless another master has claimed it.
  */
 export function rank(nodes: readonly CandidateNode[], leader: LeaderData | undefined): Ranking {
   const byAge = [...nodes].sort((a, b) => a.number - b.number);
@@ -69,12 +67,12 @@ export function rank(nodes: readonly CandidateNode[], leader: LeaderData | undef
   };
 }
 
-/** The node before the own ones: the only one that is watched. A candidacy may have two, of an old session and of the new one. */
+/** The node to watch: the predecessor of this candidacy, which may have two nodes (old and new session). */
 export function nodeBefore(order: readonly CandidateNode[], mark: string): CandidateNode | undefined {
   return order[order.findIndex((node) => node.mark === mark) - 1];
 }
 
-/** Whether nobody but the leader is before `mark`. */
+/** Whether only the leader ranks before `mark`. */
 export function isNextInLine({ order, leader }: Ranking, mark: string): boolean {
   return leader !== undefined && leader.mark !== mark && order.find((node) => node.mark !== leader.mark)?.mark === mark;
 }
@@ -96,7 +94,7 @@ export function decodeCandidate(bytes: Buffer): CandidateData {
   return { id, rpc, http, featureLevel, incarnation };
 }
 
-/** `undefined`: nobody ever said that it leads. */
+/** `undefined`: no master has announced leadership yet. */
 export function decodeLeader(bytes: Buffer): LeaderData | undefined {
   if (bytes.length === 0) return undefined;
   const { id, mark, epoch, successor } = decode(bytes);

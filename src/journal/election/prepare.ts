@@ -1,6 +1,6 @@
 /**
- * Asked before a journal moves to ZooKeeper: whether its servers answer, and whether this cluster's masters may meet there. What all
- * of them need is made on this occasion, so that nobody has to at the moment of the move.
+ * Checks, before a migration to ZooKeeper, that its servers respond and that this cluster may use the root node. Also
+ * creates the parent nodes, so that the cutover does not have to.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -16,18 +16,21 @@ export type PrepareElectionOptions = {
   readonly root: string;
   readonly acl: readonly Acl[];
   readonly clusterId: string;
-  /** For the servers to answer. */
-  readonly patienceMs: number;
+  /** How long to wait for the servers. */
+  readonly timeoutMs: number;
 };
 
 /** Throws `unavailable` when no server answers in time, `denied`, and `invalid` when another cluster is there. */
 export async function prepareElection(options: PrepareElectionOptions, signal: AbortSignal): Promise<void> {
-  const { connect, clock, root, acl, clusterId, patienceMs } = options;
+  const { connect, clock, root, acl, clusterId, timeoutMs } = options;
   const zookeeper = connect();
   const answered = new AbortController();
   const late = async (): Promise<never> => {
-    await clock.sleep(patienceMs, AbortSignal.any([signal, answered.signal]));
-    throw new HeadpondError("unavailable", `ZooKeeper has not answered for ${patienceMs} ms: look at its servers`);
+    await clock.sleep(timeoutMs, AbortSignal.any([signal, answered.signal]));
+    throw new HeadpondError(
+      "unavailable",
+      `ZooKeeper has not answered for ${timeoutMs} ms: check that its servers are running and reachable`,
+    );
   };
   try {
     const records = new ElectionRecords({ zookeeper, acl, paths: electionPaths(root), onStale: () => {} });

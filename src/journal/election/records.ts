@@ -1,7 +1,4 @@
-/**
- * One session's part of an election in ZooKeeper: reads and writes the nodes (nodes.ts), remembers what it knows of them, and
- * sets the few watches. It decides nothing. After the end of its session it is of no more use.
- */
+/** Reads, writes, caches and watches the election nodes (nodes.ts) for one ZooKeeper session. Makes no decisions. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Acl } from "../../zookeeper/protocol.ts";
@@ -22,7 +19,7 @@ export type ElectionRecordsOptions = {
   readonly zookeeper: ZooKeeper;
   readonly paths: ElectionPaths;
   readonly acl: readonly Acl[];
-  /** A watch has fired: who takes part, or who leads, is not what was read any more. */
+  /** A watch fired: the candidate list or the leader node has changed. */
   readonly onStale: (what: "list" | "leader") => void;
 };
 
@@ -67,7 +64,7 @@ export class ElectionRecords {
       const parts = paths.root.split("/").filter((part) => part !== "");
       const parents = parts.map((_, i) => `/${parts.slice(0, i + 1).join("/")}`);
       for (const path of [...parents, paths.masters, paths.known, paths.leader]) await this.#make(path, nothing);
-      // Last: where it is, all are.
+      // Created last, so that its presence implies all others.
       await this.#make(paths.cluster, encodeNode({ clusterId }));
       found = (await zookeeper.get(paths.cluster)).data;
     }
@@ -99,8 +96,8 @@ export class ElectionRecords {
   }
 
   /**
-   * All candidates, as of after the call. The own node, if it has gone, is entered anew next time. `watches`: tells by `onStale` when
-   * somebody comes or goes; for one of them, not for all.
+   * Lists all candidates as of after the call. If this master's node is gone, the next `enter` recreates it. `watches`:
+   * calls `onStale` once, at the next change of the list.
    */
   async list(watches: boolean): Promise<readonly CandidateNode[]> {
     const { zookeeper, paths, onStale } = this.#options;
@@ -118,7 +115,7 @@ export class ElectionRecords {
     });
     const present = new Set(names);
     for (const name of this.#nodes.keys()) if (!present.has(name)) this.#nodes.delete(name);
-    await Promise.all(names.map((name) => this.#look(name)));
+    await Promise.all(names.map((name) => this.#readCandidate(name)));
     if (this.#own !== undefined && !present.has(this.#own)) this.#own = undefined;
     return this.nodes;
   }
@@ -129,7 +126,7 @@ export class ElectionRecords {
     this.#mayHaveEntered = false;
   }
 
-  /** Tells by `onStale` when the node goes. False: it has gone. */
+  /** Calls `onStale` when the node is deleted. False: it is already gone. */
   async watch(name: string): Promise<boolean> {
     if (this.#watched === name) return true;
     const { zookeeper, paths, onStale } = this.#options;
@@ -142,7 +139,7 @@ export class ElectionRecords {
     return true;
   }
 
-  /** Who said last that it leads. Tells by `onStale` when that changes. */
+  /** The last announced leader. Calls `onStale` when that changes. */
   async leader(): Promise<LeaderData | undefined> {
     const { zookeeper, paths, onStale } = this.#options;
     if (this.#leader === undefined) {
@@ -159,7 +156,7 @@ export class ElectionRecords {
     return this.#leader.data;
   }
 
-  /** False: somebody wrote meanwhile: read it again. */
+  /** False: a concurrent write won, so read the node again. */
   async setLeader(data: LeaderData): Promise<boolean> {
     const { zookeeper, paths } = this.#options;
     const version = this.#leader?.version;
@@ -204,7 +201,7 @@ export class ElectionRecords {
     await this.#remove(`${this.#options.paths.masters}/${name}`);
   }
 
-  /** Masters that took part once and were not taken out. */
+  /** All masters that were ever candidates and were not removed. */
   async known(): Promise<readonly CandidateData[]> {
     const { zookeeper, paths } = this.#options;
     const { names } = await zookeeper.children(paths.known);
@@ -245,7 +242,7 @@ export class ElectionRecords {
       await zookeeper.create(path, data, { acl });
     } catch (error) {
       if (isHeadpondError(error, "already-exists")) return;
-      // Who may make nothing there is told that first, also of a node that somebody has made for this cluster.
+      // Without create permission the server reports "denied" even if the node already exists.
       if (!isHeadpondError(error, "denied") || (await zookeeper.exists(path)) === undefined) throw error;
     }
   }
@@ -258,7 +255,7 @@ export class ElectionRecords {
     }
   }
 
-  async #look(name: string): Promise<void> {
+  async #readCandidate(name: string): Promise<void> {
     const parsed = parseCandidateName(name);
     if (parsed === undefined || this.#nodes.has(name)) return;
     const { zookeeper, paths } = this.#options;

@@ -359,7 +359,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
 
   test("who should lead and does not get to it lets the others try", () =>
     cluster([], async (_masters, more) => {
-      const limits = { patienceMs: 500 };
+      const limits = { takeoverTimeoutMs: 500 };
       const m1 = await more("m1", { claims: false, limits });
       await until(() => m1.election.view.shouldLead);
       const m2 = await more("m2", { limits });
@@ -388,7 +388,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
         assert.ok(own <= 18 + 15, `${own} requests of the one that did`);
       },
       // Nobody looks without an event meanwhile.
-      { limits: { lookEveryMs: 60_000 } },
+      { limits: { pollEveryMs: 60_000 } },
     ));
 });
 

@@ -1,10 +1,9 @@
 /**
- * The election of the shared journal's primary by ZooKeeper (docs/shared-journal.md, docs/formats/zookeeper.md). It gives liveness only:
- * whom it names tries, and storage decides whose writes count.
- *
- * Each candidate watches the one before it, so the death of one is noticed by one. The list is read again, behind a `sync`, after every
- * event and every reconnection. A lost connection ends no candidacy; an expired session does, and a new one begins at once, under the
- * same mark. While ZooKeeper is away a leader stays one and nobody else becomes one.
+ * Elects the shared journal's primary through ZooKeeper (docs/shared-journal.md, docs/formats/zookeeper.md). This
+ * provides liveness only: the elected master tries to lead, and the store decides whose writes commit.
+ * Each candidate watches its predecessor, so a failure wakes only one. The list is reread, after a `sync`, on every
+ * event and reconnection. A candidacy survives a lost connection. After a session expires, a new one starts at once
+ * with the same mark. While ZooKeeper is down, the leader stays leader and no other master is elected.
  */
 
 import { parseAddress } from "../../base/address.ts";
@@ -32,27 +31,27 @@ import {
 import { ElectionRecords } from "./records.ts";
 
 export type ZooKeeperElectionLimits = {
-  /** At least so often the list is read without any event: for who is watched by somebody else. */
-  readonly lookEveryMs: number;
-  /** `start` waits so long for a first answer, to refuse what it can refuse at once. */
+  /** Polling interval for the list, which notices changes to nodes that this master does not watch. */
+  readonly pollEveryMs: number;
+  /** How long `start` waits for a first response, to report misconfiguration early. */
   readonly startWaitMs: number;
-  /** Who should lead and has not announced it for so long lets the others try; twice as long each time. */
-  readonly patienceMs: number;
-  readonly patienceMsMax: number;
-  /** Until it is tried again after an answer that no repetition is likely to change. */
+  /** An elected master that has not announced leadership within this time yields. Doubles each time. */
+  readonly takeoverTimeoutMs: number;
+  readonly takeoverTimeoutMsMax: number;
+  /** Retry delay after an error that is probably permanent. */
   readonly problemRetryMs: number;
-  /** Until it is tried again after a request was lost. */
+  /** Retry delay after a lost request. */
   readonly retryMs: number;
-  /** `yieldTo` without a name does not wait longer for ZooKeeper. */
+  /** Maximum time that `yieldTo` without a successor waits for ZooKeeper. */
   readonly yieldWaitMs: number;
   readonly probe: LeaderProbeLimits;
 };
 
 export const defaultZooKeeperElectionLimits: ZooKeeperElectionLimits = {
-  lookEveryMs: 2000,
+  pollEveryMs: 2000,
   startWaitMs: 1000,
-  patienceMs: 5000,
-  patienceMsMax: 300_000,
+  takeoverTimeoutMs: 5000,
+  takeoverTimeoutMsMax: 300_000,
   problemRetryMs: 3000,
   retryMs: 50,
   yieldWaitMs: 1000,
@@ -99,25 +98,25 @@ export class ZooKeeperElection implements Election {
   #records: ElectionRecords | undefined;
   #mark: string;
   #ranking: Ranking | undefined;
-  /** The ranking is of this connection: what happened since would have been told. */
+  /** The ranking was read on the current connection, so watches cover all later changes. */
   #isFresh = false;
   /** The list is to be read again, at once or when its time has come. */
   #mustList = true;
   #listDueMs = 0;
-  /** The leader seems gone, and the list says so or nothing. */
+  /** The probe suspects the leader, and the list does not contradict it. */
   #isHinted = false;
   #knownDueMs = 0;
   #known: readonly CandidateData[] = [];
   #problem: HeadpondError | undefined;
-  /** That this master leads, as it said itself; storage let it claim this epoch. */
+  /** The epoch that this master claimed in the store and announced. */
   #announced: number | undefined;
   #yield: Yield | undefined;
   #probe: { readonly mark: string; readonly rpc: string; readonly probe: LeaderProbe } | undefined;
   #shouldSinceMs: number | undefined;
-  #patienceMs: number;
+  #takeoverTimeoutMs: number;
   #wake: () => void = () => {};
   #isDirty = false;
-  #onLooked: () => void = () => {};
+  #onRoundEnd: () => void = () => {};
   #countHint: () => void = () => {};
   #countSession: () => void = () => {};
 
@@ -125,7 +124,7 @@ export class ZooKeeperElection implements Election {
     this.#options = options;
     this.#limits = { ...defaultZooKeeperElectionLimits, ...options.limits };
     this.#logger = options.logger.child({ part: "election" });
-    this.#patienceMs = this.#limits.patienceMs;
+    this.#takeoverTimeoutMs = this.#limits.takeoverTimeoutMs;
     this.#mark = options.newMark();
     if (options.metrics !== undefined) this.#count(options.metrics);
   }
@@ -140,9 +139,9 @@ export class ZooKeeperElection implements Election {
 
   /** Rejects with `invalid` when it is known at once that another cluster's masters are there, and with `denied`. */
   async start(): Promise<void> {
-    const looked = new Promise<void>((resolve) => (this.#onLooked = resolve));
+    const firstRound = new Promise<void>((resolve) => (this.#onRoundEnd = resolve));
     this.#loop = this.#run();
-    await Promise.race([looked, this.#options.clock.sleep(this.#limits.startWaitMs, this.#closing.signal)]);
+    await Promise.race([firstRound, this.#options.clock.sleep(this.#limits.startWaitMs, this.#closing.signal)]);
     if (this.#problem === undefined) return;
     const problem = this.#problem;
     await this.close();
@@ -152,8 +151,8 @@ export class ZooKeeperElection implements Election {
   announce(epoch: number): void {
     this.#announced = epoch;
     this.#mustList = true;
-    this.#patienceMs = this.#limits.patienceMs;
-    this.#stir();
+    this.#takeoverTimeoutMs = this.#limits.takeoverTimeoutMs;
+    this.#wakeLoop();
   }
 
   async yieldTo(id: string | undefined, signal?: AbortSignal): Promise<void> {
@@ -175,7 +174,7 @@ export class ZooKeeperElection implements Election {
     });
     this.#announced = undefined;
     this.#publish();
-    this.#stir();
+    this.#wakeLoop();
     const stop = AbortSignal.any([waiting.signal, this.#closing.signal, ...(signal === undefined ? [] : [signal])]);
     const late = clock.sleep(id === undefined ? this.#limits.yieldWaitMs : Number(2 ** 31 - 1), stop);
     try {
@@ -235,7 +234,7 @@ export class ZooKeeperElection implements Election {
         this.#mustList = true;
         this.#isFresh = false;
         this.#publish();
-        this.#stir();
+        this.#wakeLoop();
       });
       await this.#takePart(zookeeper, records);
       forgetState();
@@ -244,8 +243,8 @@ export class ZooKeeperElection implements Election {
       this.#isFresh = false;
       this.#publish();
       if (zookeeper.state !== "auth-failed" || signal.aborted) continue;
-      this.#problem = new HeadpondError("denied", "ZooKeeper does not accept who this master says it is");
-      this.#looked();
+      this.#problem = new HeadpondError("denied", "ZooKeeper rejected this master's credentials");
+      this.#endRound();
       this.#publish();
       await clock.sleep(this.#limits.problemRetryMs, signal).catch(() => {});
     }
@@ -258,13 +257,13 @@ export class ZooKeeperElection implements Election {
     let isPrepared = false;
     while (!this.#closing.signal.aborted && !isOver(zookeeper.state)) {
       this.#isDirty = false;
-      let waitMs = this.#limits.lookEveryMs;
+      let waitMs = this.#limits.pollEveryMs;
       if (zookeeper.state === "connected") {
         try {
           if (!isPrepared) await records.prepare(clusterId);
           isPrepared = true;
           await this.#round(records);
-          this.#looked();
+          this.#endRound();
           waitMs = Math.max(1, this.#listDueMs - this.#options.clock.monotonicMs());
         } catch (error) {
           waitMs = this.#failed(toHeadpondError(error), zookeeper) ? problemRetryMs : retryMs;
@@ -282,15 +281,15 @@ export class ZooKeeperElection implements Election {
       this.#isFresh = false;
       this.#logger.error("this master cannot take part in the election", { error });
       this.#problem = error;
-      this.#looked();
+      this.#endRound();
     } else {
-      this.#logger.debug("the election could not be looked at", { error });
+      this.#logger.debug("cannot read the election state", { error });
     }
     this.#publish();
     return isProblem;
   }
 
-  /** Brings what ZooKeeper says of this master up to date, reads what it says of the others, and follows what is to be followed from it. */
+  /** Updates this master's nodes, reads the others', and updates the view. */
   async #round(records: ElectionRecords): Promise<void> {
     const { clock } = this.#options;
     for (let rounds = 0; rounds < roundsMax; rounds++) {
@@ -299,21 +298,21 @@ export class ZooKeeperElection implements Election {
       const isListed = this.#mustList || clock.monotonicMs() >= this.#listDueMs;
       if (isListed) {
         this.#mustList = false;
-        // Who leads knows all at once; the others in time.
+        // The leader watches the whole list; the other masters poll it.
         await records.list(this.#announced !== undefined);
-        this.#listWithin(this.#limits.lookEveryMs, true);
+        this.#listWithin(this.#limits.pollEveryMs, true);
       }
       const { nodes } = records;
       const own = nodes.find(({ name }) => name === records.own);
       if (own === undefined) {
-        // It was made after the list; or somebody has removed it, who wants this master behind the others.
+        // The node is newer than the list, or was deleted to send this master to the end of the queue.
         if (isListed && records.own === undefined) this.#mark = this.#options.newMark();
         this.#mustList = true;
         continue;
       }
       if (!(await this.#clear(records, nodes, own))) continue;
       const leader = await records.leader();
-      if (await this.#tell(records, leader)) continue;
+      if (await this.#publishLeadership(records, leader)) continue;
       const ranking = rank(records.nodes, leader);
       const before = nodeBefore(ranking.order, this.#mark);
       if (before !== undefined && !(await records.watch(before.name))) {
@@ -322,29 +321,29 @@ export class ZooKeeperElection implements Election {
       }
       const isHinted = this.#probe?.probe.isGone === true && isNextInLine(ranking, this.#mark);
       const isNews = (isHinted || before === undefined) && !this.#view.shouldLead;
-      // Nobody tries to lead by what may be old.
+      // A possibly stale ranking never elects this master.
       if (isNews && !isListed) {
         this.#mustList = true;
         continue;
       }
-      await this.#lookForKnown(records);
+      await this.#readKnown(records);
       this.#ranking = ranking;
       this.#isFresh = true;
       this.#isHinted = isHinted;
       this.#problem = undefined;
       this.#watchLeader(ranking);
       this.#publish();
-      this.#loseOrKeepPatience(ranking);
+      this.#checkTakeoverTimeout(ranking);
       if (this.#yield === undefined) return;
     }
-    throw new HeadpondError("unavailable", `ZooKeeper: the masters came and went for ${roundsMax} rounds`);
+    throw new HeadpondError("unavailable", `ZooKeeper: the candidate list kept changing for ${roundsMax} rounds`);
   }
 
   #stale(what: "list" | "leader"): void {
     if (what === "list") this.#mustList = true;
-    // The old leader may be gone; all hear of it at the same time, and need not ask at the same time.
-    else this.#listWithin(this.#limits.lookEveryMs / 2);
-    this.#stir();
+    // The old leader may be gone. All masters get this event at once, so their reads are spread out.
+    else this.#listWithin(this.#limits.pollEveryMs / 2);
+    this.#wakeLoop();
   }
 
   /** Not later than it was due before, unless it has just been read. */
@@ -354,14 +353,14 @@ export class ZooKeeperElection implements Election {
     this.#listDueMs = isRead ? dueMs : Math.min(dueMs, this.#listDueMs);
   }
 
-  async #lookForKnown(records: ElectionRecords): Promise<void> {
+  async #readKnown(records: ElectionRecords): Promise<void> {
     const nowMs = this.#options.clock.monotonicMs();
     if (nowMs < this.#knownDueMs) return;
     this.#known = await records.known();
-    this.#knownDueMs = nowMs + this.#limits.lookEveryMs;
+    this.#knownDueMs = nowMs + this.#limits.pollEveryMs;
   }
 
-  /** Removes nodes of this master that are of an earlier session or process. False: the own one says what is not so any more. */
+  /** Removes this master's nodes from earlier sessions or processes. False: its current node is outdated. */
   async #clear(records: ElectionRecords, nodes: readonly CandidateNode[], own: CandidateNode): Promise<boolean> {
     const { id, rpc, http, featureLevel, incarnation } = this.#candidateData();
     for (const node of nodes) {
@@ -376,8 +375,8 @@ export class ZooKeeperElection implements Election {
     return false;
   }
 
-  /** Says that this master leads, if it does and that is not written there. True: look again. */
-  async #tell(records: ElectionRecords, leader: LeaderData | undefined): Promise<boolean> {
+  /** Publishes this master's leadership, if not yet written. True: read the nodes again. */
+  async #publishLeadership(records: ElectionRecords, leader: LeaderData | undefined): Promise<boolean> {
     const epoch = this.#announced;
     if (epoch === undefined || (leader?.epoch === epoch && leader.mark === this.#mark)) return false;
     if (leader !== undefined && leader.epoch > epoch) {
@@ -409,7 +408,7 @@ export class ZooKeeperElection implements Election {
       await records.stepBack(this.#mark, self, data);
       this.#settleYield(wish);
     } catch (error) {
-      // Without a name it is meant until it is done; with one, whoever asked for it has to ask again.
+      // A yield without a successor stays pending until done. With a successor, the caller must retry.
       if (id !== undefined) this.#settleYield(wish, toHeadpondError(error));
       else if (isHeadpondError(error, "not-found")) return;
       throw error;
@@ -421,7 +420,7 @@ export class ZooKeeperElection implements Election {
     wish.settle(error);
   }
 
-  /** The next in line looks whether the leader still answers. */
+  /** The next candidate probes the leader. */
   #watchLeader(ranking: Ranking): void {
     const { network, clock, software, clusterId } = this.#options;
     const { leader } = ranking;
@@ -442,17 +441,17 @@ export class ZooKeeperElection implements Election {
       onHint: (isGone) => {
         if (isGone) this.#countHint();
         else this.#isHinted = false;
-        // Followed only after another look, withdrawn at once.
+        // A suspicion takes effect only after the list is reread, and is withdrawn at once.
         this.#mustList = true;
         this.#publish();
-        this.#stir();
+        this.#wakeLoop();
       },
     });
     this.#probe = { mark, rpc, probe };
   }
 
-  /** Who should lead, and does not get to it, must not keep the others from trying. */
-  #loseOrKeepPatience({ order }: Ranking): void {
+  /** An elected master that fails to take over must not block the others. */
+  #checkTakeoverTimeout({ order }: Ranking): void {
     const nowMs = this.#options.clock.monotonicMs();
     const isAlone = order.every(({ mark }) => mark === this.#mark);
     if (isAlone || this.#announced !== undefined || order[0]?.mark !== this.#mark) {
@@ -460,12 +459,12 @@ export class ZooKeeperElection implements Election {
       return;
     }
     this.#shouldSinceMs ??= nowMs;
-    if (nowMs - this.#shouldSinceMs < this.#patienceMs) return;
-    this.#logger.warn("this master should lead and does not get to it: the others may try", {
-      afterMs: this.#patienceMs,
+    if (nowMs - this.#shouldSinceMs < this.#takeoverTimeoutMs) return;
+    this.#logger.warn("this master was elected but did not take over in time: yielding to the others", {
+      afterMs: this.#takeoverTimeoutMs,
     });
     this.#shouldSinceMs = undefined;
-    this.#patienceMs = Math.min(this.#limits.patienceMsMax, this.#patienceMs * 2);
+    this.#takeoverTimeoutMs = Math.min(this.#limits.takeoverTimeoutMsMax, this.#takeoverTimeoutMs * 2);
     this.#yield = { id: undefined, settle: () => {} };
   }
 
@@ -500,12 +499,12 @@ export class ZooKeeperElection implements Election {
     return { ...candidate(), incarnation };
   }
 
-  #looked(): void {
-    this.#onLooked();
+  #endRound(): void {
+    this.#onRoundEnd();
   }
 
-  /** There is something to do. */
-  #stir(): void {
+  /** Wakes the election loop. */
+  #wakeLoop(): void {
     this.#isDirty = true;
     this.#wake();
   }
@@ -524,16 +523,17 @@ export class ZooKeeperElection implements Election {
 
   #count(metrics: Metrics): void {
     const isConnected = (): number => (this.#view.connected ? 1 : 0);
-    metrics.gauge("headpond_election_connected", "1 while ZooKeeper answers.", isConnected);
-    metrics.gauge("headpond_election_candidates", "Masters that take part.", () => this.#view.candidates.length);
+    metrics.gauge("headpond_election_connected", "1 while ZooKeeper is connected.", isConnected);
+    metrics.gauge(
+      "headpond_election_candidates",
+      "Masters that are candidates in the election.",
+      () => this.#view.candidates.length,
+    );
     const countHint = metrics.counter(
       "headpond_election_hints_total",
-      "Times the leader seemed gone to the next in line.",
+      "Times that the next candidate suspected the leader of being down.",
     );
-    const countSession = metrics.counter(
-      "headpond_election_sessions_total",
-      "Sessions with ZooKeeper that were begun.",
-    );
+    const countSession = metrics.counter("headpond_election_sessions_total", "ZooKeeper sessions started.");
     this.#countHint = () => countHint();
     this.#countSession = () => countSession();
   }

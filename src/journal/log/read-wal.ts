@@ -1,9 +1,7 @@
 /**
- * Reads a WAL directory as it lies on disk and finds everything that is wrong with it: recovery stops at the first
- * finding, `journal verify` lists them all. It changes nothing.
- *
- * The one legal irregularity is what a crash leaves at the very end: a part of the last batch, which nobody was told
- * about (a torn tail), or a segment that was begun and not yet entered (an unfinished roll). Everything else is damage.
+ * Scans a WAL directory for damage, read-only. Recovery stops at the first finding; `journal verify` lists them all.
+ * A crash may leave two things at the end of the log: part of an unacknowledged batch (a torn tail), or a new segment
+ * that is not in use yet (an unfinished roll). Every other irregularity is damage.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -53,7 +51,7 @@ export type ReadWalOptions = {
   readonly directory: string;
   /** `undefined`: any, but all the same. */
   readonly clusterId: ClusterId | undefined;
-  /** Segments are checked record by record from the newest back until so many bytes; of older ones the header and the seal. */
+  /** Bytes of the newest segments that are checked record by record. Older segments: only header and seal. */
   readonly walkBytes: number;
   /** So are those in which the term changes, or that hold memberships. */
   readonly needsTerms?: boolean;
@@ -234,7 +232,7 @@ async function readHeaders({ disk, directory, clusterId, onFinding }: ReadWalOpt
   return segments;
 }
 
-/** Those within the budget, and of the older ones those that a look from outside does not tell enough of, by their place among `segments`. */
+/** Selects the segments to scan: those within the byte limit, and older ones whose header and seal are not enough. */
 async function segmentsToWalk(options: ReadWalOptions, segments: readonly Segment[]): Promise<ReadonlySet<number>> {
   const { disk, walkBytes, needsTerms = false } = options;
   let from = segments.length - 1;
@@ -350,8 +348,8 @@ export function encodeSeal(
 }
 
 /**
- * A whole file, into `reuse` if it has the size. By way of a small piece of memory: most of a segment is zeros, and new memory has them already, so that
- * it need not be had from the kernel page by page.
+ * Reads a whole file, into `reuse` if its size matches. Copies through a small buffer and skips zeros, which make up
+ * most of a segment, to avoid faulting in those pages.
  */
 export async function readWhole(
   disk: Disk,

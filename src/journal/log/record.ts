@@ -1,7 +1,6 @@
 /**
- * One record of a WAL segment (docs/formats/wal.md): its encoding, and the check that finds a damaged, stale or
- * misplaced one. The CRC of a record continues the CRC of the record before it, salted by the segment's number, so a
- * record that is sound in itself but stands in the wrong place does not match. No input or output here.
+ * Encodes and verifies WAL records (docs/formats/wal.md). No I/O. Each record's CRC continues the previous record's,
+ * salted with the segment number, so an intact but stale or misplaced record fails the check.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -149,9 +148,9 @@ function recordEnd({ view }: RecordBuffer, offset: number, origin = 0): number |
 }
 
 /**
- * Looks behind a defect at `from` for a sound record whose batch began behind it: then what is defect had been durable,
- * and it is damage. Records of the same batch prove nothing: a crash may keep any part of an unfinished write.
- * A record's seed is the CRC right before it. Also returns where the last sound record ends.
+ * Searches past a defect at `from` for a valid record of a later batch, which proves that the defective bytes were
+ * durable and are damaged. Records of the same batch prove nothing: a crash may persist any part of a write. Each
+ * record's seed is the CRC just before it. Also returns the end of the last valid record.
  */
 export function searchBehind(
   source: RecordBuffer,

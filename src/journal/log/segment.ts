@@ -1,7 +1,7 @@
 /**
- * A WAL segment (docs/formats/wal.md): a file of fixed size with one header block, then records. Here are its name,
- * its header and the walk over its records. The header says where the segment belongs (cluster, sequence, first index,
- * the CRC that its records continue), so that a missing, swapped, foreign or damaged segment is told apart.
+ * The name, header and record iteration of a WAL segment (docs/formats/wal.md): a fixed-size file with one header block
+ * followed by records. The header stores the cluster, sequence number, first index and CRC seed, so that missing,
+ * swapped, foreign and damaged segments can be distinguished.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -49,8 +49,8 @@ export type SegmentHeader = {
   readonly hardState: HardState;
   readonly clusterId: ClusterId;
   /**
-   * Of the newest membership in the log when the segment began, 0 if there was none: where it differs from the next segment's, this one holds
-   * memberships, and a start must look into it. `undefined` in segments of older releases.
+   * Index of the newest membership when the segment began; 0 if none. If the next segment's differs, this one contains
+   * memberships and must be scanned at startup. `undefined` in segments of older releases.
    */
   readonly configurationIndex: number | undefined;
 };

@@ -1,7 +1,6 @@
 /**
- * Segments that are ready before they are needed: zero-filled and durable, so that a flush of the log writes neither
- * sizes nor extents, or recycled from the part of the log that was cut. The one that waits is also the reserve with
- * which a full disk is met: when it is used up, the journal refuses proposals until there is space again.
+ * Preallocated WAL segments: zero-filled and durable, so that a log flush writes no file metadata, or recycled after
+ * compaction. The spare is also the reserve for a full disk: once it is used, the journal refuses proposals.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,8 +10,8 @@ import { type Disk, type DiskFile, isFullDisk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 
 /**
- * A segment is filled in writes of this size, because the kernel keeps what one write brought together (ext4: up to 2 MiB) and every write and
- * flush of the log goes through all blocks of what it touches: 15 us more each, of both, than in portions of 64 KiB.
+ * Write size for zero-filling. The kernel keeps the pages of one write together (ext4: up to 2 MiB), and each later log
+ * write and flush visits all their blocks: 15 us more for each than with 64 KiB writes.
  */
 const fillBytes = 64 * KiB;
 /** Flushed in small portions, or one big flush would hold up the log's own. */
@@ -26,9 +25,9 @@ export type SpareSegmentsOptions = {
   readonly logger: Logger;
   readonly directory: string;
   readonly segmentBytes: number;
-  /** Recycled segments that are kept; more are deleted. */
+  /** Maximum recycled segments; more are deleted. */
   readonly maxSpares: number;
-  /** Segments are not made when less than this would stay free. */
+  /** Free space that new segments must leave. */
   readonly reserveBytes: number;
 };
 
@@ -124,7 +123,7 @@ export class SpareSegments {
     if (freeBytes < segmentBytes + reserveBytes) {
       throw new HeadpondError(
         "no-space",
-        `${directory}: ${formatBytes(freeBytes)} free, a new WAL segment needs ${formatBytes(segmentBytes)} and a reserve of ${formatBytes(reserveBytes)}: free some space, the journal then goes on by itself`,
+        `${directory}: ${formatBytes(freeBytes)} free, a new WAL segment needs ${formatBytes(segmentBytes)} and a reserve of ${formatBytes(reserveBytes)}: free some space, the journal then resumes automatically`,
       );
     }
     const path = `${directory}/spare-${this.#nextNumber++}.wal`;

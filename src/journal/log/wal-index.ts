@@ -1,7 +1,4 @@
-/**
- * Where in the segments an entry stands: a mark every so many bytes, from which reading begins. Also follows the log's
- * bounds: the entries that a `truncate` made void leave it here. Pure bookkeeping.
- */
+/** Sparse in-memory index from entries to positions in WAL segments. Also tracks the log's bounds and truncations. */
 
 import { KiB } from "../../base/units.ts";
 import { isEntryType, recordType, type WalRecord } from "./record.ts";
@@ -103,7 +100,7 @@ export class WalIndex {
       const { index, term } = record;
       if (index > this.lastIndex + 1) return `makes entries from ${index} on void, the log ends at ${this.lastIndex}`;
       if (index < this.firstIndex) {
-        // What stood before was cut later, when these entries had been written anew: they are all here.
+        // Earlier segments were compacted after these entries were rewritten, so all of them are here.
         this.firstIndex = index;
         this.previousTerm = term;
         this.#terms = [];

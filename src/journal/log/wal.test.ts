@@ -76,7 +76,7 @@ async function readAll(wal: Wal): Promise<string[]> {
   return found;
 }
 
-test("a tail that was truncated and written anew is read in its new form, also after a restart", async () => {
+test("a tail that was truncated and rewritten is read in its new form, also after a restart", async () => {
   const disk = new MemoryDisk();
   await create(disk);
   const wal = await open(disk);
@@ -151,7 +151,7 @@ test("a truncation that reaches back behind a later cut is no damage", async () 
   assert.equal((await readAll(again)).length, 10);
 });
 
-test("a log that begins anew behind a checkpoint forgets its entries, not its hard state, also when the crash is right after", async () => {
+test("a log that restarts after a checkpoint forgets its entries, not its hard state, also when the crash is right after", async () => {
   const disk = new MemoryDisk();
   await create(disk);
   const wal = await open(disk);
@@ -174,7 +174,7 @@ test("a log that begins anew behind a checkpoint forgets its entries, not its ha
   assert.equal((await readAll(await open(disk))).length, 60);
 });
 
-test("a crash at any operation after a log began anew finds no segment that was written again under its old name", async () => {
+test("a crash at any operation after a log restart finds no segment that was written again under its old name", async () => {
   const random = new Random(seed);
   for (let operations = 3, finished = 0; finished < 6; operations++) {
     const real = new MemoryDisk();

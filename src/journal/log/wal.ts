@@ -1,12 +1,10 @@
 /**
- * The write-ahead log: entries with index and term, Raft's hard state and truncations of the tail, in segments
- * (docs/formats/wal.md). The local journal and the Raft journal write it; both gather a batch while the last one is
- * being flushed.
- *
- * Promises: what `append` resolved is on the disk; what is read back is what was appended, or `corrupt` is thrown. The
- * first failed write or flush ends the log's life: the kernel forgets which pages failed, so a second flush would lie.
- * A full disk is no such failure: where segments are prepared it is met before anything is written, and where each write takes new room all
- * the same (btrfs, ZFS) a batch is written so that what a full disk leaves of it can never be read.
+ * The write-ahead log of the local and Raft journals: entries, Raft's hard state and tail truncations, stored in
+ * segments (docs/formats/wal.md).
+ * When `append` resolves, the records are durable. A read returns what was appended or throws `corrupt`. The first
+ * failed write or flush is fatal: the kernel forgets which pages failed, so a second flush would falsely succeed. A
+ * full disk is not fatal. Preallocation detects it before anything is written, and on copy-on-write file systems
+ * (btrfs, ZFS) a batch is written in an order that makes a partial write unreadable.
  */
 
 import { assert, present } from "../../base/assert.ts";
@@ -42,13 +40,13 @@ import { type Mark, markEveryBytes, type Segment, type WalIndex } from "./wal-in
 
 export type WalLimits = {
   readonly segmentBytes: number;
-  /** One `append` writes at most this much. */
+  /** Maximum bytes per `append`. */
   readonly batchBytes: number;
-  /** Recycled segments that wait for use. */
+  /** Maximum recycled segments. */
   readonly maxSpares: number;
-  /** Free space that new segments do not touch. */
+  /** Free space that new segments must leave. */
   readonly reserveBytes: number;
-  /** At start, records are checked from the newest back until so many bytes; older ones when they are read. */
+  /** Bytes of the newest records that are checked at startup. Older ones are checked when read. */
   readonly walkBytes: number;
 };
 
@@ -73,10 +71,10 @@ export type WalOptions = {
   readonly onFatal: (error: HeadpondError) => void;
 };
 
-/** What must be on the disk before the next record is: bytes of a segment, or so many zeros. */
+/** A pending write (segment bytes, or zeros) that must reach the disk before the next record. */
 type Debt = { readonly path: string; readonly offset: number; readonly bytes: Uint8Array | number };
 
-/** Of this much within one page a full disk takes all or nothing. */
+/** On a full disk, a write of this size within one page is all or nothing. */
 const pageBytes = 4096;
 
 export type NewLog = Pick<WalOptions, "disk" | "clusterId"> & {
@@ -100,7 +98,7 @@ export class Wal {
   #closed = false;
   /** The last record is a witness of all before it. */
   #witnessed = true;
-  /** Where what is known to be on the disk ends in the current segment: behind it there may be a witness. */
+  /** End of the durable data in the current segment. An unflushed witness may follow. */
   #durableEnd: number;
   readonly #debts: Debt[] = [];
   /** Begun, and not entered yet: the disk was full when this segment was to be sealed. */
@@ -158,10 +156,10 @@ export class Wal {
     await spares.open();
     const wal = new Wal(options, spares, state, file);
     if (state.owedSeal !== undefined) wal.#debts.push(state.owedSeal);
-    // Sound records of a torn batch must not come to life behind new ones.
+    // Valid records of a torn batch must not reappear after new ones.
     const tornBytes = state.tornEnd - state.tail.offset;
     if (tornBytes > 0) wal.#debts.push({ path: last.path, offset: state.tail.offset, bytes: tornBytes });
-    // A full disk keeps nobody from reading.
+    // A full disk must not block reads.
     await wal.#settleDebts().catch((error: unknown) => {
       if (!isHeadpondError(error, "no-space")) throw error;
     });
@@ -246,8 +244,8 @@ export class Wal {
   }
 
   /**
-   * Says in the log that all before is durable, without a flush. Called when the log rests: damage to the last batch
-   * could otherwise be taken for a batch that a crash cut short. Does nothing while an `append` is under way.
+   * Appends an unflushed record stating that all earlier ones are durable. Called when the log is idle, so that damage
+   * to the last batch cannot be mistaken for a torn write. Does nothing during an `append`.
    */
   witness(): void {
     if (this.#busy || this.#closed || this.#witnessed || this.#failure !== undefined) return;
@@ -327,8 +325,8 @@ export class Wal {
   }
 
   /**
-   * Begins the log anew behind an entry that is in a checkpoint, e.g. one that came from a leader: all entries are void,
-   * the hard state stays. Atomic: after a crash the log is the old one or the new one.
+   * Atomically restarts the log after a checkpointed entry, such as a snapshot from the leader. Discards all entries
+   * and keeps the hard state.
    */
   async restart(lastIndex: number, lastTerm: number): Promise<void> {
     this.#enter();
@@ -412,10 +410,7 @@ export class Wal {
     return count;
   }
 
-  /**
-   * Writes a batch, its first page last: without the head of its first record nothing behind it counts. Throws `no-space` when that is how it
-   * was left.
-   */
+  /** Writes a batch with its first page last, so that a partial write is unreadable. Throws `no-space` in that case. */
   #put(batch: Uint8Array, start: number): void {
     const headBytes = Math.min(batch.length, pageBytes - (start % pageBytes));
     try {
@@ -431,13 +426,13 @@ export class Wal {
     }
   }
 
-  /** Throws `no-space` while there is no room for it. */
+  /** Throws `no-space` while the disk is full. */
   async #settleDebts(): Promise<void> {
     for (let debt = this.#debts[0]; debt !== undefined; debt = this.#debts[0]) {
       try {
         await writeThrough(this.#options.disk, debt);
       } catch (error) {
-        // It is written anew as a whole, so that a flush that failed says nothing wrong of it.
+        // The range is rewritten in full, so that a failed flush leaves no doubt about it.
         throw isFullDisk(error) ? this.#fullDisk(error) : error;
       }
       this.#debts.shift();
@@ -445,7 +440,7 @@ export class Wal {
   }
 
   #fullDisk(cause: unknown): HeadpondError {
-    const message = `${this.#options.directory}: the disk is full, and writes into prepared room take new room there: free some space, the journal then goes on by itself`;
+    const message = `${this.#options.directory}: the disk is full, and this file system needs free space even to overwrite preallocated files: free some space, the journal then resumes automatically`;
     return new HeadpondError("no-space", message, { cause });
   }
 
@@ -460,7 +455,7 @@ export class Wal {
   /** Goes on in a new segment: the next one is complete on the disk before this one says that it ends. */
   async #roll(): Promise<void> {
     if (this.#successor === undefined) {
-      // The next segment will say how this one ends: a witness that nobody has flushed must not be lost any more.
+      // The next segment's header records where this one ends, so an unflushed witness must become durable first.
       if (this.#durableEnd < this.#offset) await this.#file.datasync();
       const { lastIndex, lastTerm } = this.#index;
       const seal = encodeSeal(this.#current().header, this.#index, this.#offset, this.#crc);
@@ -472,7 +467,7 @@ export class Wal {
     try {
       this.#file.writeSync(seal, this.#offset);
     } catch (error) {
-      // A part of a seal is none, and the next attempt writes the same.
+      // A partial seal is ignored, and the retry writes the same bytes.
       throw isFullDisk(error) ? this.#fullDisk(error) : error;
     }
     await this.#file.datasync();
@@ -517,7 +512,7 @@ export class Wal {
     this.#spares.prepare();
   }
 
-  /** Only a full disk leaves the log whole. */
+  /** Every error except a full disk is fatal to the log. */
   #fail(error: unknown): HeadpondError {
     if (error instanceof HeadpondError) return error;
     if (this.#failure === undefined) {

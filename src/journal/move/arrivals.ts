@@ -1,6 +1,6 @@
 /**
- * The arrival: the first entry of a journal that a move brought. It says where the old one ended and what the state was there, as the first
- * leader of the new one has it; every master compares that with what it noted itself.
+ * The arrival: the first entry of a journal after a migration. It holds the old journal's last index and the state
+ * digest at that index, as the new journal's first leader saw them. Every master compares them with its own.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -13,7 +13,7 @@ export type MoveArrivalsOptions = {
   readonly marks: Pick<MoveMarks, "newestArrival" | "encodeArrival">;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly lookMs: number;
+  readonly pollMs: number;
   readonly onDiffers: () => void;
 };
 
@@ -88,7 +88,7 @@ export class MoveArrivals {
   }
 
   async #wait(): Promise<void> {
-    const { clock, lookMs } = this.#options;
-    await clock.sleep(lookMs, this.#closing.signal).catch(() => {});
+    const { clock, pollMs } = this.#options;
+    await clock.sleep(pollMs, this.#closing.signal).catch(() => {});
   }
 }

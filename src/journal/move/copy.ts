@@ -1,6 +1,6 @@
 /**
- * Keeps a target level with the journal in force until the mark comes: begins it with a checkpoint, then follows what is committed. A copy
- * that fails, because the disk is full or a checkpoint went while it was linked, is begun anew; it says so meanwhile.
+ * Keeps a migration target up to date until the mark commits: copies a checkpoint, then follows committed entries. A
+ * failed copy (full disk, checkpoint removed while being linked) is reported and restarted.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -12,12 +12,12 @@ import type { MoveCut } from "./gate.ts";
 import type { MoveTarget } from "./target.ts";
 
 export type MoveCopyLimits = {
-  /** A checkpoint that lacks more entries than this is too old to begin with. */
+  /** Maximum entries by which the starting checkpoint may lag. */
   readonly tailEntriesMax: number;
-  /** Entries that wait for the target; beyond, the journal is not read on. */
+  /** Maximum entries queued for the target; reading from the journal pauses beyond it. */
   readonly waitingEntriesMax: number;
   readonly waitingBytesMax: number;
-  /** Until a copy that failed is begun anew. */
+  /** Delay before a failed copy restarts. */
   readonly retryMs: number;
 };
 
@@ -87,8 +87,8 @@ export class MoveCopy {
   }
 
   /**
-   * Makes the target what the new journal begins with, then `seal` it. Tries until it can, each time from the beginning: the cluster stands still
-   * meanwhile, and nothing else may be done any more.
+   * Completes the target, then calls `seal`. Restarts the copy until it succeeds, because the cluster is paused and the
+   * migration can no longer be aborted.
    */
   async finish(cut: MoveCut, seal: () => Promise<void>, signal: AbortSignal): Promise<void> {
     const { target, clock, limits, logger } = this.#options;
@@ -130,7 +130,10 @@ export class MoveCopy {
       } catch (error) {
         if (signal.aborted) return;
         this.#problem = toHeadpondError(error).message;
-        logger.warn("the copy for a move failed, it is begun anew", { move: plan.move, error: this.#problem });
+        logger.warn("copying the journal for a migration failed: restarting the copy", {
+          move: plan.move,
+          error: this.#problem,
+        });
         await clock.sleep(limits.retryMs, signal).catch(() => {});
       }
     }
@@ -149,7 +152,7 @@ export class MoveCopy {
     try {
       await journal.checkpoint();
     } catch (error) {
-      // What there is does, however long the log behind it is.
+      // Uses the existing checkpoint, however long the log after it is.
       if (!usable) throw error;
       return newest;
     }

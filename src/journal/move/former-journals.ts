@@ -1,6 +1,6 @@
 /**
- * Journals that a move has ended, open still for masters that have not come as far as the mark (docs/migration.md): for a while in any case, and for much
- * longer as long as one that is to go along is known to be behind, because it is down or asleep.
+ * Keeps the old journal open after a migration, for masters that have not reached the mark (docs/migration.md). It
+ * stays open briefly in any case, and much longer while a member of the new journal is known to lag.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -32,7 +32,7 @@ export class FormerJournals {
   add(journal: OpenJournal, cut: MoveCut): void {
     const { clock, limits } = this.#options;
     const endMs = clock.monotonicMs() + limits.lingerForAbsentMs;
-    this.#look(journal, cut, endMs, isAlone(journal) ? 0 : limits.lingerMs);
+    this.#closeWhenDue(journal, cut, endMs, isAlone(journal) ? 0 : limits.lingerMs);
   }
 
   async close(): Promise<void> {
@@ -44,13 +44,13 @@ export class FormerJournals {
     }
   }
 
-  #look(journal: OpenJournal, cut: MoveCut, endMs: number, waitMs: number): void {
+  #closeWhenDue(journal: OpenJournal, cut: MoveCut, endMs: number, waitMs: number): void {
     const { clock, logger, limits } = this.#options;
     const timer = clock.timer(waitMs, () => {
       const awaited = awaitedBy(journal, cut);
       if (awaited.length > 0 && clock.monotonicMs() < endMs) {
         logger.info("the old journal stays open for masters that are behind", { masters: awaited });
-        this.#look(journal, cut, endMs, limits.lingerMs);
+        this.#closeWhenDue(journal, cut, endMs, limits.lingerMs);
         return;
       }
       this.#open.delete(journal);
@@ -69,7 +69,7 @@ function isAlone({ journal }: OpenJournal): boolean {
   return (journal.cluster?.members().length ?? 1) <= 1;
 }
 
-/** Who goes along, and said last that it had not come so far. */
+/** Members of the new journal whose last report was before the cut. */
 function awaitedBy({ journal }: OpenJournal, { mark, index }: MoveCut): readonly string[] {
   const members = journal.cluster?.members() ?? [];
   return members.flatMap(({ id, appliedIndex }) =>

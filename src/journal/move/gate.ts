@@ -1,7 +1,6 @@
 /**
- * The state machine as one journal of several in a row sees it. It lets entries through until the mark that ends this journal, and not one
- * more: whatever the journal commits behind it is void. Towards the journal it looks as if they had been applied, so that the journal can go on
- * for those who have not come as far.
+ * Wraps the state machine for one journal generation. Applies entries up to the mark that ends this journal and voids
+ * all later ones. Void entries appear applied to the journal, so that it keeps serving masters that lag.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -33,7 +32,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
   readonly #closing = new AbortController();
   #cut: MoveCut | undefined;
   #position: { readonly index: number; readonly term: number } = { index: 0, term: 0 };
-  #isLookedAt = false;
+  #isChecked = false;
 
   constructor(options: MoveGateOptions<Result>) {
     this.#options = options;
@@ -45,18 +44,19 @@ export class MoveGate<Result> implements StateMachine<Result> {
   }
 
   /**
-   * A state that has the mark from the beginning was cut in an earlier life, or by another master's checkpoint. It ends at the mark: what the
-   * new journal brought would have been applied under that one. Once the journal has recovered; its recovery may replace the state first.
+   * Detects a state that already contains the mark, from an earlier run or another master's checkpoint. Such a state
+   * ends at the mark, because later entries would have been applied under the new journal. Call this after recovery,
+   * which may replace the state.
    */
   look(): void {
-    if (this.#isLookedAt) return;
-    this.#isLookedAt = true;
+    if (this.#isChecked) return;
+    this.#isChecked = true;
     const { marks, generation } = this.#options;
     const mark = marks.newest();
     if (mark !== undefined && mark.generation > generation) this.#close(mark);
   }
 
-  /** The state is the next journal's from now on. Until then it is what this one ended with, and a copy that has to begin anew begins with that. */
+  /** Hands the state to the next journal. Until then it stays at the cut, and a restarted copy can use it. */
   leave(): void {
     if (this.#cut !== undefined) this.#closing.abort(ended(this.#cut));
   }
@@ -86,7 +86,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
     return this.#cut?.digest ?? this.#options.machine.digest();
   }
 
-  /** Not of the very place where the journal began: the term there is not the same in all logs. The arrival comes at once. */
+  /** No checkpoint at the journal's starting index, whose term differs between logs. The arrival follows at once. */
   async writeCheckpoint(path: string, signal?: AbortSignal): ReturnType<StateMachine<Result>["writeCheckpoint"]> {
     const { machine, beganIndex } = this.#options;
     this.#closing.signal.throwIfAborted();
@@ -109,7 +109,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
 
   async reset(path: string | undefined): Promise<void> {
     if (this.#cut !== undefined) throw ended(this.#cut);
-    this.#isLookedAt = false;
+    this.#isChecked = false;
     await this.#options.machine.reset(path);
     this.look();
   }

@@ -1,7 +1,7 @@
 /**
- * The masters' journal as the master sees it, whichever it is at the moment: hands everything to the journal in force, and moves to another
- * one while it runs (docs/migration.md). What a move is decided by is the mark, an entry of the old journal; from that entry on the old one's
- * entries are void (`gate.ts`), and the new one goes on with the same state.
+ * Delegates to the active journal and migrates to another one online (docs/migration.md). The mark, an entry of the old
+ * journal, commits the migration: later entries of the old journal are void (`gate.ts`), and the new journal continues
+ * with the same state.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -69,7 +69,7 @@ type MovingJournalOptions<Result> = {
   readonly master: string;
   readonly machine: StateMachine<Result>;
   readonly marks: MoveMarks;
-  /** What the proposer of an entry gets that came behind the mark, and so did not happen. */
+  /** The result of an entry that came after the mark and so had no effect. */
   readonly voidResult: Result;
   readonly current: JournalPlace;
   /** Makes a journal over `machine`; it is not started. */
@@ -82,16 +82,16 @@ type MovingJournalOptions<Result> = {
 };
 
 type MovingJournalLimits = {
-  /** So long the old journal stays open for those who are behind. */
+  /** How long the old journal stays open for lagging masters. */
   readonly lingerMs: number;
-  /** The same, as long as one is known to be behind that is to go along. */
+  /** The same, while a member of the new journal is known to lag. */
   readonly lingerForAbsentMs: number;
-  /** A copy that lacks no more entries than this is level. */
+  /** A copy counts as caught up within this many entries. */
   readonly levelEntries: number;
-  /** Proposals held back between the mark's proposal and its fate; more are refused. */
+  /** Maximum proposals held while the mark's outcome is pending. More are refused. */
   readonly heldMax: number;
-  /** Between looks at what cannot tell by itself. */
-  readonly lookMs: number;
+  /** Polling interval. */
+  readonly pollMs: number;
   readonly copy: MoveCopyLimits;
 };
 
@@ -100,7 +100,7 @@ const defaultMovingJournalLimits: MovingJournalLimits = {
   lingerForAbsentMs: 60 * 60_000,
   levelEntries: 1000,
   heldMax: 65_536,
-  lookMs: 50,
+  pollMs: 50,
   copy: defaultMoveCopyLimits,
 };
 
@@ -140,7 +140,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     this.#arrivals = new MoveArrivals({
       ...options,
       logger: this.#logger,
-      lookMs: this.#limits.lookMs,
+      pollMs: this.#limits.pollMs,
       onDiffers: () => this.#setRole("standby"),
     });
   }
@@ -157,7 +157,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     }
     this.#resumed.resolve();
     this.#current().gate.look();
-    // What an earlier life did not finish; the state is not to be read before. It begins in a microtask.
+    // Finishes the work of an earlier run, starting in a microtask. The state must not be read before.
     await Promise.resolve();
     await this.#moving;
   }
@@ -445,7 +445,8 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       former.gate.leave();
       this.#stay(mark);
       await this.#forget();
-      // Whoever is behind finds the log in the store. The next journal's masters may be elected where this one's were, and would wait for it.
+      // Lagging masters find the log in the store. The new journal may use the same election, and would wait for this
+      // one.
       if (former.place.type === "zookeeper") await former.journal.close();
       return;
     }
@@ -478,7 +479,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     if (leaderEpoch !== this.#leaderEpoch || leaderEpoch.gate.cut !== undefined) return;
     const { moved, journal } = leaderEpoch;
     if (role === "standby" || moved === undefined || this.#arrivals.isIn(moved)) return this.#setRole(role);
-    // The first leader of a new journal lets all compare their states before it takes anything in.
+    // The new journal's first leader has all masters compare their states before it accepts proposals.
     this.#arrivals.propose(moved, journal, () => {
       if (this.#leaderEpoch === leaderEpoch && journal.role === "leader") this.#setRole("leader");
     });
@@ -495,7 +496,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   async #proposeLater(payload: Uint8Array): Promise<Proposed<Result>> {
     if (this.#held >= this.#limits.heldMax) {
       throw new HeadpondError("overloaded", `${this.#held} commands wait for a move of the journal: retry later`, {
-        details: { retryAfterMs: this.#limits.lookMs },
+        details: { retryAfterMs: this.#limits.pollMs },
       });
     }
     this.#held++;
@@ -509,7 +510,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     return this.#current().journal.propose(payload);
   }
 
-  /** The journal of `reign` has ended: until there is another one. Throws `unavailable` when there will be none here. */
+  /** Waits for the successor of the ended journal. Throws `unavailable` if this master will not get one. */
   async #passed(leaderEpoch: LeaderEpoch<Result>): Promise<void> {
     await Promise.resolve();
     await this.#moving;
@@ -528,7 +529,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
         return;
       } catch (failure) {
         this.#logger.warn("it is not known yet whether the journal ends", { error: toHeadpondError(failure).message });
-        await clock.sleep(this.#limits.lookMs, this.#closing.signal).catch(() => {});
+        await clock.sleep(this.#limits.pollMs, this.#closing.signal).catch(() => {});
       }
     }
   }
@@ -561,10 +562,10 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 }
 
-/** What a master says that is no part of the cluster any more. */
+/** The error of a master that the migration left out of the cluster. */
 function leftBehindBy({ to, move, members }: MoveMark, id: string): string {
   const where = `the cluster has moved to a ${to} journal with ${Object.keys(members).join(", ")} (move ${move}), and ${id} is not among them`;
   if (to === "local") return `${where}: stop it`;
-  const anew = to === "raft" ? ", a new master.id and --join HOST:PORT" : "";
-  return `${where}: stop it, empty its directory, and start it with the configuration of the others${anew}`;
+  const joinAdvice = to === "raft" ? ", a new master.id and --join HOST:PORT" : "";
+  return `${where}: stop it, empty its directory, and start it with the configuration of the others${joinAdvice}`;
 }

@@ -1,7 +1,7 @@
 /**
- * The log of a shared journal while another journal is copied into it (docs/migration.md): a first record with a checkpoint of the old one, and
- * one epoch of slots with the entries behind it. All masters write what the old journal committed, in order; objects are created once, so that
- * they help each other, and whoever is left can finish it. The store is no journal's before it is complete: its object `cluster` comes last.
+ * Migration target for a shared journal (docs/migration.md): a checkpoint of the old journal, then one epoch of slots
+ * with the later entries. All masters write the same committed entries with exclusive creates, so any survivor can
+ * finish the copy. The `cluster` object is written last, and only then does the store count as a journal.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -22,7 +22,7 @@ import { allOf, type MoveTarget, type MoveTargetOptions, trustState } from "./ta
 export type SharedMoveTargetOptions = MoveTargetOptions & {
   readonly store: SharedStore;
   readonly random: Random;
-  /** Of the journal that is copied. Who leads writes the checkpoint; the others wait for it for a while. */
+  /** Whether this master leads the old journal. The leader writes the checkpoint; the others wait a while for it. */
   readonly leads: () => boolean;
   /** Whether the masters can meet where the new journal's primary is elected. Throws why not. */
   readonly prepareElection?: (signal: AbortSignal) => Promise<void>;
@@ -30,8 +30,8 @@ export type SharedMoveTargetOptions = MoveTargetOptions & {
 
 /** Epochs of the new journal begin so far above the terms of the old one, so that terms never run backwards. */
 const epochsAbove = 1000;
-const recordPatienceMs = 15_000;
-const recordLookMs = 100;
+const recordTimeoutMs = 15_000;
+const recordPollMs = 100;
 
 export class SharedMoveTarget implements MoveTarget {
   readonly needsBase = true;
@@ -74,7 +74,7 @@ export class SharedMoveTarget implements MoveTarget {
     if (newest === undefined || first === undefined || !first.head.mark.startsWith(`${plan.move}.`)) {
       throw new HeadpondError(
         "already-exists",
-        `${store.uri} holds another journal, or what a move left that was taken back: choose an empty place`,
+        `${store.uri} holds another journal, or the remains of an aborted migration: choose an empty location`,
       );
     }
     this.#cursor = cursorBehind(recordOf(recordName(1), 1, first));
@@ -88,7 +88,7 @@ export class SharedMoveTarget implements MoveTarget {
     if (late !== undefined) {
       throw new HeadpondError(
         "unavailable",
-        `entry ${late.index} is of term ${late.term}, the new journal begins with epoch ${epoch}: take the move back and prepare it anew`,
+        `entry ${late.index} is of term ${late.term}, the new journal begins with epoch ${epoch}: abort the migration with --abort and prepare it again`,
       );
     }
     for (let left = this.#behindCursor(entries); left.length > 0; left = this.#behindCursor(left)) {
@@ -122,14 +122,14 @@ export class SharedMoveTarget implements MoveTarget {
     await this.#options.store.close();
   }
 
-  /** The record that the log begins with; makes it if nobody else does. */
+  /** Finds the log's first record, and creates it if no other master does. */
   async #findRecord(records: SharedRecords, base: SavedCheckpoint | undefined): Promise<void> {
     const { clock, leads, store } = this.#options;
     const { signal } = this.#closing;
-    const endMs = clock.monotonicMs() + recordPatienceMs;
+    const endMs = clock.monotonicMs() + recordTimeoutMs;
     await records.open(signal);
     while (records.newest === undefined && !leads() && clock.monotonicMs() < endMs) {
-      await clock.sleep(recordLookMs, signal);
+      await clock.sleep(recordPollMs, signal);
       await records.look(signal);
     }
     if (records.newest !== undefined) return;
@@ -182,7 +182,7 @@ export class SharedMoveTarget implements MoveTarget {
     }
   }
 
-  /** Into the next slot, unless another master was there first: then that one is passed. */
+  /** Writes the next slot, or skips it if another master wrote it first. */
   async #write(entries: readonly Entry[]): Promise<void> {
     const { plan, id, random } = this.#options;
     const { signal } = this.#closing;

@@ -1,7 +1,6 @@
 /**
- * The log of the new journal while it is made beside the old one: a checkpoint of the old journal, and the entries behind it. One in a
- * directory is here, for the local and the Raft journal; `shared-target.ts` is one in a shared store. What is in a target is what the old journal
- * committed, and nothing else.
+ * The migration target interface, and its implementation in a directory for the local and Raft journals. A target holds
+ * a checkpoint of the old journal and the committed entries after it, and nothing else.
  */
 
 import { present } from "../../base/assert.ts";
@@ -26,13 +25,13 @@ export interface MoveTarget {
   readonly needsBase: boolean;
   /** Why what it waits for does not come; absent: it does not wait. */
   readonly trouble?: string | undefined;
-  /** Begins anew behind a checkpoint of the old journal, or at the beginning. Resolves with the last index that it holds. */
+  /** Restarts after a checkpoint of the old journal, or from index 0. Resolves with the target's last index. */
   begin(base: SavedCheckpoint | undefined): Promise<number>;
   /** In order and without gaps, durable when it resolves. */
   append(entries: readonly Entry[]): Promise<void>;
   /**
-   * It holds all up to the cut: becomes what the new journal begins with, on this master. `seal` writes one more file into its directory, once that is
-   * there. Whatever is written counts only when the master's directory names this one, so nothing waits for anything else.
+   * Turns the target, which holds all entries up to the cut, into the new journal. `seal` writes one more file once the
+   * directory exists. The writes need no ordering: none counts until the master's directory names this one.
    */
   finish(cut: MoveCut, seal: () => Promise<void>): Promise<void>;
   close(): Promise<void>;
@@ -76,7 +75,7 @@ export class DirectoryTarget implements MoveTarget {
     const spares = new SpareSegments({ ...log, ...limits, clock, logger });
     await spares.open();
     await spares.close();
-    // A copy that fails is begun anew.
+    // A failed copy is restarted.
     this.#wal = await Wal.open({ ...log, clock, logger, limits, onFatal: () => {} });
     return base?.index ?? 0;
   }
@@ -88,7 +87,7 @@ export class DirectoryTarget implements MoveTarget {
   async finish({ mark, index, term }: MoveCut, seal: () => Promise<void>): Promise<void> {
     const { disk, clock, directory, clusterId, id, plan } = this.#options;
     const endLog = async (): Promise<void> => {
-      // Whoever has this log has taken part up to that term, and voted for nobody in it: all of it was decided.
+      // All entries are already committed, so the log starts at that term without a vote.
       await this.#write([{ type: recordType.hardState, index: index + 1, term, payload: noBytes }]);
       await this.close();
     };
@@ -125,7 +124,7 @@ export async function trustState(
   await new StateTrust({ disk, directory, bootId, logger }).markInUse();
 }
 
-/** As `Promise.all`, but nothing goes on behind a failure. */
+/** Like `Promise.all`, but waits for all promises even after a failure. */
 export async function allOf(work: readonly Promise<void>[]): Promise<void> {
   for (const outcome of await Promise.allSettled(work)) if (outcome.status === "rejected") throw outcome.reason;
 }

@@ -1,9 +1,7 @@
 /**
- * The messages of the consensus as bytes (docs/formats/peers.md). Sender and receiver are not in them: a connection knows
- * who is at its ends. The entries of an append are apart from it, so that they are encoded once for all peers, and are
- * decoded without a copy: payloads are views of the bytes that came.
- *
- * Decoding believes nothing: what is not a message is refused as `corrupt`. No input or output here.
+ * Binary encoding of Raft messages (docs/formats/peers.md). No I/O. The connection implies sender and receiver. An
+ * append's entries are encoded separately, once for all peers, and decoded without copying. Decoding validates all
+ * input and throws `corrupt`.
  */
 
 import { assert, unreachable } from "../../base/assert.ts";
@@ -228,7 +226,7 @@ export function encodeEntries(entries: readonly Entry[]): Uint8Array {
 
 /** Throws `corrupt`. Payloads are views of `bytes`. */
 function decodeEntries(bytes: Uint8Array, firstIndex: number, count: number): Entry[] {
-  // Each entry has at least its length, so that a lie cannot make us allocate.
+  // Each entry takes at least its length field, so a false count cannot cause a large allocation.
   if (count * 4 > bytes.length) throw malformed(`${count} entries cannot be in ${bytes.length} bytes`);
   const { buffer, byteOffset, length } = bytes;
   const view = new DataView(buffer, byteOffset, length);

@@ -1,9 +1,8 @@
 /**
- * One connection between two masters: frames over a byte stream, in both directions. It gathers what is written in one
- * turn, notices damage and silence, and ends by itself when either is met; it does not know what frames mean.
- *
- * Silence is counted in ticks, and each must be a real one: after a pause of the own process the first tick comes before
- * what arrived meanwhile, and proves nothing. TCP's own keep-alive is not trusted: it takes half a minute.
+ * One framed connection between two masters. Coalesces the writes of an event-loop turn, and closes on corruption or
+ * silence. It does not interpret frames.
+ * Silence is counted in timer ticks, not by the clock: after this process pauses, the first tick fires before pending
+ * input is read. TCP keep-alive is too slow, at half a minute.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -32,7 +31,7 @@ export class PeerConnection {
   onDrain: () => void = () => {};
   /** Called once. `reason` is for people. */
   onClose: (reason: string) => void = () => {};
-  /** So many ticks without a sound frame end it. */
+  /** The connection is closed after this many ticks without a valid frame. */
   silentTicksMax: number;
   readonly #connection: Connection;
   readonly #isDialer: boolean;
@@ -110,7 +109,7 @@ export class PeerConnection {
     this.#silentTicks = this.#wasHeard ? 0 : this.#silentTicks + 1;
     this.#wasHeard = false;
     if (this.#silentTicks >= this.silentTicksMax) {
-      this.destroy("nothing was heard of it");
+      this.destroy("the peer stopped responding");
       return;
     }
     if (!this.#isDialer) return;
@@ -118,7 +117,7 @@ export class PeerConnection {
     this.flush();
   }
 
-  /** Sends what is queued, then ends. Nothing is read any more; whoever calls it has a timer for a peer that does not end. */
+  /** Sends the queued frames, then ends and stops reading. The caller needs a timeout for a peer that stays open. */
   end(reason: string): void {
     this.#reason ??= reason;
     this.flush();
@@ -139,7 +138,7 @@ export class PeerConnection {
       const rest = this.#withoutPreface(chunk);
       if (rest.length > 0) this.#reader.push(rest);
     } catch (error) {
-      // Damage is the world's; anything else is a defect and ends the process.
+      // Corrupt input closes the connection. Any other error is a bug and ends the process.
       if (!(error instanceof HeadpondError)) throw error;
       this.destroy(error.message);
       return;
@@ -157,7 +156,7 @@ export class PeerConnection {
   }
 
   #take(frame: Frame): void {
-    // Whoever took an earlier frame of this piece may have ended the connection.
+    // The handler of an earlier frame in this chunk may have closed the connection.
     if (this.#isClosed) return;
     this.#wasHeard = true;
     if (frame.kind === frameKind.pong) return;

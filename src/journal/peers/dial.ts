@@ -1,4 +1,4 @@
-/** One attempt to reach a peer, from the first packet to the end of the connection that came of it. */
+/** One connection attempt to a peer: dial, handshake, and wait until the connection ends. */
 
 import type { Address } from "../../base/address.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -15,9 +15,9 @@ export type DialOptions = {
   readonly to: string;
   readonly address: Address;
   readonly lane: LaneKind;
-  /** For the connection, which needs the other's kernel only. */
+  /** TCP connect timeout. */
   readonly connectTimeoutMs: number;
-  /** For the answer to the hello: the other's process must have had its turn. */
+  /** Handshake timeout, which must allow for a busy peer process. */
   readonly helloTimeoutMs: number;
   readonly silentTicksMax: number;
   readonly refuses: (peer: PeerIdentity) => string | undefined;
@@ -28,20 +28,20 @@ export type DialOptions = {
 export type DialEnd = {
   readonly wasOpen: boolean;
   readonly reason: string;
-  /** Who refused whom: time alone will not cure it. */
+  /** Which side refused. Retrying alone will not help. */
   readonly refusal?: "theirs" | "ours";
 };
 
 /** Resolves when the connection is over, or could not be made. Never rejects. */
 export async function dialPeer(options: DialOptions, signal: AbortSignal): Promise<DialEnd> {
   const { clock, connectTimeoutMs, address } = options;
-  const patience = new AbortController();
+  const deadline = new AbortController();
   const timer = clock.timer(connectTimeoutMs, () =>
-    patience.abort(new Error(`no answer within ${connectTimeoutMs} ms`)),
+    deadline.abort(new Error(`no answer within ${connectTimeoutMs} ms`)),
   );
   let connection: Connection;
   try {
-    connection = await options.network.connect(address, AbortSignal.any([signal, patience.signal]));
+    connection = await options.network.connect(address, AbortSignal.any([signal, deadline.signal]));
   } catch (error) {
     return { wasOpen: false, reason: (error as Error).message };
   } finally {

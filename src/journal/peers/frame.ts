@@ -1,10 +1,7 @@
 /**
- * The frames between masters (docs/formats/peers.md): a head that says something, and a body of bulk bytes. Header, head
- * and body are each summed, and the frames of a direction are numbered, so that a bit that was flipped on the wire, or a
- * frame that went missing or came twice, ends the connection and is never believed.
- *
- * The body has a sum of its own, and is thus encoded and summed once for all peers that get it. What came in is copied
- * exactly once, frame by frame: a body belongs to its receiver. No input or output here.
+ * Framing between masters (docs/formats/peers.md): a small head and a bulk body. No I/O. Header, head and body each
+ * have a checksum and frames are numbered, so a flipped bit or a lost or duplicated frame closes the connection.
+ * The separate body checksum is computed once for all peers. Input is copied exactly once; the receiver owns the body.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -39,7 +36,7 @@ export const frameHeaderBytes = 24;
 
 export type FrameLimits = { readonly headBytesMax: number; readonly bodyBytesMax: number };
 
-/** Before the other end has said who it is. */
+/** The limits before the handshake. */
 export const strangerFrameLimits: FrameLimits = { headBytesMax: 16 * KiB, bodyBytesMax: 0 };
 /** A body holds at least the largest single entry. */
 export const peerFrameLimits: FrameLimits = { headBytesMax: 1 * MiB, bodyBytesMax: 80 * MiB };
@@ -50,7 +47,7 @@ export type Frame = {
   readonly kind: FrameKind;
   /** Only valid during the call. */
   readonly head: Buffer;
-  /** Belongs to whoever takes it. */
+  /** Owned by the receiver. */
   readonly body: Uint8Array;
 };
 

@@ -1,7 +1,7 @@
 /**
- * How two masters meet: the dialler says who it is, whom it wants, and what for; the other one answers who it is, or why
- * not. Both look at each other before anything else is believed. Hellos are maps of named fields in JSON and keep that
- * form in every version of the protocol, so that any two releases can at least tell each other why they cannot talk.
+ * The handshake between masters. The dialer sends its identity, the expected peer and the connection's purpose; the
+ * listener responds with its identity or a refusal. Both validate before they accept other frames. Hellos are JSON in
+ * every protocol version, so that any two releases can at least report why they are incompatible.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

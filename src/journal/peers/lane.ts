@@ -1,7 +1,6 @@
 /**
- * Keeps one connection to a peer: dials, and dials again when it breaks, at once and then with growing pauses. Somebody
- * who hears of the peer by another way cuts the pause short: a master that was restarted is back as soon as it dials.
- * Where it is not found it may have moved from: every other attempt then goes where it is said to be.
+ * Maintains one connection to a peer, redialing with backoff. Contact from the peer ends the backoff, so a restarted
+ * master rejoins as soon as it dials. If the peer may have moved, attempts alternate with its reported address.
  */
 
 import { type Address, formatAddress } from "../../base/address.ts";
@@ -14,7 +13,7 @@ import type { PeerIdentity } from "./peers.ts";
 
 export type BackoffLimits = { readonly backoffMinMs: number; readonly backoffMaxMs: number };
 
-/** A connection that lived so long was a good one: the pauses begin anew. */
+/** A connection that lasted this long resets the backoff. */
 const provenMs = 1_000;
 
 export class PeerLane {
@@ -88,8 +87,8 @@ export class PeerLane {
       const end = await dialPeer({ ...this.#dial, address, onOpen: (...open) => this.#opened(...open) }, signal);
       this.#connection = undefined;
       if (signal.aborted) return;
-      // The same failure is told once, however often it is met.
-      if (end.reason !== lastReason || end.wasOpen) this.#tell(end);
+      // Logs a repeated failure only once.
+      if (end.reason !== lastReason || end.wasOpen) this.#logEnd(end);
       lastReason = end.reason;
       this.#onEnd(end);
       if (!end.wasOpen) this.#address = (address === this.#dial.address ? elsewhere : undefined) ?? this.#dial.address;
@@ -103,7 +102,7 @@ export class PeerLane {
     this.#onOpen(connection, peer);
   }
 
-  #tell({ reason, wasOpen, refusal }: DialEnd): void {
+  #logEnd({ reason, wasOpen, refusal }: DialEnd): void {
     const { to, lane } = this.#dial;
     const fields = { peer: to, address: formatAddress(this.#address), lane, reason };
     if (refusal !== undefined) this.#logger.warn("a master and a peer refuse each other", fields);

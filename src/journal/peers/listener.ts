@@ -1,6 +1,6 @@
 /**
- * Where a master's peers come in: listens, looks at whoever knocks, and lets in those that belong here. Of one peer it
- * keeps one connection of each kind: who dials again has given the former one up, whatever it still believes itself.
+ * Accepts and validates connections from other masters. Keeps one connection per peer and kind: a new one replaces the
+ * previous one.
  */
 
 import type { Address } from "../../base/address.ts";
@@ -13,11 +13,11 @@ import { type Hello, type LaneKind, laneKinds, readHello, refusalOfHello, welcom
 import type { PeerIdentity } from "./peers.ts";
 
 export type ListenerLimits = {
-  /** Connections that have not said who they are; more are closed at once. */
+  /** Maximum connections that have not completed the handshake. More are closed at once. */
   readonly strangersMax: number;
-  /** Connections in all. */
+  /** Maximum connections in total. */
   readonly connectionsMax: number;
-  /** For the hello, and for a refused one to go away. */
+  /** Timeout for the hello, and for a refused peer to disconnect. */
   readonly helloTimeoutMs: number;
 };
 
@@ -32,7 +32,7 @@ export class PeerListener {
   readonly #onOpen: (connection: PeerConnection, hello: Hello) => void;
   readonly #onClosed: (id: string, lane: LaneKind) => void;
   readonly #strangers = new Map<PeerConnection, Timer>();
-  /** By `lane id`. */
+  /** Inbound connections, by `lane id`. */
   readonly #guests = new Map<string, PeerConnection>();
   #listener: Listener | undefined;
   #isClosing = false;
@@ -112,7 +112,7 @@ export class PeerListener {
     this.#strangers.set(connection, timer);
     connection.onClose = (reason) => {
       if (!this.#forget(connection) || this.#isClosing) return;
-      this.#logger.info("a connection ended before it said who it is", { remote: connection.remote, reason });
+      this.#logger.info("a connection closed before the handshake", { remote: connection.remote, reason });
     };
     connection.onFrame = ({ kind, head }) => {
       if (kind === frameKind.hello) this.#greet(connection, readHello(head));

@@ -1,15 +1,14 @@
 /**
- * What the Raft journal needs of the other masters: messages of the consensus go and come, checkpoints are streamed, and each says
- * who it is and how far it has come. `tcp-peers.ts` does it over the network, a simulator in memory (docs/raft-journal.md).
- *
- * Messages may be lost, and are never delivered twice or out of order by one connection; the consensus bears worse.
+ * The Raft journal's transport interface: Raft messages, checkpoint transfers, identities and progress reports.
+ * `tcp-peers.ts` implements it over the network, and the simulator in memory (docs/raft-journal.md).
+ * Messages may be lost. One connection never duplicates or reorders them, although Raft would tolerate that.
  */
 
 import type { Address } from "../../base/address.ts";
 import type { Message, NodeId } from "../../raft/types.ts";
 import type { SavedCheckpoint } from "../journal.ts";
 
-/** Who a master is, said at the beginning of every connection. */
+/** A master's identity, sent at the start of every connection. */
 export type PeerIdentity = {
   readonly clusterId: string;
   readonly id: NodeId;
@@ -32,8 +31,8 @@ export type PeerReport = {
   readonly software: string;
   readonly featureLevel: number;
   /**
-   * As a founder that has not met all others, and whose disk has promised nothing yet (the log is empty and the term 0): the disks that it sees, its
-   * own too, by member. The others wait for it (docs/raft-journal.md). Absent: it has met them, has promised something, or is no founder.
+   * Set by a founder that is still bootstrapping and has an unused disk (empty log, term 0): the incarnations that it
+   * sees, by member, including its own. The other founders wait for this (docs/raft-journal.md).
    */
   readonly sees?: Readonly<Record<NodeId, string>> | undefined;
   /** As a founder that has met all others: the disks that founded the cluster, by member. Absent: it has not, or is no founder. */
@@ -53,7 +52,7 @@ export type CheckpointFile = Omit<SavedCheckpoint, "configuration">;
 
 /** Called by the transport. None of them throws. */
 export interface PeerEvents {
-  /** Why this peer must not be talked to, or `undefined`. Asked before anything else of it is believed. */
+  /** Why this peer must be refused, or `undefined`. Called before any of its frames are accepted. */
   refuses(peer: PeerIdentity): string | undefined;
   /** `movedTo`: `host:port` where it was found, if not where `setMembers` says. */
   onConnected(peer: PeerIdentity, movedTo?: string): void;
@@ -74,9 +73,9 @@ export interface PeerEvents {
 export interface Peers {
   /** Begins to listen and to connect. Resolves with where it listens. */
   start(self: PeerIdentity, events: PeerEvents): Promise<Address>;
-  /** Whom to be connected with, and where: the members but this one. Others are disconnected. */
+  /** Sets the peers and their addresses: all members but this one. Others are disconnected. */
   setMembers(members: ReadonlyMap<NodeId, Address>): void;
-  /** Sends at once, so it is called once for all that there is to say in a turn. Drops what cannot be sent: queues are bounded. */
+  /** Sends immediately, so call it once per turn. Drops what does not fit the bounded queues. */
   send(messages: readonly Message[]): void;
   /** The newest report goes to all, now and at every new connection. */
   report(report: PeerReport): void;

@@ -1,7 +1,4 @@
-/**
- * What is to be sent to one peer by one connection: messages of the consensus, gathered, encoded and written together.
- * Bounded: what does not fit is dropped, because a consensus repeats what matters, and memory does not grow back.
- */
+/** Bounded send queue for the Raft messages of one connection. Drops messages when full, because Raft retransmits. */
 
 import { KiB, MiB } from "../../base/units.ts";
 import type { Entry, Message } from "../../raft/types.ts";
@@ -11,7 +8,7 @@ import type { PeerConnection } from "./connection.ts";
 import { type FrameBody, frameBody, frameKind } from "./frame.ts";
 
 export type SenderLimits = {
-  /** Bytes and messages that wait for one connection: not yet encoded, or not yet taken by the kernel. */
+  /** Maximum bytes and messages queued for one connection. */
   readonly queueBytes: number;
   readonly queueMessages: number;
 };

@@ -1,4 +1,4 @@
-/** What the two ends of a checkpoint's transfer say to each other (docs/formats/peers.md). */
+/** The control messages of a checkpoint transfer (docs/formats/peers.md). */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";

@@ -1,9 +1,7 @@
 /**
- * Receives checkpoints into a directory of its own, one at a time. A file has its name only when it is whole, checked
- * against its xxh64 and durable; until then it is `NAME.part`. What a broken connection left behind is gone on with when
- * the same checkpoint is offered again; what another reason left behind is removed.
- *
- * The newest leader's offer wins: an older one's transfer is given up for it.
+ * Receives checkpoints into a dedicated directory, one at a time. A file is named `NAME.part` until it is complete,
+ * verified against its xxh64 and durable. A transfer resumes after a broken connection if the same checkpoint is
+ * offered again; other failures remove the partial file. An offer from a newer leader aborts the current transfer.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -52,7 +50,7 @@ export class SnapshotReceiver {
     this.#onReceived = options.onReceived;
   }
 
-  /** Removes what an earlier life of the process left: nobody owns it. The beginning of a file may still be of use. */
+  /** Removes complete files of an earlier run, which have no owner. A partial file may still be resumed. */
   async start(): Promise<void> {
     await this.#disk.makeDirectory(this.#directory);
     await this.#disk.syncDirectory(this.#directory.slice(0, this.#directory.lastIndexOf("/")) || "/");
@@ -152,7 +150,7 @@ export class SnapshotReceiver {
     return partial;
   }
 
-  /** Sums what an earlier life of the process received. If a crash spoilt it, the whole sum will tell. */
+  /** Hashes the bytes that an earlier run received. The final checksum detects damage from a crash. */
   async #readAgain(incoming: Incoming, partial: Partial): Promise<void> {
     const file = await this.#disk.open(this.#partPath(partial.offer), "open-or-create");
     try {

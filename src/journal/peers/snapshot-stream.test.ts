@@ -475,7 +475,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual([m1.sent, m2.received], [[], []]);
   });
 
-  it("a throttle lets bytes through at its rate, whoever asks, and those that wait are let go when it is over", async () => {
+  it("a throttle lets bytes through at its rate for all callers, and releases waiting ones when it ends", async () => {
     const manual = new ManualClock();
     const throttle = new Throttle({ clock: manual, bytesPerSecond: 1000 });
     const { signal } = new AbortController();

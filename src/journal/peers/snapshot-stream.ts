@@ -1,7 +1,6 @@
 /**
- * Sends one checkpoint to one peer, by a connection of its own: chunk after chunk from where the receiver stopped last
- * time, no faster than the throttle allows and the receiver takes them. Read off the event loop, with one or two chunks
- * in memory. It ends in exactly one of sent, failed or cancelled; who wants it again orders it again.
+ * Sends one checkpoint to one peer over a dedicated connection, resuming at the receiver's offset, with a rate limit
+ * and backpressure. Keeps at most two chunks in memory. Ends as sent, failed or cancelled, and does not retry.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -35,7 +34,7 @@ export class SnapshotSending {
   #connection: PeerConnection | undefined;
   #stalledTicks = 0;
   #isOver = false;
-  /** Why the transfer ended, if somebody knows better than the connection. */
+  /** Why the transfer ended, if more is known than the connection's close reason. */
   #failure: string | undefined;
   #wasInstalled = false;
   #onDrain: (() => void) | undefined;
@@ -46,7 +45,7 @@ export class SnapshotSending {
     readonly throttle: Throttle;
     readonly message: SnapshotMessage;
     readonly file: CheckpointFile;
-    /** Beats without any progress after which it has failed. */
+    /** A transfer fails after this many ticks without progress. */
     readonly stalledTicksMax: number;
     readonly events: SnapshotSendingEvents;
   }) {
@@ -76,7 +75,7 @@ export class SnapshotSending {
     if (++this.#stalledTicks >= this.#stalledTicksMax) this.#fail("the receiver made no progress");
   }
 
-  /** Ends without a word to anybody. */
+  /** Stops without reporting a result. */
   async cancel(): Promise<void> {
     this.#isOver = true;
     this.#ending.abort(new Error("cancelled"));
@@ -153,7 +152,7 @@ export class SnapshotSending {
     }
   }
 
-  /** Resolves when there is room again, or nobody left to send to. */
+  /** Resolves when the connection has drained or closed. */
   #drained(connection: PeerConnection): Promise<void> {
     if (connection.isClosed) return Promise.resolve();
     return new Promise((resolve) => {
@@ -194,10 +193,10 @@ export function offsetHead(offset: number): Uint8Array {
   return head;
 }
 
-/** What it does not use within this time it may use up at once: timers are not exact. */
+/** Allowed burst, because timers are inexact. */
 const burstMs = 20;
 
-/** Lets a number of bytes per second pass, of all who ask together. */
+/** A byte rate limit shared by all callers. */
 export class Throttle {
   readonly #clock: Clock;
   readonly #bytesPerSecond: number;
@@ -209,7 +208,7 @@ export class Throttle {
     this.#bytesPerSecond = options.bytesPerSecond;
   }
 
-  /** Resolves when it is their turn, or the signal has fired. */
+  /** Resolves when the bytes may be sent, or the signal has fired. */
   async take(bytes: number, signal: AbortSignal): Promise<void> {
     const nowMs = this.#clock.monotonicMs();
     const turnMs = Math.max(this.#freeAtMs, nowMs - burstMs);

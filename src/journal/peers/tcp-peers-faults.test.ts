@@ -68,7 +68,7 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
     assert.ok(m1.refused.length < 15, `tried ${m1.refused.length} times in 5 s`);
   });
 
-  it("a disk that the cluster does not know is refused by whoever sees it, and is told so, whoever dialled", async () => {
+  it("a disk that the cluster does not know is refused with a reason by every master, whichever side dialed", async () => {
     for (const dialler of ["m1", "m2"]) {
       const world = new World();
       const m1 = await world.master("m1");

@@ -1,4 +1,4 @@
-/** A master's side of the traffic between masters, for tests: what it was told, in order, and a way to wait for it. */
+/** A peer endpoint for tests, which records its events in order and can wait for them. */
 
 import type { Address } from "../../base/address.ts";
 import { Random } from "../../base/random.ts";

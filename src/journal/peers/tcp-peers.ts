@@ -1,11 +1,9 @@
 /**
- * The other masters, over the network (docs/formats/peers.md): each master dials every other one for what it has to say,
- * with one connection for small messages and one for entries. Who is dialled by a master that it does not know yet (it is
- * about to join) answers by the connection that it was dialled by.
- *
- * Promises: what arrives is what was sent, in the order of its connection, from the one whose name it bears; a broken or
- * silent connection is told at once and dialled again; memory is bounded. What cannot be sent is dropped.
- * It leaves out encryption: a `Network` that speaks TLS can take the place of the plain one.
+ * The network transport between masters (docs/formats/peers.md). Each master dials every other one twice: for control
+ * messages and for entries. It replies to an unknown (joining) master over that master's inbound connection.
+ * Messages arrive intact, in connection order, from the peer that they name. A broken or silent connection is reported
+ * at once and redialed. Memory is bounded: messages that cannot be sent are dropped. Encryption is left to the
+ * `Network`.
  */
 
 import { type Address, formatAddress, parseAddress } from "../../base/address.ts";
@@ -35,10 +33,10 @@ export type TcpPeersLimits = ListenerLimits &
   SenderLimits & {
     readonly connectTimeoutMs: number;
     readonly keepAliveMs: number;
-    /** Beats of the keep-alive without a sound frame after which a connection is given up. */
+    /** A connection is closed after this many keep-alive ticks without a valid frame. */
     readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
     readonly snapshotBytesPerSecond: number;
-    /** Beats without progress after which the transfer of a checkpoint has failed. */
+    /** A checkpoint transfer fails after this many ticks without progress. */
     readonly stalledTicksMax: number;
   };
 
@@ -51,8 +49,8 @@ export const defaultTcpPeersLimits: TcpPeersLimits = {
   backoffMinMs: 10,
   backoffMaxMs: 1_000,
   keepAliveMs: 250,
-  // Longer than a peer stands still that has work for its CPU, shorter than TCP takes to repeat itself after a partition.
-  // A pong may wait behind megabytes of entries on a slow link; that of the control connection does not.
+  // Longer than a busy peer stalls, and shorter than TCP's retransmission after a partition. On the entries connection,
+  // a pong may queue behind megabytes on a slow link.
   silentTicksMax: { control: 8, log: 40, snapshot: 40 },
   snapshotBytesPerSecond: 256 * MiB,
   stalledTicksMax: 120,
@@ -76,16 +74,16 @@ export class TcpPeers implements Peers {
   /** Checkpoints that are being sent, one to each peer. */
   readonly #sendings = new Map<NodeId, SnapshotSending>();
   readonly #links = new Map<NodeId, Link>();
-  /** Where members may be if not where the membership says: by hearsay, and as they told by a connection of theirs. */
+  /** Alternative member addresses: reported by third parties, and by the members themselves. */
   readonly #hearsay: ReadonlyMap<NodeId, Address>;
-  readonly #told = new Map<NodeId, Address>();
+  readonly #reportedAddresses = new Map<NodeId, Address>();
   readonly #senders = new Map<PeerConnection, PeerSender>();
   readonly #entries = new EntriesCache();
   /** Connections and transfers that were given up and are not over yet. */
   readonly #ending = new Set<Promise<void>>();
   #self: PeerIdentity | undefined;
   #events: PeerEvents | undefined;
-  #door: PeerListener | undefined;
+  #listener: PeerListener | undefined;
   #receiver: SnapshotReceiver | undefined;
   #report: PeerReport | undefined;
   #beat: Timer | undefined;
@@ -118,7 +116,7 @@ export class TcpPeers implements Peers {
     assert(this.#self === undefined, "peers are started once");
     this.#self = self;
     this.#events = events;
-    const door = new PeerListener({
+    const listener = new PeerListener({
       network: this.#network,
       clock: this.#clock,
       logger: this.#logger,
@@ -129,7 +127,7 @@ export class TcpPeers implements Peers {
       onOpen: (connection, hello) => this.#letIn(connection, hello),
       onClosed: (id, lane) => this.#guestLeft(id, lane),
     });
-    this.#door = door;
+    this.#listener = listener;
     this.#receiver = new SnapshotReceiver({
       ...this.#snapshots,
       self: self.id,
@@ -137,7 +135,7 @@ export class TcpPeers implements Peers {
       onReceived: (message, file) => events.onSnapshotReceived(message, file),
     });
     await this.#receiver.start();
-    const address = await door.listen(this.#listen);
+    const address = await listener.listen(this.#listen);
     this.#plan();
     return address;
   }
@@ -150,7 +148,7 @@ export class TcpPeers implements Peers {
       if (address !== undefined && address.host === link.address.host && address.port === link.address.port) continue;
       this.#links.delete(id);
       this.#giveUp(link);
-      if (address === undefined) this.#door?.disconnect(id, `${id} is no member any more`);
+      if (address === undefined) this.#listener?.disconnect(id, `${id} is no member any more`);
     }
     for (const [id, address] of members) {
       if (id !== self.id && !this.#links.has(id)) this.#links.set(id, this.#link(id, address));
@@ -171,7 +169,7 @@ export class TcpPeers implements Peers {
     // Now, so that the others' disks begin to work before the own one does.
     for (const sender of dirty) sender.flush(this.#entries);
     this.#entries.clear();
-    // Whoever sends is not interrupted by what became of it.
+    // Deferred, so that the callback does not reenter the sender.
     if (overflowed.size > 0) queueMicrotask(() => overflowed.forEach((id) => this.#events?.onUnreachable(id)));
   }
 
@@ -227,7 +225,7 @@ export class TcpPeers implements Peers {
     this.#links.clear();
     for (const sending of this.#sendings.values()) this.#await(sending.cancel());
     this.#sendings.clear();
-    await this.#door?.close();
+    await this.#listener?.close();
     await this.#receiver?.close();
     await Promise.all(this.#ending);
   }
@@ -261,8 +259,9 @@ export class TcpPeers implements Peers {
       onEnd: (end) => {
         if (this.#links.get(id)?.lanes[kind] === lane) this.#ended(id, kind, end);
       },
-      // Whoever is not heard of has not moved, but is not there.
-      elsewhere: () => (this.#door?.guest(id, "control") === undefined ? this.#hearsay : this.#told).get(id),
+      // A peer without any contact is down, and has not moved.
+      elsewhere: () =>
+        (this.#listener?.guest(id, "control") === undefined ? this.#hearsay : this.#reportedAddresses).get(id),
     });
     return lane;
   }
@@ -280,7 +279,7 @@ export class TcpPeers implements Peers {
 
   #opened(connection: PeerConnection, peer: PeerIdentity, kind: "control" | "log"): void {
     this.#serve(connection, peer.id);
-    if (kind === "control") this.#tellReport(connection);
+    if (kind === "control") this.#sendReport(connection);
     const link = this.#links.get(peer.id);
     if (link === undefined || !isOpen(link)) return;
     this.#logger.info("connected with a peer", { peer: peer.id, remote: connection.remote });
@@ -291,7 +290,7 @@ export class TcpPeers implements Peers {
   #ended(id: NodeId, kind: "control" | "log", end: DialEnd): void {
     if (end.refusal === "theirs" && kind === "control") this.#events?.onRefused(id, end.reason);
     if (!end.wasOpen) return;
-    // Without the one the other is of no use, and of a silent peer it would be noticed later.
+    // The entries connection is useless without the control connection, and would notice a silent peer later.
     if (kind === "control") this.#links.get(id)?.lanes.log.connection?.destroy("the control connection broke");
     this.#events?.onUnreachable(id);
   }
@@ -303,19 +302,20 @@ export class TcpPeers implements Peers {
     }
     this.#serve(connection, peer.id);
     if (lane !== "control") return;
-    if (peer.address !== undefined) this.#told.set(peer.id, parseAddress(peer.address));
+    if (peer.address !== undefined) this.#reportedAddresses.set(peer.id, parseAddress(peer.address));
     const link = this.#links.get(peer.id);
-    if (link === undefined) this.#tellReport(connection);
+    if (link === undefined) this.#sendReport(connection);
     else for (const own of Object.values(link.lanes)) own.hurry();
   }
 
   #guestLeft(id: NodeId, lane: LaneKind): void {
-    // If we have a connection of our own, it tells: nothing of ours was lost by the peer's.
+    // If there is an outbound connection, it reports losses: the peer's connection carried none of this side's
+    // messages.
     if (lane === "control" && this.#links.get(id)?.lanes.control.connection === undefined)
       this.#events?.onUnreachable(id);
   }
 
-  /** From here on the peer is believed: its frames are taken. */
+  /** Starts accepting the peer's frames. */
   #serve(connection: PeerConnection, id: NodeId): void {
     const self = present(this.#self, "started").id;
     const events = present(this.#events, "started");
@@ -350,7 +350,7 @@ export class TcpPeers implements Peers {
   #path(id: NodeId, lane: "control" | "log"): PeerSender | undefined {
     const link = this.#links.get(id);
     let connection = link?.lanes[lane].connection;
-    connection ??= link?.lanes.control.connection === undefined ? this.#door?.guest(id, "control") : undefined;
+    connection ??= link?.lanes.control.connection === undefined ? this.#listener?.guest(id, "control") : undefined;
     if (connection === undefined || connection.isClosed) return undefined;
     let sender = this.#senders.get(connection);
     if (sender === undefined) {
@@ -363,14 +363,14 @@ export class TcpPeers implements Peers {
 
   /** One connection to each peer by which small things are told. */
   *#controls(): Generator<PeerConnection> {
-    const ids = new Set([...this.#links.keys(), ...(this.#door?.guestIds() ?? [])]);
+    const ids = new Set([...this.#links.keys(), ...(this.#listener?.guestIds() ?? [])]);
     for (const id of ids) {
       const sender = this.#path(id, "control");
       if (sender !== undefined) yield sender.connection;
     }
   }
 
-  #tellReport(connection: PeerConnection): void {
+  #sendReport(connection: PeerConnection): void {
     if (this.#report === undefined) return;
     connection.writeJson(frameKind.report, this.#report);
     connection.flush();
@@ -379,14 +379,14 @@ export class TcpPeers implements Peers {
   #plan(): void {
     this.#beat = this.#clock.timer(this.#limits.keepAliveMs, () => {
       this.#plan();
-      this.#door?.tick();
+      this.#listener?.tick();
       for (const { lanes } of this.#links.values()) for (const lane of Object.values(lanes)) lane.connection?.tick();
       for (const sending of this.#sendings.values()) sending.tick();
     });
   }
 }
 
-/** Appends keep their order among each other, and news of a commit must not overtake the entries that it is about. */
+/** Appends stay in order, and a commit notification must not overtake its entries. */
 function laneOf({ type }: Message): "control" | "log" {
   return type === "append" || type === "commit" ? "log" : "control";
 }

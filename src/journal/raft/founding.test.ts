@@ -153,7 +153,7 @@ test("two founders whose disks were wiped do not found another cluster with the 
   });
 });
 
-test("a founder that was wiped while the others were still meeting is met anew", async () => {
+test("a founder that was wiped while the others were still bootstrapping is accepted with its new disk", async () => {
   await withGroup(
     three,
     async (group) => {

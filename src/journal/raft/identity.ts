@@ -1,11 +1,9 @@
 /**
- * Who a master is to the others, and whom it believes: `raft.json` beside the log (docs/formats/wal.md) ties an id to a
- * disk by a random incarnation. A disk that was wiped comes back with another one, and is told apart from the member
- * that had promised something.
- *
- * Founding: a founder votes for nobody before it knows that no other disk under one of the founders' names has promised anything.
- * That is sure when all founders see the same disks and say so while they are fresh; who has found that out tells those
- * who missed it (docs/raft-journal.md).
+ * Raft member identity. `raft.json` (docs/formats/wal.md) binds a master id to a disk through a random incarnation. A
+ * wiped disk gets a new incarnation, so it cannot pass for the member that voted or acknowledged entries.
+ * Bootstrap: an initial member ("founder") does not vote until it knows that no other disk has voted or acknowledged
+ * under a founder's id. That is certain when all founders report the same disks while those are still unused. A founder
+ * that has established this informs the others (docs/raft-journal.md).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -66,8 +64,8 @@ export async function readIdentity(disk: Disk, directory: string): Promise<RaftI
 }
 
 /**
- * Of a journal without `raft.json`. Throws `corrupt` when it is a member's all the same, by what only those write: taken for a local one it would go
- * on alone, under the id of its cluster.
+ * For a journal without `raft.json`: throws `corrupt` if its log is a Raft member's. Opened as a local journal, it
+ * would diverge from its cluster under the same id.
  */
 export function checkNoMember(
   directory: string,
@@ -134,15 +132,15 @@ export class RaftIdentity {
     return this.#file.founders;
   }
 
-  /** Whether the founders have met: nothing that this disk ever promised can have been forgotten. */
+  /** Whether bootstrap is complete, which proves that no vote or acknowledgement of this member was lost. */
   get isFounded(): boolean {
     return this.#file.met !== undefined;
   }
 
   /**
-   * Whether this disk may vote, under the newest `configuration` that it has. The founders have met, or a leader names this very disk: that
-   * one knows of no other that had promised something in its name. Committed or not: a disk that waits to hear of that may wait for a leader
-   * that cannot be elected without it.
+   * Whether this disk may vote: bootstrap is complete, or a leader's `configuration` names this incarnation, which
+   * means that the leader knows no earlier disk with this id. The configuration need not be committed: waiting for that
+   * could deadlock if no leader can be elected without this vote.
    */
   mayVote(configuration: Configuration | undefined): boolean {
     const { id, incarnation } = this.#file;
@@ -209,7 +207,7 @@ export class RaftIdentity {
     return this.#met !== undefined || voters.every((voter) => voter === id || agrees(this.#views.get(voter)));
   }
 
-  /** Writes down that the founders have met. Durable when it resolves: only then this disk may promise something. */
+  /** Writes down that bootstrap complete: all initial members have connected. Durable when it resolves: only then this disk may promise something. */
   async found(): Promise<void> {
     const voters = this.founders?.voters ?? [];
     this.#met ??= Object.fromEntries(Object.entries(this.#view).filter(([id]) => voters.includes(id)));
@@ -225,7 +223,7 @@ export class RaftIdentity {
   }
 }
 
-/** To whom comes with another disk under the id of a master that was removed. */
+/** The error for a new disk that uses the id of a removed master. */
 function removedId(id: NodeId): string {
   return (
     `${id} was removed from this cluster, and ids are not used again: stop it, empty its directory, and start it with a new master.id ` +

@@ -1,7 +1,6 @@
 /**
- * Takes over checkpoints that came from the leader: they wait here until the core wants one installed or does not want it
- * at all. Before state and log are replaced, everything that was to be written is durable and everything that was to be
- * applied is; what comes meanwhile waits.
+ * Installs checkpoints received from the leader, when the Raft core asks for it. Pending writes and applies finish
+ * before state and log are replaced, and new ones wait.
  */
 
 import { assert } from "../../base/assert.ts";

@@ -1,4 +1,4 @@
-/** The limits of a Raft journal, by name. */
+/** The limits of the Raft journal. */
 
 import { GiB, MiB } from "../../base/units.ts";
 import { defaultRaftConfig, defaultRaftLimits, type RaftConfig, type RaftLimits } from "../../raft/types.ts";
@@ -9,38 +9,38 @@ import { defaultRaftMembersLimits, type RaftMembersLimits } from "./members.ts";
 
 export type RaftJournalLimits = {
   readonly maxPayloadBytes: number;
-  /** Proposals that are not answered yet, beyond which new ones are refused with `overloaded`. */
+  /** Maximum pending proposals. More are refused with `overloaded`. */
   readonly maxQueuedEntries: number;
   readonly maxQueuedBytes: number;
-  /** What was proposed in one turn is offered to the core in portions of this much, so that it is refused in portions. */
+  /** Proposals are passed to the Raft core in portions of this size, so that overload refuses only some. */
   readonly portionBytes: number;
   readonly gathering: GatheringLimits;
-  /** Reads that wait. */
+  /** Maximum waiting reads. */
   readonly maxQueuedReads: number;
   /**
-   * One call of `apply` takes at most so many; then others have their turn. What clients send in answer to one slice travels together to
-   * all masters, so a slice is also the size of most messages and flushes (three masters and their client in one process, 256 outstanding:
-   * 18.9 us of processor time per entry in slices of 64, 13.1 in slices of 256).
+   * Maximum entries per `apply` call before yielding. Clients' follow-up requests arrive together, so this also sets
+   * the typical message and flush size. Measured with three masters and a client in one process, 256 in flight: 18.9 us
+   * of CPU time per entry with slices of 64, and 13.1 us with 256.
    */
   readonly applySliceEntries: number;
-  /** A checkpoint is made after so many bytes of payload or entries, whichever comes first. */
+  /** A checkpoint is made after this many payload bytes or entries, whichever comes first. */
   readonly checkpointEveryBytes: number;
   readonly checkpointEveryEntries: number;
-  /** Kept of the log behind a checkpoint for those who are a little behind, and at most. */
+  /** Minimum and maximum log retained before a checkpoint, for lagging followers. */
   readonly logKeepBytes: number;
   readonly logMaxBytes: number;
-  /** The newest entries are in memory, for the state and for the others; of those that are in the state already, so much. */
+  /** Memory for the newest entries, and the share of it for entries that are already applied. */
   readonly logMemoryBytes: number;
   readonly logAppliedBytes: number;
-  /** Masters compare their states every so many entries. */
+  /** Entries between state digest comparisons. */
   readonly digestEveryEntries: number;
-  /** So long a difference waits for masters that have not come as far. */
+  /** How long a digest mismatch waits for lagging masters. */
   readonly digestWaitMs: number;
-  /** So long nothing is applied before the state is compared all the same. */
+  /** Idle time after which the states are compared regardless of the index. */
   readonly digestRestMs: number;
-  /** The log rests so long before it is witnessed (`Wal.witness`). */
+  /** Idle time before the log gets a witness record (`Wal.witness`). */
   readonly restMs: number;
-  /** After a full disk: how long until the next attempt. */
+  /** Retry delay after a full disk. */
   readonly noSpaceRetryMs: number;
   /** Timing of the consensus. */
   readonly raft: Partial<RaftConfig>;

@@ -1,9 +1,7 @@
 /**
- * The log as the consensus core reads it: the WAL, with its newest part in memory. Terms are answered for the whole log;
- * entries that have left the memory are read from the disk on demand, and the core asks again when they are there.
- *
- * It shows what was acknowledged to the core and nothing newer: `wrote` is called before `Raft.appended`. Writing is
- * `writer.ts`.
+ * The log as the Raft core reads it: the WAL, with its tail cached in memory. Terms are known for the whole log. Older
+ * entries are loaded from disk on demand, and the core retries when they are ready.
+ * It exposes only acknowledged writes: `wrote` is called before `Raft.appended`. `writer.ts` does the writing.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -102,7 +100,7 @@ export class RaftLogStorage implements LogStorage {
     this.#trim();
   }
 
-  /** The WAL begins anew behind `index`. */
+  /** The WAL restarts after `index`. */
   restarted(index: number): void {
     this.#memory = [];
     this.#dead = 0;

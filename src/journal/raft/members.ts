@@ -1,6 +1,6 @@
 /**
- * The other masters: who they are, where they are reached, what they reported, and the changes that this master, while
- * it leads, makes to the membership. Descriptions (incarnation, addresses) are kept up to date by the leader itself.
+ * Tracks the other masters (identity, addresses, reports) and carries out membership changes on the leader. The leader
+ * also keeps the member descriptions in the log (incarnation, addresses) up to date.
  */
 
 import { type Address, parseAddress } from "../../base/address.ts";
@@ -20,8 +20,8 @@ export type RaftMembersOptions = {
   readonly identity: RaftIdentity;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Whoever was asked to take over leads by then, or will not. */
-  readonly transferPatienceMs: number;
+  /** Timeout of a leadership transfer. */
+  readonly transferTimeoutMs: number;
   /** Stands for election as soon as a majority is connected. */
   readonly succeeds: boolean;
   readonly software: string;
@@ -35,30 +35,30 @@ export type RaftMembersOptions = {
 };
 
 export type RaftMembersLimits = {
-  /** Reports go out so often, and when something in them changes but the applied index. */
+  /** Interval between reports. A change other than the applied index is reported at once. */
   readonly reportEveryMs: number;
-  /** So often it is looked whether something has changed that is to be reported or written down. */
-  readonly lookEveryMs: number;
-  /** Who was not heard of for so long is not reachable. */
+  /** Interval for checking whether there is something to report or record. */
+  readonly pollEveryMs: number;
+  /** A member is unreachable after this long without contact. */
   readonly silentMs: number;
-  /** A learner that lacks no more entries than this has caught up. */
+  /** A learner counts as caught up within this many entries. */
   readonly caughtUpEntries: number;
-  /** A change of members is given up when it could not begin, or is unknown when it did not end, for so long. */
+  /** Timeout of a membership change: it fails if it has not started, and has an unknown outcome if it has. */
   readonly changeTimeoutMs: number;
-  /** A voter that does not answer for so long is not counted on when another one is to be removed. */
+  /** Before a removal, time for the remaining voters to respond. */
   readonly answerTimeoutMs: number;
 };
 
 export const defaultRaftMembersLimits: RaftMembersLimits = {
   reportEveryMs: 1000,
-  lookEveryMs: 50,
+  pollEveryMs: 50,
   silentMs: 3000,
   caughtUpEntries: 1000,
   changeTimeoutMs: 10_000,
   answerTimeoutMs: 1000,
 };
 
-/** Whoever is refused asks again well within this. */
+/** A refused peer retries well within this time. */
 const refusalKeptMs = 60_000;
 
 type Reported = { readonly report: PeerReport; readonly atMs: number };
@@ -71,13 +71,13 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   /** Where members were found that are not where the membership says. */
   #moved: Readonly<Record<NodeId, string>> = {};
   readonly #listeners: (() => void)[] = [];
-  /** What waits for the core to get somewhere; each looks after every turn. */
+  /** Conditions that are rechecked after every turn of the core. */
   readonly #watchers = new Set<() => void>();
   #configuration: Configuration | undefined;
   #leader: NodeId | undefined;
   #reported: PeerReport | undefined;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
-  #lookedAtMs = Number.NEGATIVE_INFINITY;
+  #polledAtMs = Number.NEGATIVE_INFINITY;
   #isShortOfSpace = false;
   #closed = false;
   #succeeds: boolean;
@@ -117,7 +117,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     });
   }
 
-  /** Whose disk was never seen promised nothing: such an id is free. */
+  /** Omits members whose disk never joined: their ids can be reused. */
   removed(): readonly NodeId[] {
     const { configuration } = this.#options.core.configuration;
     const present = membersOf(configuration);
@@ -142,7 +142,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     return this.#isShortOfSpace;
   }
 
-  /** Somebody came under that id who must not be talked to; he asks again as long as he is there. */
+  /** Records a refused peer. It keeps retrying for as long as it runs. */
   refused(id: NodeId, reason: string): void {
     if (membersOf(this.#options.core.configuration.configuration).includes(id))
       this.#refused.set(id, { reason, atMs: this.#options.clock.monotonicMs() });
@@ -189,14 +189,14 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     for (const watcher of this.#watchers) watcher();
   }
 
-  /** With every tick: tells the others about this master, and, while it leads, the log about all. */
+  /** On every tick: reports to the peers and, on the leader, updates the member descriptions in the log. */
   tick(): void {
     const { clock, peers, limits } = this.#options;
     const nowMs = clock.monotonicMs();
     for (const watcher of this.#watchers) watcher();
     if (this.#succeeds) this.#succeed(nowMs);
-    if (nowMs - this.#lookedAtMs < limits.lookEveryMs) return;
-    this.#lookedAtMs = nowMs;
+    if (nowMs - this.#polledAtMs < limits.pollEveryMs) return;
+    this.#polledAtMs = nowMs;
     const report = this.#ownReport();
     if (nowMs - this.#reportedAtMs >= limits.reportEveryMs || !sameReport(report, this.#reported)) {
       this.#reportedAtMs = nowMs;
@@ -212,13 +212,13 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       case "add": {
         const { address } = change;
         parseAddress(address);
-        // Who was removed may come back with the disk that it had, and with no other.
+        // A removed member may return only with its original disk.
         const { incarnation = "" } = this.#options.core.configuration.configuration.members[id] ?? {};
         return this.#change({ type: "add-learner", id, member: { address, incarnation } }, signal);
       }
       case "promote":
         await this.#caughtUp(id, signal);
-        // Somebody else may have asked for it, too.
+        // Another caller may have requested the same change.
         if (isVoter(this.#options.core.configuration.configuration, id)) return;
         return this.#change({ type: "promote", id }, signal);
       case "remove":
@@ -229,9 +229,9 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   }
 
   /**
-   * A removal that those who stay cannot commit is never undone: its leader can neither end it nor be elected any more, and the others do not
-   * have its log. So a majority of them has to answer something that was sent after this was asked for: a connection may outlive its other end for
-   * a second. Throws `unavailable`, which says who is missing.
+   * Removes a member after a majority of the remaining voters has responded to a message sent after this call; an open
+   * connection can outlive its peer by a second. A removal that they cannot commit would be permanent: the leader can
+   * neither finish it nor be reelected, and the others lack its log. Throws `unavailable`, naming the missing voters.
    */
   async #remove(removed: NodeId, signal: AbortSignal | undefined): Promise<void> {
     const { core, clock, identity, limits } = this.#options;
@@ -257,7 +257,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     return this.#change({ type: "remove", id: removed }, signal);
   }
 
-  /** Of a leader that is about to go: tries to leave the others a leader. */
+  /** Tries to transfer leadership before this master stops. */
   async handOver(timeoutMs: number): Promise<void> {
     const { core, clock, wake } = this.#options;
     const target = this.#successor();
@@ -266,7 +266,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     await this.until(() => core.role !== "leader", timeoutMs);
   }
 
-  /** Hands over to anybody who can, if this master leads and has not done so yet. */
+  /** Transfers leadership to any eligible voter, unless this master does not lead or is already transferring. */
   giveUpLeading(): void {
     const { core, clock, wake } = this.#options;
     const target = core.role === "leader" ? this.#successor() : undefined;
@@ -274,7 +274,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   }
 
   async transferLeadership(id: string | undefined, signal?: AbortSignal): Promise<void> {
-    const { core, clock, identity, wake, transferPatienceMs } = this.#options;
+    const { core, clock, identity, wake, transferTimeoutMs } = this.#options;
     const self = identity.self.id;
     const target = id ?? this.#successor();
     if (target === undefined) {
@@ -288,14 +288,14 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       throw new HeadpondError(outcome.reason === "invalid" ? "invalid" : "overloaded", outcome.message);
     }
     const done = (): boolean => core.role !== "leader" && core.leader !== undefined && core.leader !== self;
-    if (await this.until(done, transferPatienceMs, signal)) return;
+    if (await this.until(done, transferTimeoutMs, signal)) return;
     // Asked for again and again, it would hold up all changes each time.
     throw new HeadpondError("timeout", `${target} did not take over leadership: see that it runs, and ask again`, {
       retryable: false,
     });
   }
 
-  /** The voter that has most, of those that are there and have room. */
+  /** The most advanced voter that is connected and has disk space. */
   #successor(): NodeId | undefined {
     const { core } = this.#options;
     const { voters } = core.configuration.configuration;
@@ -355,7 +355,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     if (isDone) return;
     throw new HeadpondError(
       "unknown-outcome",
-      `the change of ${change.id} was begun and not seen to end: look at the members before you ask again`,
+      `the change of ${change.id} was started, but its outcome is unknown: check the members before you retry`,
     );
   }
 
@@ -378,7 +378,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     if (core.role !== "leader") throw this.notLeader();
     if (lag() === undefined) throw new HeadpondError("invalid", `${id} is no member: add it first`);
     logger.info("a learner catches up", { id, entries: lag() });
-    // As long as it takes, unless whoever asks gives up.
+    // Waits until the caller cancels.
     await this.until(
       () => core.role !== "leader" || (lag() ?? 0) <= limits.caughtUpEntries,
       Number.POSITIVE_INFINITY,
@@ -436,7 +436,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     if (changes.length > 0 && core.changeMembership(changes, clock.monotonicMs()).accepted) wake();
   }
 
-  /** Of a member that has moved. Where this master itself is found only the others know, and they may have found whom it has not. */
+  /** The new address of a member that moved, from this master's connections or the others' reports. */
   #foundAt(id: NodeId): string | undefined {
     if (this.#connected.has(id)) return this.#moved[id];
     const finders = [...this.#reports].filter(([finder]) => this.#connected.has(finder));
@@ -468,7 +468,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       try {
         others.set(id, parseAddress(address));
       } catch {
-        logger.warn("a member cannot be reached: its address is none", { id, address });
+        logger.warn("cannot reach a member: its address is invalid", { id, address });
       }
     }
     peers.setMembers(others);

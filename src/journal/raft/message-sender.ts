@@ -1,10 +1,9 @@
 /**
- * How what the core says reaches the other masters. Messages leave at once and as they are; with the order to send a snapshot
- * goes the checkpoint; and the bare news that the commit index has risen is held for a moment.
- *
- * Nobody who asked for a change waits for that news: the leader has answered by then. Nearly always entries follow at once that
- * carry it along, so its own message would only wake every follower once more for each batch. It leaves with the next
- * append or heartbeat, with the tick, or when the follower has a read that waits for it, whichever comes first.
+ * Sends the Raft core's messages to peers, attaching the checkpoint to snapshot messages. Only commit notifications are
+ * delayed.
+ * No client waits for those, and the next append nearly always carries the commit index, so a separate message would
+ * wake every follower once more per batch. A delayed notification leaves with the next append, heartbeat or tick, or as
+ * soon as a read on the follower waits for it.
  */
 
 import type { Message, NodeId } from "../../raft/types.ts";
@@ -24,7 +23,7 @@ export class MessageSender {
 
   send(parts: Pick<RaftParts<unknown>, "core" | "checkpointer">, messages: readonly Message[]): void {
     if (messages.length === 0) return;
-    const now = messages.some(isCommit) || this.#held.size > 0 ? this.#withoutNews(messages) : messages;
+    const now = messages.some(isCommit) || this.#held.size > 0 ? this.#withoutCommitNotices(messages) : messages;
     if (!now.some(isSnapshot)) {
       if (now.length > 0) this.#peers.send(now);
       return;
@@ -45,7 +44,7 @@ export class MessageSender {
     this.#peers.send(held);
   }
 
-  #withoutNews(messages: readonly Message[]): Message[] {
+  #withoutCommitNotices(messages: readonly Message[]): Message[] {
     const now: Message[] = [];
     for (const message of messages) {
       if (isCommit(message)) {

@@ -1,10 +1,8 @@
 /**
- * The journal of several masters (docs/raft-journal.md): drives the consensus core with the log, the state, the clock and
- * the other masters. What comes in is given to the core as it comes; once per turn of the event loop the core is asked
- * what there is to do, so what came together travels together: one write to the disk, one message to each peer.
- *
- * Promises: what `propose` resolved with is on the disks of a majority and applied on all masters in the same order. It
- * leaves out the protocol (raft/), how bytes travel (peers/peers.ts), and what commands mean (the state machine).
+ * The replicated journal (docs/raft-journal.md): connects the Raft core to the log, state, clock and peers. Input goes
+ * to the core immediately. Output is collected once per event-loop turn: one disk write, one message per peer.
+ * When `propose` resolves, the command is durable on a majority, and all masters apply it in the same order. The
+ * protocol is in raft/, the transport in peers/peers.ts, and the meaning of commands in the state machine.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -193,9 +191,9 @@ export class RaftJournal<Result> implements Journal<Result> {
     const { members, core, writer, applier, checkpointer, wal, lock, trust } = parts;
     const { machine, peers } = this.#options;
     if (this.#failure === undefined) {
-      const patienceMs = this.#raftConfig.electionTimeoutMs * 2;
-      await members.until(() => this.#proposals.count === 0 || this.#failure !== undefined, patienceMs);
-      // A leader that goes leaves nobody without one.
+      const timeoutMs = this.#raftConfig.electionTimeoutMs * 2;
+      await members.until(() => this.#proposals.count === 0 || this.#failure !== undefined, timeoutMs);
+      // A leader transfers leadership before it stops.
       if (core.role === "leader") await members.handOver(this.#raftConfig.electionTimeoutMs);
     }
     this.#state = "closed";
@@ -223,7 +221,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     }
   }
 
-  /** Ends at once and answers nobody, as the end of the process would: after `onFatal`, and in tests. */
+  /** Stops at once without settling proposals, like a process exit. Used after `onFatal` and in tests. */
   abandon(): void {
     this.#state = "closed";
     this.#tickTimer?.clear();
@@ -266,14 +264,14 @@ export class RaftJournal<Result> implements Journal<Result> {
       refuses: (peer) => {
         const reason =
           identity.refuses(peer, core.configuration.configuration) ?? removal(parts, peer.id, clock.monotonicMs());
-        // Whoever dials reports at once, before it was dialled itself: its disk must be known by then.
+        // A dialing peer reports before it is dialed back, so its incarnation must be recorded now.
         if (reason === undefined) identity.connected(peer);
         else members.refused(peer.id, reason);
         return reason;
       },
       onConnected: (peer, movedTo) => members.connected(peer, movedTo),
       onMessages: (messages) =>
-        this.#tell(() => {
+        this.#callCore(() => {
           const nowMs = clock.monotonicMs();
           for (const message of messages) core.step(message, nowMs);
         }),
@@ -285,36 +283,36 @@ export class RaftJournal<Result> implements Journal<Result> {
       },
       onUnreachable: (id) => {
         members.disconnected(id);
-        this.#tell(() => core.unreachable(id));
+        this.#callCore(() => core.unreachable(id));
       },
       onRefused: (id, reason) => {
         this.#logger.error("refused by another master", { id, reason });
         onRefused?.(id, reason);
       },
-      onSnapshotProgress: (to) => this.#tell(() => core.snapshotProgressed(to)),
-      onSnapshotSent: (to) => this.#tell(() => core.snapshotSent(to)),
+      onSnapshotProgress: (to) => this.#callCore(() => core.snapshotProgressed(to)),
+      onSnapshotSent: (to) => this.#callCore(() => core.snapshotSent(to)),
       onSnapshotFailed: (to, reason) => {
         this.#logger.warn("a checkpoint was not taken over", { to, reason });
-        this.#tell(() => core.snapshotFailed(to));
+        this.#callCore(() => core.snapshotFailed(to));
       },
-      onSnapshotReceived: (message, file) => this.#tell(() => installer.received(message, file)),
+      onSnapshotReceived: (message, file) => this.#callCore(() => installer.received(message, file)),
     };
   }
 
-  /** Runs something of the core, unless the journal is over, and takes a turn soon. */
-  #tell(run: () => void): void {
+  /** Calls the core unless the journal has ended, and schedules a turn. */
+  #callCore(run: () => void): void {
     if (this.#state !== "open" && this.#state !== "closing") return;
     this.#guard(run);
     this.#wake();
   }
 
-  /** The founders have met: this is written down, and from then on the disk may promise something. */
+  /** Records that bootstrap is complete. Only then may this disk vote or acknowledge. */
   #found({ identity }: RaftParts<Result>): void {
     if (this.#founding || identity.isFounded) return;
     this.#founding = true;
     identity.found().then(
       () => {
-        this.#logger.info("the founders have met", { id: this.#options.id });
+        this.#logger.info("bootstrap complete: all initial members have connected", { id: this.#options.id });
         this.#wake();
       },
       (error: unknown) => this.#fail(toHeadpondError(error)),
@@ -322,7 +320,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   }
 
   #onWritten(works: readonly AppendWork[], durationMs: number): void {
-    // A last write may end while the journal closes: nobody waits for it any more.
+    // A last write may end while the journal closes: the call was abandoned.
     if (this.#parts === undefined || this.#state === "closed") return;
     const { core, storage } = this.#parts;
     this.#guard(() => {
@@ -335,7 +333,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#rest();
   }
 
-  /** Those who wait are told at once, and ask again with the same request at a master that has room. */
+  /** Fails waiting proposals at once, so that clients retry them at a master with free space. */
   #giveUpFullDisk(): void {
     this.#proposals.endAll(refusals.fullDisk("no-space"), refusals.fullDisk("unknown-outcome"));
     this.#parts?.members.giveUpLeading();
@@ -364,7 +362,7 @@ export class RaftJournal<Result> implements Journal<Result> {
 
   #tickLater(): void {
     this.#tickTimer = this.#options.clock.timer(this.#raftConfig.tickMs, () => {
-      // What came in while the process stood still is given first.
+      // Input that arrived during a process pause is delivered first.
       this.#nextTurn(() => {
         const parts = this.#parts;
         if (parts === undefined || this.#state === "closed" || this.#failure !== undefined) return;
@@ -398,14 +396,16 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#options.clock.nextTurn().then(run, (error: unknown) => this.#fail(toHeadpondError(error)));
   }
 
-  /** What the core finds impossible ends the process: going on would spread it. */
+  /** A failed assertion in the core ends the process, so that the damage does not spread. */
   #guard(run: () => void): void {
     if (this.#failure !== undefined) return;
     try {
       run();
     } catch (cause) {
       this.#fail(
-        new HeadpondError("internal", `the journal met what cannot be: ${toHeadpondError(cause).message}`, { cause }),
+        new HeadpondError("internal", `the journal violated an invariant: ${toHeadpondError(cause).message}`, {
+          cause,
+        }),
       );
     }
   }
@@ -453,8 +453,8 @@ export class RaftJournal<Result> implements Journal<Result> {
   }
 
   /**
-   * What is committed is answered when it is applied, and applied when it is on the own disk, too: for a disk that hangs, those who asked a
-   * leader that leads no more do not wait longer than an election.
+   * A committed proposal resolves only after it is durable locally and applied. If the local disk hangs, a former
+   * leader fails its pending proposals after one election timeout.
    */
   #endStale(core: Raft, nowMs: number): void {
     if (core.role === "leader" || this.#proposals.count === 0) this.#followsSinceMs = undefined;
@@ -546,7 +546,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#options.onFatal(error);
   }
 
-  /** Nothing is being written: soon the last batch gets its witness. */
+  /** The log is idle: schedules a witness record for the last batch. */
   #rest(): void {
     this.#restTimer ??= this.#options.clock.timer(this.#limits.restMs, () => {
       this.#restTimer = undefined;
@@ -557,9 +557,9 @@ export class RaftJournal<Result> implements Journal<Result> {
 }
 
 /**
- * Only a leader that is sure to be one knows: a master that does not have `id` in its configuration may be the one that is behind. Who was
- * removed while it was away would not hear of it otherwise, and wait for a leader for ever. This is not the lease: that ends for the whole
- * term when somebody is asked to take over, and who did not is often the one that is removed next.
+ * Tells a peer that it was removed; otherwise a member removed while offline would wait for a leader forever. Only a
+ * confirmed leader may say so, because another master's configuration may be stale. The lease is not used here: a
+ * transfer ends it for the rest of the term, and the target of a failed transfer is often removed next.
  */
 function removal(
   { core, config }: Pick<RaftParts<unknown>, "core" | "config">,

@@ -1,9 +1,8 @@
 /**
- * Opens a Raft journal: whose it is, its log, its checkpoints, and a state that can be continued. Committed is what the
- * state holds; what the log has behind it is applied when the others say that it is committed, too.
- *
- * A state or a checkpoint that is ahead of the log proves that this disk has lost what it had acknowledged. Rebuilding the state would not
- * bring the promises back, so that is damage, and the master must come back as a new member.
+ * Opens a Raft journal: identity, log, checkpoints and a usable state. Entries in the state are committed; later log
+ * entries are applied once the cluster confirms them.
+ * A state or checkpoint that is ahead of the log proves that the disk lost acknowledged entries. Rebuilding the state
+ * cannot restore them, so this is reported as damage and the master must rejoin as a new member.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -42,7 +41,7 @@ export type RaftPlace = {
   readonly wal: Wal;
   readonly checkpoints: Checkpoints;
   readonly trust: StateTrust;
-  /** An earlier life found that the state differs from the other masters'. */
+  /** An earlier run found that the state has diverged. */
   readonly diverged: string | undefined;
 };
 
@@ -53,7 +52,7 @@ const lossMeans =
 export async function openRaftPlace(options: RaftRecoveryOptions): Promise<RaftPlace> {
   const { disk, clock, logger, directory, clusterId, id, machine, onFatal } = options;
   const cluster = await clusterOf(disk, directory, clusterId);
-  // What a killed process named may not have its name for good; promises are built on it from here on.
+  // Renames by a killed process may not be durable yet, and votes and acknowledgements will depend on them.
   await disk.syncDirectory(directory);
   const file = await readIdentity(disk, directory);
   if (file === undefined) {
@@ -87,7 +86,7 @@ export async function openRaftPlace(options: RaftRecoveryOptions): Promise<RaftP
   }
 }
 
-/** A checkpoint from the leader has arrived, and a crash came before the log was begun anew behind it. */
+/** Finishes installing a checkpoint from the leader if a crash came before the log was restarted. */
 async function finishInstall(wal: Wal, checkpoints: Checkpoints, logger: Logger): Promise<void> {
   const { newest } = checkpoints;
   if (newest?.received !== true || wal.term(newest.index) === newest.term || newest.index < wal.firstIndex - 1) return;
@@ -98,7 +97,7 @@ async function finishInstall(wal: Wal, checkpoints: Checkpoints, logger: Logger)
     logger.error("damaged checkpoint", { error: error.message });
     return;
   }
-  logger.info("the log begins anew behind a checkpoint of the leader", { index: newest.index });
+  logger.info("restarting the log after a checkpoint from the leader", { index: newest.index });
   await wal.restart(newest.index, newest.term);
 }
 

@@ -1,4 +1,4 @@
-/** What a Raft journal is made of, and how it is put together over what recovery found. */
+/** The options of a Raft journal, and the assembly of its components after recovery. */
 
 import type { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
@@ -42,8 +42,8 @@ export type RaftJournalOptions<Result> = {
   readonly addresses: () => { readonly rpc: string; readonly http: string };
   readonly limits?: Partial<RaftJournalLimits>;
   /**
-   * The journal takes the place of another one at this moment, on a disk that has promised nothing in it yet: votes need not wait for the end of
-   * leases that an earlier life may have granted, and who led the old one stands for election as soon as a majority is connected.
+   * Set at a migration cutover. The disk has granted no leases in this journal, so it may vote at once, and the old
+   * journal's leader campaigns as soon as a majority is connected.
    */
   readonly succession?: "led" | "followed" | undefined;
   /** Told to the other masters. */
@@ -62,7 +62,7 @@ export type RaftJournalOptions<Result> = {
 /** The core gives a successor one election timeout to catch up; its election may take another one. */
 const transferShare = 3;
 
-/** What there is between `start` and `close`. */
+/** The components that exist between `start` and `close`. */
 export type RaftParts<Result> = RaftPlace & {
   readonly config: RaftConfig;
   readonly core: Raft;
@@ -191,7 +191,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     identity,
     clock,
     logger,
-    transferPatienceMs: transferShare * config.electionTimeoutMs,
+    transferTimeoutMs: transferShare * config.electionTimeoutMs,
     succeeds: options.succession === "led",
     software: options.software ?? "",
     featureLevel: options.featureLevel ?? 1,

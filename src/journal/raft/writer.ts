@@ -1,6 +1,6 @@
 /**
- * Makes the writes of the consensus core durable, in their order: while one flush is under way others gather, and the
- * next flush takes all of them. A full disk is waited out; the first failed write or flush ends the log's life (log/wal.ts).
+ * Makes the Raft core's writes durable in order, with group commit. Retries on a full disk; any other failed write or
+ * flush is fatal (log/wal.ts).
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -13,7 +13,7 @@ import type { Wal } from "../log/wal.ts";
 export type RaftWriterOptions = {
   readonly wal: Wal;
   readonly clock: Clock;
-  /** After a full disk: how long until the next attempt. */
+  /** Retry delay after a full disk. */
   readonly retryMs: number;
   /** These are durable, with all before them. */
   readonly onWritten: (works: readonly AppendWork[], durationMs: number) => void;
@@ -53,7 +53,7 @@ export class RaftWriter {
 
   /** Runs `task` after all that was given; what is given meanwhile is written afterwards. */
   async pausedFor(task: () => Promise<void>): Promise<void> {
-    // Nothing may begin between the last look and the hold, so this is not left to `drained`.
+    // No write may start between the last check and the pause, so `drained` is not enough.
     while (this.#running !== undefined) await this.#running;
     this.#held = true;
     try {
@@ -113,7 +113,7 @@ export class RaftWriter {
     return true;
   }
 
-  /** How many records are durable now; `undefined`: closed before there was room. */
+  /** The number of durable records; `undefined`: closed while the disk was full. */
   async #append(records: readonly WalRecord[]): Promise<number | undefined> {
     const { wal, clock, retryMs, onNoSpace } = this.#options;
     for (;;) {

@@ -1,6 +1,6 @@
 /**
- * Checkpoints of a shared journal: the state is written to the own disk, copied into the store, and counts once its record has the next free
- * number. Any master may make one; they take turns by their rank: standbys first, and who leads last, so that it has its time for clients.
+ * Checkpoints of a shared journal. The state is written to local disk and uploaded; it counts once its record takes the
+ * next free number. Any master may make one, in rank order: standbys first, to keep the leader free for clients.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";

@@ -1,6 +1,6 @@
 /**
- * Takes away what nobody needs any more: slots that the checkpoint before the newest covers, states that only older records name, digests that
- * are compared. Any master may do it, several at once, at any time later, or never: what a listing does not show stays, and harms nobody.
+ * Garbage collection of the shared store: slots covered by the second-newest checkpoint, older state files, and old
+ * digests. Any masters may run it, concurrently and at any time. Objects that a listing misses stay and are harmless.
  */
 
 import { digestsPrefix, epochPrefix, isAtOrBefore, numberOf, recordName, statesPrefix } from "./names.ts";
@@ -10,7 +10,7 @@ import { recordOf, type SharedRecords } from "./records.ts";
 const listedAtOnce = 1000;
 /** Removals under way at once. */
 const removalsAtOnce = 8;
-/** An epoch that a record this far back had covered has nothing any more that is worth a listing. */
+/** Epochs covered by a record this far back are no longer listed. */
 const recordsBack = 3;
 
 /** How many objects were removed. */
@@ -28,7 +28,7 @@ export async function collectGarbage(
       isAtOrBefore({ epoch, slot }, before.upTo),
     );
   }
-  // A state that is being brought in has a higher index than the records there are, or its record will not count.
+  // A state that is being uploaded has a higher index than all records, or else its record will be rejected.
   removed += await removeBelow(objects, statesPrefix, signal, (index) => index < before.index);
   removed += await removeBelow(objects, digestsPrefix, signal, (index) => index <= before.index);
   return removed;

@@ -1,7 +1,4 @@
-/**
- * Compares the states of the masters: at every so many entries each puts the digest of its state into the store, under its own name, and reads
- * the others'. Which one differs is judged in state/digests.ts.
- */
+/** Exchanges state digests through the shared store at fixed entry intervals. state/digests.ts evaluates them. */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -12,7 +9,7 @@ import { digestName } from "./names.ts";
 import { countIn, objectKind, textIn } from "./object.ts";
 import type { SharedObjects } from "./objects.ts";
 
-/** Until all have told theirs they are asked for so often, and after so many times no more. */
+/** Polling interval and maximum rounds while other masters' digests are missing. */
 const askEveryMs = 1000;
 const asksMax = 30;
 
@@ -67,8 +64,8 @@ export class SharedDigests {
   }
 
   /**
-   * Throws `unavailable` when no more masters than not had the state that this one had where it was compared last: what comes of it is not for
-   * others. Who has told nothing does not count.
+   * Throws `unavailable` unless a majority of the reporting masters agreed with this state at the last comparison, so
+   * that a doubtful state is not published as a checkpoint.
    */
   async confirm(): Promise<void> {
     const { digestIndex, digest } = this.newest;
@@ -82,7 +79,7 @@ export class SharedDigests {
     );
   }
 
-  /** The state was replaced: what was said of the one before means nothing. */
+  /** The state was replaced, so earlier digests no longer apply. */
   reset(): void {
     this.#judge.reset();
     this.#due = undefined;
@@ -100,7 +97,7 @@ export class SharedDigests {
       const { id } = this.#options;
       for (let due = this.#due; due !== undefined; due = this.#due) {
         this.#due = undefined;
-        await this.#tell(id, due.index, due.digest);
+        await this.#publish(id, due.index, due.digest);
       }
       await this.#ask();
     } catch (error) {
@@ -121,11 +118,11 @@ export class SharedDigests {
     });
   }
 
-  async #tell(id: string, index: number, digest: string): Promise<void> {
+  async #publish(id: string, index: number, digest: string): Promise<void> {
     const { objects, signal, nextMark } = this.#options;
     const name = digestName(index, xxh64Hex(Buffer.from(id, "utf8")));
     const mark = nextMark();
-    // There already: this master's former life has told its own.
+    // It already exists if this master published it before a restart.
     await objects.create(name, objects.encode(objectKind.digest, name, mark, { id, index, digest }), mark, signal);
   }
 
@@ -147,7 +144,7 @@ export class SharedDigests {
       this.#judge.reported(other, index, digest);
     }
     this.#judge.judge();
-    // A difference may wait for the word of masters that are behind, but not for ever.
+    // A mismatch may wait for lagging masters, but not forever.
     if (missing === 0) this.#asksLeft = Math.min(this.#asksLeft, 6);
   }
 }

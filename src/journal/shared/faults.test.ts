@@ -266,7 +266,7 @@ test("leadership is handed over behind a seal, and nothing that was proposed bef
     );
     await assert.rejects(
       third.journal.cluster.changeMembers({ kind: "remove", id: "m1" }),
-      (error) => isHeadpondError(error, "unsupported") && /come and go by themselves/.test(error.message),
+      (error) => isHeadpondError(error, "unsupported") && /join and leave automatically/.test(error.message),
     );
     assert.deepEqual(
       third.journal.cluster.members().map(({ id, leader }) => [id, leader]),

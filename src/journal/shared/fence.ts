@@ -1,7 +1,7 @@
 /**
- * The fence between primaries: epochs, each claimed by an exclusive create. Who holds epoch E is deposed from the moment when `epochs/E+1`
- * is there, whether it knows or not; so it asks before it says anything that depends on being the newest. A question is answered by a read
- * that began after it, and all questions that wait share one read.
+ * Fencing between primaries. Each epoch is claimed by an exclusive create, and the holder of epoch E is deposed as soon
+ * as `epochs/E+1` exists. It therefore checks before any response that depends on being the primary. A check uses only
+ * a read that started after it, and waiting checks share one read.
  */
 
 import { epochName } from "./names.ts";
@@ -10,11 +10,11 @@ import type { SharedObjects } from "./objects.ts";
 
 export type Claim = {
   readonly mark: string;
-  /** Who claims, for people: in the object. */
+  /** Describes the claimant in the epoch object, for operators. */
   readonly about: Readonly<Record<string, string | number>>;
 };
 
-/** The first epoch behind `known`, which is claimed, that was free. Each later one is free still, or a later primary's. */
+/** Claims the first free epoch after `known`. Later ones are still free, or belong to later primaries. */
 export async function claimEpoch(
   objects: SharedObjects,
   known: number,
@@ -34,7 +34,7 @@ export type SharedFenceOptions = {
   readonly objects: SharedObjects;
   /** The own. */
   readonly epoch: number;
-  /** Reads under way at most. */
+  /** Maximum concurrent reads. */
   readonly readsMax: number;
   readonly signal: AbortSignal;
   readonly onDeposed: (by: string) => void;

@@ -1,6 +1,6 @@
 /**
- * The own state's way along the shared log: reads what comes next, applies it, and where garbage collection was quicker goes on from a
- * checkpoint. The same way for a standby that follows and for a new primary that walks to the end of what others wrote; only that one seals.
+ * Follows the shared log: reads and applies the next slots, and falls back to a checkpoint if they were garbage
+ * collected. Used by standbys, and by a new primary to reach the end of the log. Only the primary seals epochs.
  */
 
 import type { StateMachine } from "../journal.ts";

@@ -31,8 +31,8 @@ export async function readSharedCluster(store: SharedStore, signal?: AbortSignal
 }
 
 /**
- * True: the store is new, and this cluster's from now on; false: it was this cluster's. Throws `already-exists` if it is another's: a journal is
- * never overwritten.
+ * True: the store was new and now belongs to this cluster. False: it already did. Throws `already-exists` if it belongs
+ * to another cluster.
  */
 export async function claimSharedStore(store: SharedStore, clusterId: ClusterId, createdMs: number): Promise<boolean> {
   if (Buffer.byteLength(clusterId, "utf8") === 0) throw new HeadpondError("invalid", "the cluster id is empty");
@@ -44,7 +44,7 @@ export async function claimSharedStore(store: SharedStore, clusterId: ClusterId,
   if (found === clusterId) return isNew;
   throw new HeadpondError(
     "already-exists",
-    `${store.uri}: the journal of cluster ${found} is here: give its id to let a master join it, or choose another place for a new cluster`,
+    `${store.uri}: the journal of cluster ${found} is here: give its id to let a master join it, or choose another location for a new cluster`,
   );
 }
 

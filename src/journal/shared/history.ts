@@ -1,7 +1,4 @@
-/**
- * Which slot holds which entries, as far back as is remembered: for checkpoints, which are of entries and must name a place in the log, and
- * for whoever reads entries again.
- */
+/** Maps recent entries to their slots, for checkpoints, which must name a log position, and for rereading entries. */
 
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -43,7 +40,7 @@ export class SharedHistory {
     return this.#bytes;
   }
 
-  /** The state begins anew here. */
+  /** Resets the history to `base`. */
   restart(base: Cursor): void {
     this.#base = base;
     this.#slots = [];
@@ -81,7 +78,7 @@ export class SharedHistory {
     let cursor: Cursor = remembered === undefined ? this.#cursorBefore(fromIndex) : remembered;
     for (;;) {
       const { epoch, slot } = cursor;
-      // Several at once: whoever reads old entries has a way to go, and slots may be small.
+      // Reads several slots at once, because slots may be small and the reader far behind.
       const names = Array.from({ length: slotsAtOnce }, (_, n) => slotName({ epoch, slot: slot + n }));
       const contents = await Promise.all(names.map((name) => objects.read(name, signal)));
       await records.look(signal);

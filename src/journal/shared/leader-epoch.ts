@@ -1,7 +1,7 @@
 /**
- * One epoch of one primary: claims it, walks to the end of what the primaries before wrote and ends their epochs, then writes. It is over when
- * storage says so, when the store cannot be reached for too long, or when it is ended cleanly, with a seal, so that the next one need not
- * look for the tail.
+ * One epoch of a primary: claims it, reads to the end of the log while sealing earlier epochs, then writes. It ends
+ * when a later epoch is claimed, when the store is unreachable for too long, or with a handover, which writes a seal so
+ * that the successor need not search for the tail.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -29,7 +29,7 @@ export type SharedLeaderEpochOptions = {
   readonly clock: Clock;
   readonly limits: SharedJournalLimits;
   readonly mark: string;
-  /** Who claims, for people. */
+  /** Describes the claimant, for operators. */
   readonly about: Readonly<Record<string, string | number>>;
   readonly signal: AbortSignal;
   readonly onCommitted: (slots: readonly CommittedSlot[]) => void;
@@ -48,7 +48,7 @@ export class SharedLeaderEpoch {
   readonly #abort = new AbortController();
   readonly #resolveEnd: (end: LeaderEpochEnd) => void;
   #timer: Timer | undefined;
-  /** Since when an answer of the store to a question of the patrol is waited for. */
+  /** When the pending periodic epoch check started. */
   #askedAtMs: number | undefined;
   #isOver = false;
   /** Takes no proposals any more: it is being ended cleanly. */
@@ -85,8 +85,8 @@ export class SharedLeaderEpoch {
   }
 
   /**
-   * Claims the next epoch and walks to its beginning. The state then holds all that was acknowledged before. `isWanted` is asked in
-   * between; `undefined`: it was not any more, or a later epoch is claimed already.
+   * Claims the next epoch and reads the log up to it, so that the state has all acknowledged entries. `undefined`:
+   * `isWanted` became false, or a later epoch is already claimed.
    */
   static async begin(
     options: SharedLeaderEpochOptions,
@@ -105,8 +105,8 @@ export class SharedLeaderEpoch {
     if (follower.cursor.epoch > epoch) return undefined;
     if (!isWanted()) return undefined;
     const leaderEpoch = new SharedLeaderEpoch(options, epoch);
-    // Nobody waits for the first look: whatever is acknowledged or read has its own.
-    leaderEpoch.#look();
+    // Skips the first epoch check: every acknowledgement and read makes its own.
+    leaderEpoch.#checkEpoch();
     leaderEpoch.#patrol();
     return leaderEpoch;
   }
@@ -125,14 +125,14 @@ export class SharedLeaderEpoch {
   }
 
   /**
-   * Writes what was proposed, then ends the epoch, while `others` are told that one of them may lead: where no seal is yet, that one makes
-   * it. Throws `timeout` when the store takes too long for what was proposed; then it goes on.
+   * Finishes pending writes, then seals the epoch while `others` notifies the candidates; the successor seals it if it
+   * is faster. Throws `timeout`, and keeps leading, if the pending writes take too long.
    */
   async handOver(signal?: AbortSignal, others: () => Promise<void> = async () => {}): Promise<void> {
     const { clock, limits } = this.#options;
     this.isHandingOver = true;
     const late = Promise.withResolvers<"late">();
-    const timer = clock.timer(limits.storePatienceMs, () => late.resolve("late"));
+    const timer = clock.timer(limits.storeTimeoutMs, () => late.resolve("late"));
     const onAbort = (): void => late.resolve("late");
     signal?.addEventListener("abort", onAbort);
     try {
@@ -141,11 +141,11 @@ export class SharedLeaderEpoch {
         throw new HeadpondError("timeout", "what was proposed is not written yet: the store is slow, try again");
       }
       const sealed = this.#isOver ? undefined : this.writer.seal();
-      // Who was quicker has ended this epoch, which is as good.
+      // Another master sealed the epoch first, which is equivalent.
       const ended = sealed?.catch((error: unknown) => {
         if (!this.#isOver) throw error;
       });
-      // A full store has no room for a seal, either: it is left to the next primary.
+      // A full store cannot take a seal either; the next primary writes it.
       await Promise.race([Promise.all([ended, others()]), late.promise]);
     } finally {
       timer.clear();
@@ -153,24 +153,24 @@ export class SharedLeaderEpoch {
     }
   }
 
-  /** Who has nothing to write would never learn that another one leads. */
+  /** Checks the epoch periodically, or an idle primary would never learn that it was deposed. */
   #patrol(): void {
     const { clock, limits } = this.#options;
     this.#timer = clock.timer(limits.idleCheckMs, () => {
       if (this.#isOver) return;
       const nowMs = clock.monotonicMs();
       const sinceMs = Math.min(this.#askedAtMs ?? nowMs, this.writer.oldestSentAtMs ?? nowMs);
-      if (nowMs - sinceMs >= limits.storePatienceMs) {
+      if (nowMs - sinceMs >= limits.storeTimeoutMs) {
         const seconds = Math.round((nowMs - sinceMs) / 100) / 10;
         this.end({ why: "unreachable", message: `the store has not answered for ${seconds} s` });
         return;
       }
-      if (this.#askedAtMs === undefined) this.#look();
+      if (this.#askedAtMs === undefined) this.#checkEpoch();
       this.#patrol();
     });
   }
 
-  #look(): void {
+  #checkEpoch(): void {
     this.#askedAtMs = this.#options.clock.monotonicMs();
     this.fence.check().then(
       () => {

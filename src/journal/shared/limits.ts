@@ -1,4 +1,4 @@
-/** The limits of a shared journal, by name. */
+/** The limits of the shared journal. */
 
 import { GiB, MiB } from "../../base/units.ts";
 import { defaultFeedLimits, type FeedLimits } from "../state/feed.ts";
@@ -7,57 +7,57 @@ import { defaultRetryLimits, type RetryLimits } from "./objects.ts";
 
 export type SharedJournalLimits = {
   readonly maxPayloadBytes: number;
-  /** Proposals that are not answered yet, beyond which new ones are refused with `overloaded`. */
+  /** Maximum pending proposals. More are refused with `overloaded`. */
   readonly maxQueuedEntries: number;
   readonly maxQueuedBytes: number;
-  /** Reads that wait. */
+  /** Maximum waiting reads. */
   readonly maxQueuedReads: number;
-  /** One slot takes at most so much. */
+  /** Maximum size of one slot. */
   readonly slotEntriesMax: number;
   readonly slotBytesMax: number;
-  /** Slots that are created at once; never more than the store's `parallelCalls`. */
+  /** Maximum concurrent slot writes, capped by the store's `parallelCalls`. */
   readonly slotsUnderWayMax: number;
   readonly gathering: GatheringLimits;
-  /** Reads of the epoch under way at once. */
+  /** Maximum concurrent epoch reads. */
   readonly epochReadsMax: number;
-  /** A primary that has nothing to write looks so often whether it still is one. */
+  /** Interval at which an idle primary checks its epoch. */
   readonly idleCheckMs: number;
-  /** So long a primary tries in vain to reach the store before it lets another master try. */
-  readonly storePatienceMs: number;
-  /** Reads wait so long for a store that does not answer. */
-  readonly readPatienceMs: number;
-  /** After a full store: how long until the next attempt. */
+  /** A primary yields after the store has been unreachable for this long. */
+  readonly storeTimeoutMs: number;
+  /** Timeout for reads while the store is unreachable. */
+  readonly readTimeoutMs: number;
+  /** Retry delay after a full store. */
   readonly noSpaceRetryMs: number;
-  /** Slots that a reader asks for at once when it is behind, as long as those that came last have no more bytes than this. */
+  /** Slots that a lagging reader prefetches, as long as the last ones stayed within the byte limit. */
   readonly readAheadSlots: number;
   readonly readAheadBytes: number;
-  /** A standby asks for the next slot after so long, and after growing waits while nothing comes. */
+  /** A standby's initial polling interval, which grows while no slots arrive. */
   readonly pollMinMs: number;
   readonly pollMaxMs: number;
-  /** The share of its time that a standby spends waiting for answers to such questions is at most one in so many, */
+  /** A standby spends at most 1/N of its time waiting for poll responses. */
   readonly pollShare: number;
-  /** unless it would ask less often than this. */
+  /** Cap on the polling interval that results from `pollShare`. */
   readonly pollSlowMs: number;
-  /** One call of `apply` takes at most so many. */
+  /** Maximum entries per `apply` call. */
   readonly applySliceEntries: number;
   /**
-   * A checkpoint is made after so many bytes of payload, entries, or slots, whichever comes first. A slot is an object, however little it
-   * holds: to read, to remove, and one name more in a directory.
+   * A checkpoint is made after this many payload bytes, entries or slots, whichever comes first. Even a tiny slot is an
+   * object to read, list and remove.
    */
   readonly checkpointEveryBytes: number;
   readonly checkpointEveryEntries: number;
   readonly checkpointEverySlots: number;
-  /** A master that is the next in line makes it so much later, in parts of a whole interval: if the one before it does not. */
+  /** Extra delay per rank before a master makes the checkpoint, as a fraction of the interval. */
   readonly checkpointRankDelay: number;
-  /** Where the state stands in the log is written down so often. */
+  /** Interval for saving the state's log position. */
   readonly positionEveryMs: number;
-  /** Slots whose places are remembered, for whoever reads the log again. */
+  /** Number of slot positions cached for rereading the log. */
   readonly rememberedSlots: number;
-  /** Masters compare their states every so many entries. */
+  /** Entries between state digest comparisons. */
   readonly digestEveryEntries: number;
-  /** So long a difference waits for masters that have not come as far. */
+  /** How long a digest mismatch waits for lagging masters. */
   readonly digestWaitMs: number;
-  /** After it was deposed a master waits so long, and up to twice as long, before it tries to lead again. */
+  /** A deposed master waits between one and two times this before it tries to lead again. */
   readonly reclaimDelayMs: number;
   readonly retry: RetryLimits;
   readonly feed: FeedLimits;
@@ -74,8 +74,8 @@ export const defaultSharedJournalLimits = {
   gathering: defaultGatheringLimits,
   epochReadsMax: 2,
   idleCheckMs: 500,
-  storePatienceMs: 5000,
-  readPatienceMs: 1000,
+  storeTimeoutMs: 5000,
+  readTimeoutMs: 1000,
   noSpaceRetryMs: 250,
   readAheadSlots: 32,
   readAheadBytes: 8 * MiB,

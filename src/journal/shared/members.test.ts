@@ -26,7 +26,7 @@ async function threeMasters() {
   return { m1, m2, m3, epochs, leading };
 }
 
-test("whoever should lead and has not said that it does is nobody's leader", async () => {
+test("an elected master is not the leader until it announces it", async () => {
   const { m1, m2, m3 } = await threeMasters();
   assert.equal(m1.election.view.shouldLead, true);
   assert.deepEqual([m2.members.leaderId, m3.members.leaderId], [undefined, undefined]);

@@ -1,4 +1,4 @@
-/** The masters of a shared journal, as the election knows them: they come and go by themselves. */
+/** The members of a shared journal, as seen by the election. Masters join and leave without a membership change. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -9,7 +9,7 @@ export type SharedMembersOptions = {
   readonly id: string;
   readonly election: Election;
   readonly clock: Clock;
-  /** A successor takes at most so long to lead. */
+  /** Timeout for a successor to take over. */
   readonly timeoutMs: number;
   readonly isLeading: () => boolean;
   /** The newest that this master knows of. */
@@ -23,7 +23,7 @@ export type AskMember = (rpc: string) => Promise<{ readonly appliedIndex: number
 
 type Answer = { readonly appliedIndex: number; readonly clockEpochMs: number; readonly atMs: number };
 
-/** Whoever looks at the masters has them asked, no more often than this; an answer is shown for so long. */
+/** Minimum interval between status requests to the members, and how long a response is shown. */
 const askEveryMs = 500;
 const answerKeptMs = 5000;
 
@@ -47,19 +47,19 @@ export class SharedMembers {
     return { connected, candidates: candidates.length, ...(problem === undefined ? {} : { problem }) };
   }
 
-  /** `host:port` of the RPC of who leads. */
+  /** The leader's RPC address, `host:port`. */
   get leaderAddress(): string | undefined {
     const { leaderId } = this;
     const rpc = this.candidates.find(({ id }) => id === leaderId)?.rpc;
     return rpc === "" ? undefined : rpc;
   }
 
-  /** Who leads in the newest epoch, as far as known. */
+  /** The leader of the newest known epoch. */
   get leaderId(): string | undefined {
     const { id, election, isLeading, epoch } = this.#options;
     if (isLeading()) return id;
     const { leader } = election.view;
-    // What it said of itself is over, and what another one said may be: clients would be sent to and fro.
+    // This master's own announcement is outdated, and another's may be: clients would be redirected in circles.
     return leader === undefined || leader.id === id || leader.epoch < epoch() ? undefined : leader.id;
   }
 
@@ -151,11 +151,11 @@ export class SharedMembers {
     if (change.kind === "remove" && election.forget !== undefined) return election.forget(change.id);
     throw new HeadpondError(
       "unsupported",
-      "masters of a shared journal come and go by themselves: start one with this store and cluster id, or stop one",
+      "masters of a shared journal join and leave automatically: start one with this store and cluster id, or stop one",
     );
   }
 
-  /** Throws `not-found` for one that does not take part, `unavailable` if there is nobody else. */
+  /** Throws `not-found` if `wanted` is not a candidate, and `unavailable` if there is no other candidate. */
   checkSuccessor(wanted: string | undefined): void {
     if (!this.#options.election.view.connected) {
       throw new HeadpondError("unavailable", "ZooKeeper does not answer: no other master could take over now", {

@@ -1,5 +1,5 @@
 /**
- * Names and places in the shared log (docs/formats/shared-log.md). Numbers have 16 digits, so that a listing is in order.
+ * Object names and positions in the shared log (docs/formats/shared-log.md). Numbers have 16 digits, to sort as text.
  */
 
 /** A slot of the log, or, with slot 0, the beginning of an epoch. */

@@ -1,7 +1,7 @@
 /**
- * The objects of the shared log as bytes (docs/formats/shared-log.md): each carries a checksum, its own name, the cluster's id and the
- * mark of who made it, so that it is known for what it is wherever it turns up, and so that a create whose answer was lost is recognised
- * by reading the object back. No input or output here.
+ * Encoding of shared log objects (docs/formats/shared-log.md). No I/O. Each object carries a checksum, its own name,
+ * the cluster id and its writer's mark. That detects misplaced objects, and lets a writer recognize its own create
+ * after a lost response.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -17,7 +17,7 @@ export type ObjectKind = (typeof objectKind)[keyof typeof objectKind];
 export type ObjectHead = {
   readonly cluster: ClusterId;
   readonly name: string;
-  /** Of one master in one epoch; what has it was made by that one. */
+  /** Identifies the writer: one master in one epoch. */
   readonly mark: string;
   readonly [field: string]: string | number | boolean | undefined;
 };
@@ -139,5 +139,5 @@ function readHead(name: string, text: string): ObjectHead {
   } catch {
     // Said below.
   }
-  throw damaged(name, fixedBytes, "its head is none");
+  throw damaged(name, fixedBytes, "its head is invalid");
 }

@@ -1,6 +1,6 @@
 /**
- * Creates and reads the objects of one cluster in shared storage. What an answer of the storage means by itself is nothing: whoever creates
- * reads back until it is known whose the object is. Calls that fail for a while are repeated with growing waits until the signal fires.
+ * Creates and reads one cluster's objects in the shared store. After an ambiguous create it reads the object back to
+ * learn which master wrote it. Transient failures are retried with backoff until the signal fires.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -12,7 +12,7 @@ import type { SharedStore } from "../stores/shared-store.ts";
 import { decodeObject, encodeObject, type ObjectKind, type SharedObjectContent } from "./object.ts";
 
 export type RetryLimits = {
-  /** Before the second attempt; each further wait is twice as long. */
+  /** First retry delay; it doubles with each attempt. */
   readonly retryMinMs: number;
   readonly retryMaxMs: number;
 };
@@ -70,8 +70,8 @@ export class SharedObjects {
   }
 
   /**
-   * Until it is known whose the object is. Throws `denied`, and, unless the store is waited for that has no room, `no-space` when nothing was
-   * written by any attempt; `corrupt`, `cancelled` (then the outcome is unknown).
+   * Retries until the object's writer is known. Throws `denied`, `corrupt`, `cancelled` (outcome unknown), or
+   * `no-space` if no attempt wrote anything and the caller does not wait for space.
    */
   async create(
     name: string,

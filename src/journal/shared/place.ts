@@ -1,6 +1,6 @@
 /**
- * The local directory of a master with a shared journal. Nothing in it is a promise: the log is in the store, and what is here is a state to
- * go on with, copies of checkpoints, and where the state stands in the log.
+ * The local directory of a master with a shared journal. It is only a cache of the store: the state, its log position,
+ * and copies of checkpoints.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -34,7 +34,7 @@ export class SharedPlace {
   readonly checkpoints: Checkpoints;
   /** As of some earlier moment: the state may be further on. */
   readonly position: Position | undefined;
-  /** An earlier life found that the state differs from the other masters'. */
+  /** An earlier run found that the state has diverged. */
   readonly diverged: string | undefined;
   readonly #disk: Disk;
   readonly #directory: string;
@@ -60,7 +60,10 @@ export class SharedPlace {
     const cluster = await clusterOf(disk, directory, clusterId);
     const file = await readSharedIdentity(disk, directory);
     if (file === undefined) {
-      throw new HeadpondError("invalid", `${directory}: this journal is no shared one: set journal.type to what it is`);
+      throw new HeadpondError(
+        "invalid",
+        `${directory}: this is not a shared journal: set journal.type to the type that it was formatted with`,
+      );
     }
     checkMaster(directory, file.id, id);
     const { lock, trust, checkpoints } = await lockPlace(options);
@@ -114,7 +117,7 @@ async function readPosition(disk: Disk, directory: string, logger: Logger): Prom
     if (![epoch, slot, index, term].every((count) => Number.isSafeInteger(count))) return undefined;
     return { epoch, slot, index, term } as Position;
   } catch (error) {
-    logger.warn("the state's place in the log is not known", { error: String(error) });
+    logger.warn("the state's log position is unknown", { error: String(error) });
     return undefined;
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Writes down now and then where the state stands in the log, so that the next start need not read the log from the last checkpoint on. What is
- * written is what was true one round before: a killed process may lose the newest of its state.
+ * Saves the state's log position periodically, so that a restart need not replay from the last checkpoint. It saves the
+ * position of the previous round, because a killed process may lose its newest state.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -80,7 +80,7 @@ export class SharedPositions {
       .run(() => this.#place.savePosition(position))
       .catch((error: unknown) => {
         // The next start reads more of the log.
-        this.#logger.warn("the state's place in the log was not written down", {
+        this.#logger.warn("cannot save the state's log position", {
           error: toHeadpondError(error).message,
         });
       });

@@ -1,9 +1,7 @@
 /**
- * Reads the shared log slot by slot. What it returns is the log: it has looked at the checkpoints after reading, so nothing of it can be
- * the work of a writer of the past in a place that garbage collection had freed (docs/shared-journal.md, rule 3).
- *
- * When several slots were found at once it reads several at once. Whether a slot that is absent ends its epoch is not for readers to say:
- * only a seal does.
+ * Reads the shared log slot by slot, with adaptive read-ahead. It checks the checkpoint records after each read, so it
+ * never returns a slot that a deposed primary wrote under a garbage-collected name (docs/shared-journal.md, rule 3). A
+ * missing slot does not end an epoch; only a seal does.
  */
 
 import type { Entry } from "../journal.ts";
@@ -16,7 +14,7 @@ export type SharedSlot = Cursor & {
   /** Behind `index`; the first may be in the state already when a checkpoint ends within a slot. */
   readonly entries: readonly Entry[];
   readonly bytes: number;
-  /** Of whom wrote it. */
+  /** The writer's mark. */
   readonly mark: string;
 };
 
@@ -31,9 +29,9 @@ export type ReadAhead = {
 export type SharedReaderOptions = {
   readonly objects: SharedObjects;
   readonly records: SharedRecords;
-  /** Slots that are read at once at most. */
+  /** Maximum concurrent slot reads. */
   readonly aheadMax: number;
-  /** No more are asked for than before when those had so many bytes. */
+  /** Read-ahead stops growing once the last slots reached this size. */
   readonly aheadBytesMax: number;
 };
 
@@ -63,11 +61,11 @@ export class SharedReader {
     const contents = await (asked ?? this.#ask(from, signal));
     const isWhole = contents.every((content) => content?.kind === objectKind.slot);
     if (isWhole) {
-      // Who is behind reads on while it looks at the checkpoints: what comes then is believed only after the next look.
+      // A lagging reader prefetches during the checkpoint check. Those slots are trusted only after the next check.
       this.#ahead = this.#nextAhead(contents);
       this.#askBehind(from, contents.length, signal);
     } else {
-      // About as many more will be there when it looks again, and then one that is not, which tells that this was all.
+      // Expects about as many slots next time, plus a missing one that marks the end.
       const found = contents.findIndex((content) => content?.kind !== objectKind.slot);
       this.#ahead = Math.max(found + 1, this.#ahead * aheadKept);
     }
@@ -76,7 +74,7 @@ export class SharedReader {
     const slots: SharedSlot[] = [];
     let next = from;
     for (const content of contents) {
-      // Of what was asked for before this call nothing says that it is absent now.
+      // A read that started before this call cannot prove that the slot is still absent.
       if (content === undefined) return { slots, next, atEnd: asked === undefined };
       if (content.kind === objectKind.seal) {
         checkSeal(content, next);
@@ -112,7 +110,7 @@ export class SharedReader {
   #askBehind({ epoch, slot, index }: Cursor, count: number, signal: AbortSignal): void {
     const from = { epoch, slot: slot + count, index };
     const contents = this.#ask(from, signal);
-    // Whoever reads on hears of a failure; nobody has to read on.
+    // The next read reports a failure, but there may be no next read.
     contents.catch(() => {});
     this.#asked = { from, contents };
   }
@@ -132,7 +130,7 @@ export function slotOf(content: SharedObjectContent, at: Cursor): SharedSlot {
   return { ...at, entries, bytes: content.body.length, mark: content.head.mark };
 }
 
-/** Throws `corrupt` if who sealed knew more or less of the log. */
+/** Throws `corrupt` if the seal's index differs from the end of the log that was read. */
 export function checkSeal({ head }: SharedObjectContent, at: Cursor): void {
   const name = slotName(at);
   const index = countIn(head, "lastIndex", name);

@@ -1,7 +1,6 @@
 /**
- * Reads that wait for the right to be answered from the state of a master with a shared journal. A primary asks storage whether it is still the newest, and
- * waits until what it has sent before is applied: a standby may have read, and shown, what is written and not known here to be committed. A
- * standby reads the log until nothing more is there.
+ * Read barriers of the shared journal. A primary confirms with the store that its epoch is the newest, and waits until
+ * its earlier writes are applied, because a standby may already have served them. A standby reads the log to its end.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -13,8 +12,8 @@ import type { SharedLeaderEpoch } from "./leader-epoch.ts";
 export type SharedReadsOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Of a store that does not answer. */
-  readonly patienceMs: number;
+  /** Timeout while the store is unreachable. */
+  readonly timeoutMs: number;
   readonly appliedIndex: () => number;
   readonly notLeader: () => HeadpondError;
 };
@@ -51,7 +50,7 @@ export class SharedReads {
     const refuse = (): void => this.#barriers.refused(context, notLeader());
     fence.check().then((isStill) => {
       if (!isStill) return refuse();
-      // What a full store refused meanwhile nobody has seen.
+      // Entries that a full store refused were never visible.
       this.#barriers.granted(context, Math.min(lastIndex, writer.lastIndex), appliedIndex());
     }, refuse);
   }
@@ -86,9 +85,9 @@ export class SharedReads {
     this.#barriers.forgetFreshness();
   }
 
-  /** Calls to the store are repeated for as long as it takes; who waits for a read is not to wait as long. */
+  /** Store calls are retried indefinitely, but waiting reads time out. */
   onTrouble(error: HeadpondError | undefined): void {
-    const { clock, logger, patienceMs } = this.#options;
+    const { clock, logger, timeoutMs } = this.#options;
     if (error === undefined) {
       if (this.#troubledAtMs !== undefined) logger.info("the store answers again");
       this.#troubledAtMs = undefined;
@@ -96,7 +95,7 @@ export class SharedReads {
     }
     if (this.#troubledAtMs === undefined) logger.warn("the store does not answer", { error: error.message });
     this.#troubledAtMs ??= clock.monotonicMs();
-    if (clock.monotonicMs() - this.#troubledAtMs < patienceMs) return;
+    if (clock.monotonicMs() - this.#troubledAtMs < timeoutMs) return;
     this.end(new HeadpondError("unavailable", `the store of the journal does not answer: ${error.message}`));
   }
 

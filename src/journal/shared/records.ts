@@ -1,6 +1,6 @@
 /**
- * The records of checkpoints in shared storage. They are never removed: whoever knows one finds all later ones by reading name after name,
- * and so knows for certain what garbage collection may have taken away. Listings are hints where to begin.
+ * Checkpoint records in the shared store. They are never removed, so reading consecutive names from any record finds
+ * all later ones, and shows exactly what garbage collection may have removed. Listings only suggest where to start.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -32,7 +32,7 @@ export class SharedRecords {
   readonly #objects: SharedObjects;
   #newest: SharedRecord | undefined;
   #before: SharedRecord | undefined;
-  #looked = 0;
+  #lastRead = 0;
 
   constructor(objects: SharedObjects) {
     this.#objects = objects;
@@ -68,20 +68,20 @@ export class SharedRecords {
       if (page.length === 0 || hint === after) break;
     }
     // The two newest are wanted; one more, should a hint be of something that is not there yet.
-    this.#looked = Math.max(0, hint - 3);
-    if (this.#looked > 0 && (await this.#read(this.#looked, signal)) === undefined) this.#looked = 0;
+    this.#lastRead = Math.max(0, hint - 3);
+    if (this.#lastRead > 0 && (await this.#read(this.#lastRead, signal)) === undefined) this.#lastRead = 0;
     await this.look(signal);
   }
 
-  /** Reads what came behind the last known one. Whether something did. */
+  /** Reads the records after the last known one. Returns whether there were any. */
   async look(signal: AbortSignal): Promise<boolean> {
     for (let found = false; ; found = true) {
-      const number = this.#looked + 1;
+      const number = this.#lastRead + 1;
       const record = await this.#read(number, signal);
       if (record === undefined) return found;
       // Several may look at once.
-      if (this.#looked >= number) continue;
-      this.#looked = number;
+      if (this.#lastRead >= number) continue;
+      this.#lastRead = number;
       if (this.#newest !== undefined && !coversMore(record, this.#newest)) continue;
       this.#before = this.#newest;
       this.#newest = record;
@@ -97,7 +97,7 @@ export class SharedRecords {
   async add(about: Omit<SharedRecord, "number">, mark: string, signal: AbortSignal): Promise<SharedRecord | undefined> {
     await this.look(signal);
     if (this.#newest !== undefined && !coversMore(about, this.#newest)) return undefined;
-    const number = this.#looked + 1;
+    const number = this.#lastRead + 1;
     const name = recordName(number);
     const { upTo, ...fields } = about;
     const bytes = this.#objects.encode(objectKind.checkpoint, name, mark, { ...fields, ...upTo });

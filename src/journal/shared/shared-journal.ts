@@ -1,10 +1,9 @@
 /**
- * The journal of several masters over shared storage (docs/shared-journal.md): an election says who should try to lead, and storage decides
- * whose writes count. One loop owns the master's part: it follows the log, or it reigns.
- *
- * Promises: what `propose` resolved with is in the store, and is applied on all masters in the same order. A primary that another one has
- * deposed can neither acknowledge nor answer a read, whatever clocks, sessions and watches say. It leaves out the storage (stores/shared-store.ts),
- * the election (election/election.ts), and what commands mean (the state machine).
+ * The journal on shared storage (docs/shared-journal.md). An election picks the master that tries to lead, and the
+ * store decides whose writes commit. One loop alternates between following the log and leading.
+ * When `propose` resolves, the command is in the store, and all masters apply it in the same order. A deposed primary
+ * can neither acknowledge writes nor serve reads, regardless of clocks, sessions and watches. The store is in
+ * stores/shared-store.ts, the election in election/election.ts, and the meaning of commands in the state machine.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -16,13 +15,13 @@ import { CommittedFeed } from "../state/feed.ts";
 import { type JournalCounts, journalMetrics } from "../state/metrics.ts";
 import { Proposals } from "../state/proposals.ts";
 import { closed, leadershipLost, overloadedProposals, overloadedReads, wrongSize } from "../state/refusals.ts";
-import { SharedBell } from "./bell.ts";
 import { type LeaderEpochEnd, SharedLeaderEpoch } from "./leader-epoch.ts";
 import { defaultSharedJournalLimits, type SharedJournalLimits } from "./limits.ts";
 import { SharedMembers } from "./members.ts";
 import { SharedReads } from "./reads.ts";
-import { SharedRoom } from "./room.ts";
+import { WakeUp } from "./wake-up.ts";
 import { openSharedParts, type SharedJournalOptions, type SharedParts } from "./wiring.ts";
+import { WriteRefusals } from "./write-refusals.ts";
 
 type State = "new" | "starting" | "open" | "closing" | "closed";
 
@@ -32,12 +31,12 @@ export class SharedJournal<Result> implements Journal<Result> {
   readonly #logger: Logger;
   readonly #proposals = new Proposals<Result>();
   readonly #reads: SharedReads;
-  readonly #room: SharedRoom;
+  readonly #writeRefusals: WriteRefusals;
   readonly #feed: CommittedFeed;
   readonly #counts: JournalCounts;
   readonly #countSlot: () => void;
   readonly #members: SharedMembers;
-  readonly #bell: SharedBell;
+  readonly #wakeUp: WakeUp;
   readonly #abort = new AbortController();
   readonly #roleListeners: ((role: Role) => void)[] = [];
   #parts: SharedParts<Result> | undefined;
@@ -56,19 +55,19 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#options = options;
     this.#limits = { ...defaultSharedJournalLimits, ...options.limits };
     this.#logger = options.logger.child({ part: "journal" });
-    this.#bell = new SharedBell(options.clock);
+    this.#wakeUp = new WakeUp(options.clock);
     this.#members = new SharedMembers({
       ...options,
-      timeoutMs: this.#limits.storePatienceMs,
+      timeoutMs: this.#limits.storeTimeoutMs,
       isLeading: () => this.#role === "leader",
       epoch: () => this.#epoch,
       own: () => ({ appliedIndex: options.machine.applied.index, ...this.#parts?.digests.newest }),
     });
-    this.#room = new SharedRoom({ clock: options.clock, limits: this.#limits });
+    this.#writeRefusals = new WriteRefusals({ clock: options.clock, limits: this.#limits });
     this.#reads = new SharedReads({
       clock: options.clock,
       logger: this.#logger,
-      patienceMs: this.#limits.readPatienceMs,
+      timeoutMs: this.#limits.readTimeoutMs,
       appliedIndex: () => options.machine.applied.index,
       notLeader: () => this.#members.notLeader(),
     });
@@ -113,7 +112,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     election.onChange(({ leader }) => {
       this.#epoch = Math.max(this.#epoch, leader?.epoch ?? 0);
       this.#members.changed();
-      this.#bell.ring();
+      this.#wakeUp.signal();
     });
     const entering = isLevel ? election.start() : undefined;
     entering?.catch(() => {});
@@ -129,7 +128,7 @@ export class SharedJournal<Result> implements Journal<Result> {
         onJump: () => this.#onJump(),
         onDiverged: (details) => this.#onDiverged(details),
         onTrouble: (error) => {
-          if (isHeadpondError(error?.cause, "no-space")) this.#room.foundFull(error.cause);
+          if (isHeadpondError(error?.cause, "no-space")) this.#writeRefusals.foundFull(error.cause);
           this.#reads.onTrouble(error);
         },
         onFatal: (error) => this.#fail(error),
@@ -165,7 +164,7 @@ export class SharedJournal<Result> implements Journal<Result> {
   readBarrier(): Promise<void> {
     const refusal = this.#readRefusal();
     if (refusal !== undefined) return Promise.reject(refusal);
-    if (this.#leaderEpoch === undefined) this.#bell.ring();
+    if (this.#leaderEpoch === undefined) this.#wakeUp.signal();
     else this.#wake();
     return this.#reads.add();
   }
@@ -188,7 +187,7 @@ export class SharedJournal<Result> implements Journal<Result> {
 
   status(): JournalStatus {
     const [{ index }, parts] = [this.#options.machine.applied, this.#parts];
-    const { noSpace } = this.#room;
+    const { noSpace } = this.#writeRefusals;
     return {
       type: "zookeeper",
       role: this.#role,
@@ -205,7 +204,7 @@ export class SharedJournal<Result> implements Journal<Result> {
 
   async close(): Promise<void> {
     const parts = this.#parts;
-    // Who starts may wait for the store; then `start` rejects.
+    // `start` may be waiting for the store; it then rejects.
     if (this.#state === "starting") this.#abort.abort(new HeadpondError("cancelled", "the journal was closed"));
     if (this.#state !== "open" || parts === undefined) return;
     this.#state = "closing";
@@ -239,11 +238,11 @@ export class SharedJournal<Result> implements Journal<Result> {
     }
   }
 
-  /** Ends at once and answers nobody, as the end of the process would: after `onFatal`, and in tests. */
+  /** Stops at once without settling proposals, like a process exit. Used after `onFatal` and in tests. */
   abandon(): void {
     this.#state = "closed";
     this.#abort.abort(new HeadpondError("cancelled", "the journal was abandoned"));
-    this.#bell.ring();
+    this.#wakeUp.signal();
     this.#feed.close();
     this.#parts?.positions.close().catch(() => {});
   }
@@ -252,7 +251,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#state = "closed";
     const ended = new HeadpondError("unavailable", "the journal was closed");
     this.#abort.abort(new HeadpondError("cancelled", ended.message));
-    this.#bell.ring();
+    this.#wakeUp.signal();
     await this.#loop;
     this.#proposals.endAll(ended, new HeadpondError("unknown-outcome", ended.message));
     this.#reads.end(ended);
@@ -277,7 +276,7 @@ export class SharedJournal<Result> implements Journal<Result> {
         const hasMoved = this.#options.machine.applied.index > before;
         const { pollMinMs, pollMaxMs, pollShare, pollSlowMs } = this.#limits;
         waitMs = hasMoved ? pollMinMs : Math.min(pollMaxMs, waitMs * 1.5);
-        await this.#bell.wait(Math.max(waitMs, Math.min(pollSlowMs, askedMs * pollShare)));
+        await this.#wakeUp.wait(Math.max(waitMs, Math.min(pollSlowMs, askedMs * pollShare)));
       } catch (error) {
         if (signal.aborted) break;
         this.#fail(toHeadpondError(error));
@@ -292,7 +291,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     return election.view.shouldLead && clock.monotonicMs() >= this.#notBeforeMs;
   }
 
-  /** Until nothing new is there. How long the last question took, which found that. */
+  /** Reads to the end of the log. Returns the duration of the last request. */
   async #follow(signal: AbortSignal): Promise<number> {
     const { follower } = this.#open();
     const { clock, machine } = this.#options;
@@ -324,14 +323,15 @@ export class SharedJournal<Result> implements Journal<Result> {
           for (const slot of slots) follower.committed(slot);
         },
         onDurable: (entries, durationMs) => {
-          this.#room.clear();
+          this.#writeRefusals.clear();
           this.#countSlot();
           this.#counts.durable(entries, durationMs);
         },
         onNoSpace: (error) => {
           this.#reads.askAgain();
           this.#wake();
-          if (this.#room.refused(error)) this.#leaderEpoch?.end({ why: "unreachable", message: error.message });
+          if (this.#writeRefusals.refused(error))
+            this.#leaderEpoch?.end({ why: "unreachable", message: error.message });
         },
         onFatal: (error) => this.#fail(error),
       },
@@ -348,7 +348,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     if (leaderEpoch === undefined) return this.#pause();
     this.#epoch = leaderEpoch.epoch;
     this.#leaderEpoch = leaderEpoch;
-    this.#room.clear();
+    this.#writeRefusals.clear();
     this.#logger.info("leads", { epoch: leaderEpoch.epoch, index: follower.cursor.index });
     election.announce(leaderEpoch.epoch);
     this.#setRole("leader");
@@ -366,9 +366,9 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#proposals.endAppended(leadershipLost());
     // As a standby's, these reads may yet be answered.
     this.#reads.askAgain();
-    this.#bell.ring();
+    this.#wakeUp.signal();
     this.#logger.info("leads no more", { epoch: leaderEpoch.epoch, ...end });
-    this.#room.clear();
+    this.#writeRefusals.clear();
   }
 
   /** Storage has decided against this master, or it cannot reach storage: let another one try. */
@@ -376,10 +376,10 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#pause();
     const { election } = this.#options;
     if (why === "handed-over" || !election.view.shouldLead) return;
-    // While the election's service is away nobody else could take its place.
+    // While the election service is down, no other master could take over.
     if (why === "unreachable" && !election.view.connected) return;
     await election.yieldTo(undefined, this.#abort.signal).catch((error: unknown) => {
-      this.#logger.warn("the election goes on as it was", { error: toHeadpondError(error).message });
+      this.#logger.warn("cannot yield in the election", { error: toHeadpondError(error).message });
     });
   }
 
@@ -443,7 +443,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#reads.end(new HeadpondError("unavailable", details));
     this.#leaderEpoch?.end({ why: "unreachable", message: details });
     this.#options.onDiverged?.(details);
-    this.#bell.ring();
+    this.#wakeUp.signal();
   }
 
   #setRole(role: Role): void {
@@ -461,7 +461,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     if (unfit !== undefined) return unfit;
     const leaderEpoch = this.#leaderEpoch;
     if (leaderEpoch === undefined || leaderEpoch.isOver || leaderEpoch.isHandingOver) return this.#members.notLeader();
-    if (this.#room.refusal !== undefined) return this.#room.refusal;
+    if (this.#writeRefusals.refusal !== undefined) return this.#writeRefusals.refusal;
     const { count, bytes } = this.#proposals;
     if (count >= maxQueuedEntries || bytes + payloadBytes > maxQueuedBytes) return overloadedProposals(count, bytes);
     return undefined;
@@ -492,7 +492,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#failure = error;
     this.#logger.error("the journal failed", { error: error.message });
     this.#abort.abort(error);
-    this.#bell.ring();
+    this.#wakeUp.signal();
     this.#setRole("standby");
     this.#proposals.endAll(this.#unavailable(), new HeadpondError("unknown-outcome", error.message));
     this.#reads.end(this.#unavailable());

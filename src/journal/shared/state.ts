@@ -1,6 +1,6 @@
 /**
- * Where the own state stands in the shared log, and how it gets there: what is on the own disk is gone on with if it can be trusted and is
- * part of the log; else a checkpoint of the store takes its place. The state is a cache: it may be thrown away at any time.
+ * Recovers the local state of a shared journal. It is reused if it is trusted and matches the log; otherwise a
+ * checkpoint from the store replaces it. The state is a cache and may be discarded at any time.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -37,7 +37,7 @@ export class SharedState {
     if (doubt !== undefined) return this.rebuild(doubt, signal);
     const found = this.#known();
     if (typeof found === "string") return this.rebuild(found, signal);
-    // An empty state could read the whole log; a checkpoint is quicker.
+    // An empty state could replay the whole log, but a checkpoint is faster.
     if (machine.applied.index === 0 && records.newest !== undefined) return this.rebuild("it is empty", signal);
     await place.trust.markInUse();
     return found;

@@ -1,4 +1,4 @@
-/** What a shared journal is made of, and how it is put together. */
+/** The options of a shared journal, and the assembly of its components. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
@@ -38,7 +38,7 @@ export type SharedJournalOptions<Result> = {
   /** Must be the one that the directory was formatted for. */
   readonly id: string;
   readonly machine: StateMachine<Result>;
-  /** Closed by whoever made it, after the journal. */
+  /** The caller closes it after the journal. */
   readonly store: SharedStore;
   /** The journal starts and closes it. */
   readonly election: Election;
@@ -145,7 +145,7 @@ export async function openSharedParts<Result>(given: SharedPartsOptions<Result>)
       onApplied: given.onApplied,
       onFatal: given.onFatal,
     });
-    // Nobody who ends waits for a state whose disk is behind.
+    // Closing does not wait for the state's disk to catch up.
     signal.addEventListener("abort", () => void applier.close());
     const positions = new SharedPositions({ place, history, machine, clock, logger, everyMs: limits.positionEveryMs });
     const follower = new SharedFollower({

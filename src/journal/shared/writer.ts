@@ -1,6 +1,6 @@
 /**
- * Writes the slots of one epoch (docs/shared-journal.md, rule 4): in order, several at a time, each with all that was proposed since the one
- * before. A slot is committed when it and all before it are there and an epoch read that began after that found this epoch still the newest.
+ * Writes the slots of one epoch (docs/shared-journal.md, rule 4), batched and pipelined. A slot is committed when it
+ * and all earlier slots are stored, and an epoch read that started afterwards finds no later epoch.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -91,7 +91,8 @@ export class SharedWriter {
     const { proposals, limits, clock, signal } = this.#options;
     if (signal.aborted) return;
     while (proposals.queued > 0 && this.#sending < limits.slotsUnderWayMax && !this.#isHeldUp) {
-      // Evenly over the time that one takes: then each gathers a fair share, and none of them waits for a turn.
+      // Spreads the slots evenly over one write latency, so that batches are similar in size and none waits for a free
+      // call.
       const nowMs = clock.monotonicMs();
       const dueMs = this.#sentAtMs + this.#latencyMs / limits.slotsUnderWayMax - nowMs;
       const waitMs = this.#sending > 0 ? Math.max(dueMs, this.#gathering.holdMs(proposals, nowMs)) : 0;
@@ -110,7 +111,7 @@ export class SharedWriter {
   drained(): Promise<void> {
     return new Promise((resolve) => {
       this.#drained.push(resolve);
-      this.#tellIfDrained();
+      this.#notifyIfDrained();
     });
   }
 
@@ -130,7 +131,7 @@ export class SharedWriter {
     for (const resolve of this.#drained.splice(0)) resolve();
   }
 
-  #tellIfDrained(): void {
+  #notifyIfDrained(): void {
     if (this.#slots.length > 0 || this.#options.proposals.queued > 0) return;
     for (const resolve of this.#drained.splice(0)) resolve();
   }
@@ -207,7 +208,7 @@ export class SharedWriter {
     this.#lastIndex = refused.index;
     proposals.endAppended(asRefusal(error), refused.index + 1);
     proposals.refuseQueued(asRefusal(error));
-    this.#tellIfDrained();
+    this.#notifyIfDrained();
   }
 
   /** What is there without a hole is committed if an epoch read that begins now finds no later epoch. */
@@ -223,7 +224,7 @@ export class SharedWriter {
         const upTo = this.#slots.findIndex(({ slot }) => slot > last.slot);
         const committed = this.#slots.splice(0, upTo < 0 ? this.#slots.length : upTo);
         if (committed.length > 0) onCommitted(committed);
-        this.#tellIfDrained();
+        this.#notifyIfDrained();
       },
       (error: unknown) => {
         if (!signal.aborted) onFatal(toHeadpondError(error));
@@ -232,7 +233,7 @@ export class SharedWriter {
   }
 }
 
-/** What the store refuses this master is not what whoever proposed something may not do: another master may be able to. */
+/** A write denied to this master is not a permission error of the client: another master may succeed. */
 export function asRefusal(error: HeadpondError): HeadpondError {
   if (error.code === "no-space") return error;
   return new HeadpondError("unavailable", `the journal cannot be written: ${error.message}`, { cause: error });

@@ -1,7 +1,6 @@
 /**
- * Applies what is committed, in order, in slices between which others have their turn: the log and the network go on
- * while the state follows. A slice also ends where the state's digest is to be compared, so that all masters take it at
- * the same entry.
+ * Applies committed entries in order, in slices, yielding to the event loop in between. A slice also ends at each
+ * digest index, so that all masters take their digests at the same entry.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -12,13 +11,13 @@ import type { Entry, StateMachine } from "../journal.ts";
 export type ApplierOptions<Result> = {
   readonly machine: StateMachine<Result>;
   readonly clock: Clock;
-  /** One call of `apply` takes at most so many. */
+  /** Maximum entries per `apply` call. */
   readonly sliceEntries: number;
   /** Of several masters: the digest of the state at every multiple of so many entries. */
   readonly digests?: { readonly everyEntries: number; readonly onDigest: (index: number, digest: string) => void };
   /**
-   * A leader takes in no more than its state bears; a standby is given what others committed, and has to wait by itself. `retryMs`:
-   * between attempts when the state's disk refuses what it is given.
+   * A leader limits its own intake, but a standby must apply backpressure here. `retryMs`: the retry delay when the
+   * state's disk refuses writes.
    */
   readonly standby?: { readonly isStandby: () => boolean; readonly retryMs: number };
   /** Between two slices, after the others' turn. */

@@ -1,11 +1,11 @@
 /**
- * Reads that wait for the right to be answered from the local state, and how fresh that is known to be. All that are asked for in one turn
- * share one question to the log; granted, they wait until the state has come as far as they need.
+ * Queues reads until the local state may serve them, and tracks its freshness. Reads from one event-loop turn share one
+ * read-index request, then wait until the state reaches that index.
  */
 
 import type { HeadpondError } from "../../base/errors.ts";
 
-/** So often it is asked how new the state is though nobody waits to know: it can still be said when the leader is lost. */
+/** Interval for refreshing the state's freshness without waiting reads, so that it is known if the leader is lost. */
 const refreshEveryMs = 1000;
 
 type Waiter = { readonly resolve: () => void; readonly reject: (error: HeadpondError) => void };
@@ -29,7 +29,7 @@ export class Barriers {
     return this.#count;
   }
 
-  /** Milliseconds since which the state is known to hold all that was acknowledged; `undefined`: never was. */
+  /** Milliseconds since the state was last known to be current; `undefined`: never. */
   freshnessMs(nowMs: number): number | undefined {
     return this.#freshAtMs === undefined ? undefined : nowMs - this.#freshAtMs;
   }
@@ -50,7 +50,7 @@ export class Barriers {
     return new Promise((resolve, reject) => this.#queue.push({ resolve, reject }));
   }
 
-  /** A context to ask for on behalf of all that wait for a question; `undefined` if none does. */
+  /** A context for one read-index request on behalf of all waiting reads; `undefined` if there are none. */
   takeQuestion(): number | undefined {
     if (this.#queue.length === 0) return undefined;
     const context = ++this.#lastContext;
@@ -69,7 +69,7 @@ export class Barriers {
     return context;
   }
 
-  /** It was not answered: whoever waits for it is asked for again. */
+  /** The request got no response: queues its reads again. */
   again(context: number): void {
     const group = this.#asked.get(context);
     if (group === undefined) return;
@@ -101,7 +101,7 @@ export class Barriers {
     for (const group of passed) this.#pass(group);
   }
 
-  /** The log ends before what they wait for: they are asked for anew. */
+  /** The log ends before the granted index: queues the granted reads again. */
   askAgain(): void {
     const groups = this.#granted;
     this.#granted = [];

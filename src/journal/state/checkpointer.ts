@@ -1,9 +1,8 @@
 /**
- * Checkpoints of a journal with a log of its own: every master makes its own, and cuts its log behind them; one that came from the leader
- * replaces state and log. One of these at a time.
- *
- * The log is kept from the older of two checkpoints on, and for followers that are a little behind: at least
- * `logKeepBytes`. It never grows beyond `logMaxBytes` for their sake: who needs what was cut gets the checkpoint.
+ * Checkpointing for the local and Raft journals. Each master writes its own checkpoints and compacts its log, or
+ * installs a checkpoint from the leader. These operations run one at a time.
+ * The log is retained from the older of two checkpoints, and at least `logKeepBytes` for lagging followers. It never
+ * grows beyond `logMaxBytes` for them: a follower that needs compacted entries gets the checkpoint.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -139,7 +138,7 @@ export class Checkpointer {
     const { checkpoints, machine, wal, trust, logger } = this.#options;
     const { index, term, configuration } = point;
     const { digest, bytes, xxh64 } = file;
-    // From here on a crash leads to the new state: the next start finds the checkpoint and begins the log behind it.
+    // From here on a crash recovers to the new state: startup finds the checkpoint and restarts the log after it.
     const checkpoint = await checkpoints.adopt(file.path, { index, term, configuration, digest, bytes, xxh64 });
     await trust.markRebuilding();
     await wal.restart(index, term);
@@ -148,6 +147,6 @@ export class Checkpointer {
     this.#bytes = 0;
     this.#entries = 0;
     await checkpoints.prune();
-    logger.info("the state is a checkpoint of the leader", { index, term, bytes });
+    logger.info("installed a checkpoint from the leader", { index, term, bytes });
   }
 }

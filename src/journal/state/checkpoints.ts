@@ -1,9 +1,8 @@
 /**
- * Checkpoints (docs/formats/checkpoint.md): the state saved so that the log can be cut. One is a file that the state
- * machine wrote and a manifest with its checksum; it counts once the manifest has its name, and nothing is cut before.
- *
- * The newest two are kept, and the log from the older of them: if the newest turns out damaged, the older and its log
- * give the same state. Each is verified as a whole before it is used.
+ * Checkpoint files (docs/formats/checkpoint.md). A checkpoint is a state file and a manifest with its checksum. It
+ * counts, and allows log compaction, only once the manifest has its final name.
+ * The newest two are retained with the log from the older one, so a damaged newest checkpoint loses nothing. Each is
+ * verified in full before use.
  */
 
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";

@@ -1,9 +1,7 @@
 /**
- * Compares the states of the masters: each tells the digest of its state at every so many entries and where the log comes to rest, and
- * equal logs must give equal states. A master finds out by itself that it is the one that differs: when most voters agree on another
- * digest, or, where there is no such majority, when it is a standby and its leader has another.
- *
- * It tells once, and decides nothing beyond that.
+ * Detects state divergence. Each master reports its state digest at fixed entry intervals and when the log is idle. A
+ * master considers itself diverged if a majority of voters agree on another digest or, without such a majority, if it
+ * is a standby and differs from its leader. It reports this once and takes no other action.
  */
 
 import type { Clock } from "../../io/clock.ts";
@@ -14,9 +12,9 @@ const keptDigests = 8;
 export type DigestsOptions = {
   readonly id: string;
   readonly clock: Clock;
-  /** So long a difference waits for the word of those that have not reached that entry. */
+  /** How long a mismatch waits for masters that have not reached that entry. */
   readonly waitMs: number;
-  /** Whose word counts: ids of masters. */
+  /** The ids of the masters whose digests count. */
   readonly voters: () => readonly string[];
   readonly leader: () => string | undefined;
   readonly onDiverged: (details: string) => void;
@@ -32,7 +30,7 @@ export class Digests {
   /** When a difference was seen first, by index. */
   readonly #sinceMs = new Map<number, number>();
   #newest: { readonly digestIndex: number; readonly digest: string } = { digestIndex: 0, digest: "" };
-  #isTold = false;
+  #isReported = false;
   #seen = { index: 0, sinceMs: 0 };
 
   constructor(options: DigestsOptions) {
@@ -53,15 +51,18 @@ export class Digests {
     if (digestIndex > 0) this.#note(id, digestIndex, digest);
   }
 
-  /** The state was replaced: what was said of the one before means nothing. */
+  /** The state was replaced, so earlier digests no longer apply. */
   reset(): void {
-    this.#isTold = false;
+    this.#isReported = false;
     this.#digests.delete(this.#options.id);
     this.#sinceMs.clear();
     this.#newest = { digestIndex: 0, digest: "" };
   }
 
-  /** Now and then. A state that has not changed for `restMs` is compared, too: where little is written the next multiple may be weeks away. */
+  /**
+   * Called periodically. Also compares a state that was idle for `restMs`, because the next digest index may be weeks
+   * away.
+   */
   look({ index, digest }: DigestedState, restMs: number): void {
     const nowMs = this.#options.clock.monotonicMs();
     if (index !== this.#seen.index) this.#seen = { index, sinceMs: nowMs };
@@ -72,7 +73,7 @@ export class Digests {
   /** Looks at the differences that are there; called whenever something was noted. */
   judge(): void {
     const { id, clock, waitMs, leader } = this.#options;
-    if (this.#isTold || this.#sinceMs.size === 0) return;
+    if (this.#isReported || this.#sinceMs.size === 0) return;
     const own = this.#digests.get(id);
     for (const [index, sinceMs] of this.#sinceMs) {
       const mine = own?.get(index);
@@ -92,7 +93,7 @@ export class Digests {
       const isDecided = told.length === voters.length || clock.monotonicMs() - sinceMs >= waitMs;
       const better = against ?? (isDecided && leaders !== mine ? leaders : undefined);
       if (better === undefined) continue;
-      this.#isTold = true;
+      this.#isReported = true;
       const who = against === undefined ? `the leader ${head}` : "most masters";
       this.#options.onDiverged(
         `the state of ${id} differs from the others': its digest at entry ${index} is ${mine}, ${who} say ${better}`,

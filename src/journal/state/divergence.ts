@@ -1,6 +1,6 @@
 /**
- * What a master does that has found out that its state differs from the others': it serves nothing and does not try to lead, and neither does
- * its next life, until another master's state has taken the place of its own. Its log is right: that is the same for all.
+ * Quarantines a master whose state has diverged. It neither serves nor tries to lead, also after a restart, until its
+ * state is replaced with another master's. Its log is still correct.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -28,7 +28,7 @@ export class Divergence {
     return this.#details;
   }
 
-  /** `isOld`: an earlier life has found it and written it down. */
+  /** `isOld`: an earlier run found and recorded it. */
   raise(details: string, isOld = false): void {
     if (this.#details !== undefined) return;
     const { trust, logger, onRaised } = this.#options;
@@ -52,7 +52,7 @@ export class Divergence {
   #write(mark: () => Promise<void>): void {
     this.#marks.run(mark).catch((error: unknown) => {
       // It is found again at the next comparison.
-      this.#options.logger.error("the mark of a state that differs", { error: toHeadpondError(error).message });
+      this.#options.logger.error("cannot update the divergence marker", { error: toHeadpondError(error).message });
     });
   }
 }

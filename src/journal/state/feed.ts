@@ -1,6 +1,6 @@
 /**
- * The live stream of committed entries. What was committed last is kept once, within a limit, for all consumers that
- * keep up; a slow one reads the log again. So the memory does not grow with the number or the slowness of consumers.
+ * The live stream of committed entries. Consumers that keep up share one bounded buffer, and slow ones reread the log,
+ * so memory does not grow with the number or lag of consumers.
  */
 
 import type { Entry } from "../journal.ts";
@@ -52,7 +52,7 @@ export class CommittedFeed {
     this.#wake();
   }
 
-  /** The state was replaced by a later one: whoever waited for what lies between learns that it was cut. */
+  /** The state jumped to a checkpoint: consumers waiting for the skipped entries get `compacted`. */
   jumped(): void {
     this.#forget();
     this.#wake();

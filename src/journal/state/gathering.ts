@@ -1,13 +1,14 @@
 /**
- * Whether what was proposed leaves at once or waits for company. A batch costs three masters together about half a millisecond of processor
- * time, however little is in it; with many clients that is more than all their commands. So one that is small beside what is under way
- * waits for more, until something comes back, or until its journal looks again after `waitMs` (Raft: with its next tick). The commands of few clients never wait: they leave the masters idle anyway.
+ * Decides whether a batch of proposals is sent now or delayed to grow. Even a tiny batch costs three masters about 0.5
+ * ms of CPU time in total, which under load is more than its commands cost. A batch that is small relative to the
+ * commands in flight therefore waits for a response or for `waitMs` (Raft: the next tick). Under light load nothing
+ * waits.
  */
 
 import type { Proposals } from "./proposals.ts";
 
 export type GatheringLimits = {
-  /** With fewer commands under way nothing waits. */
+  /** Batches are never delayed with fewer commands in flight. */
   readonly fromUnderWay: number;
   readonly waitMs: number;
 };

@@ -1,4 +1,4 @@
-/** What a journal counts. */
+/** Journal metrics. */
 
 import type { Metrics } from "../../io/metrics.ts";
 import type { JournalStatus } from "../journal.ts";
@@ -21,14 +21,14 @@ export function journalMetrics(metrics: Metrics, { queuedBytes, status }: Journa
   const addBytes = metrics.counter("headpond_journal_bytes_total", "Bytes of commands that were applied.");
   const observe = metrics.histogram(
     "headpond_journal_flush_seconds",
-    "From the write of a batch until it is durable.",
+    "Time from writing a batch until it is durable.",
     flushBuckets,
   );
-  metrics.gauge("headpond_journal_queued_bytes", "Bytes of proposals that are not answered.", queuedBytes);
+  metrics.gauge("headpond_journal_queued_bytes", "Bytes of pending proposals.", queuedBytes);
   metrics.gauge("headpond_journal_term", "Term or epoch of the log.", () => status().term);
   metrics.gauge("headpond_journal_leader", "1 on the master that leads.", () => (status().role === "leader" ? 1 : 0));
   metrics.gauge("headpond_journal_commit_index", "Highest index known to be committed.", () => status().commitIndex);
-  metrics.gauge("headpond_journal_applied_index", "Highest index in the state.", () => status().appliedIndex);
+  metrics.gauge("headpond_journal_applied_index", "Highest applied index.", () => status().appliedIndex);
   return {
     durable: (entries, durationMs) => {
       addEntries(entries);

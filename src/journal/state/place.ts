@@ -1,4 +1,4 @@
-/** The directory of a master's journal: whose it is, and, for one process at a time, what its state can be gone on from. */
+/** Locks a master's journal directory and checks which cluster and master it belongs to. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
@@ -30,7 +30,7 @@ export function checkMaster(directory: string, found: string, id: string): void 
   );
 }
 
-/** Locked until whoever asked releases it. Throws `unavailable` while another process has it. */
+/** The caller releases the lock. Throws `unavailable` while another process holds it. */
 export async function lockPlace(options: {
   readonly disk: Disk;
   readonly directory: string;

@@ -1,6 +1,6 @@
 /**
- * Proposals between `propose` and their answer: those that wait for the log, then those in it, by index. Each is answered exactly once: with
- * its result when it is applied, refused when it was never appended, or unknown.
+ * Tracks pending proposals: first queued, then appended, by index. Each settles exactly once: with its result when it
+ * is applied, with a refusal if it was never appended, or with an unknown outcome.
  */
 
 import { AssertionError, assert } from "../../base/assert.ts";
@@ -51,7 +51,9 @@ export class Proposals<Result> {
     return new Promise((resolve, reject) => this.#queue.push({ payload, resolve, reject }));
   }
 
-  /** The oldest that wait: at most so much, but at least one, if any waits. Whoever takes them tells in this turn what became of them. */
+  /**
+   * Dequeues the oldest proposals, up to the limits but at least one. The caller must report their fate in this turn.
+   */
   take(entriesMax: number, bytesMax: number): readonly Pending<Result>[] {
     const all = this.#queue;
     let count = all.length;
@@ -74,7 +76,7 @@ export class Proposals<Result> {
     this.#batches.push({ pending, term, firstIndex, answered: 0, end: pending.length });
   }
 
-  /** There was no room for those from `firstIndex` on, the last that were appended: they wait again, before all others. */
+  /** Requeues, at the front, the last appended proposals from `firstIndex` on, for which the disk had no space. */
   takeBack(firstIndex: number): void {
     const batch = this.#batches.at(-1);
     if (batch === undefined) return;
@@ -150,6 +152,6 @@ export class Proposals<Result> {
 
 function lostWithoutAWord(term: number, index: number, applied: Entry): AssertionError {
   return new AssertionError(
-    `the proposal ${term}/${index} was lost without a word: ${applied.term}/${applied.index} is applied`,
+    `the proposal ${term}/${index} was lost without being reported: ${applied.term}/${applied.index} is applied`,
   );
 }

@@ -1,8 +1,7 @@
 /**
- * Brings the state machine level with a recovered log: its own state if that can be trusted and is in the log, else the
- * best checkpoint. What the log has behind it is applied by whoever knows that it is committed.
- *
- * A trusted state or an own checkpoint that is ahead of the log proves that the log has lost its end: that is damage.
+ * Recovers the state machine after the log: reuses the local state if it is trusted and matches the log, else loads the
+ * best checkpoint. The caller applies later entries once it knows that they are committed.
+ * A trusted state or local checkpoint that is ahead of the log proves that the log lost its tail, which is damage.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";

@@ -1,4 +1,4 @@
-/** What a journal answers when it cannot do what it was asked for now. */
+/** The errors with which a journal refuses requests. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -28,12 +28,13 @@ export function slowLeader(): HeadpondError {
 }
 
 export function fullMajority(): HeadpondError {
-  const message = "the disks of most masters are full: free some space there, the journal then goes on by itself";
+  const message = "the disks of most masters are full: free some space there, the journal then resumes automatically";
   return new HeadpondError("no-space", message);
 }
 
 export function fullDisk(code: "no-space" | "unknown-outcome"): HeadpondError {
-  const fate = code === "no-space" ? "free some space, the journal then goes on by itself" : "it may be applied or not";
+  const fate =
+    code === "no-space" ? "free some space, the journal then resumes automatically" : "it may be applied or not";
   return new HeadpondError(code, `the disk of this master became full while it had the command: ${fate}`);
 }
 

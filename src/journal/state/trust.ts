@@ -1,8 +1,7 @@
 /**
- * Whether the state that the machine finds on its own disk can be believed. It is not flushed with every commit (the
- * log is), so a crash of the computer, unlike one of the process, may leave any mixture of its pages. `state.json`
- * beside the log remembers under which boot of the kernel the state was last used, and whether it was flushed and left
- * cleanly since. An unclean state from another boot is rebuilt from checkpoint and log.
+ * Decides whether the state on disk can be trusted. Unlike the log, it is not flushed on every commit, so a machine
+ * crash (but not a process crash) can leave any mix of its pages. `state.json` records the kernel boot id of its last
+ * use and whether it was closed cleanly. An unclean state from another boot is rebuilt from checkpoint and log.
  */
 
 import { type Disk, isFullDisk } from "../../io/disk/disk.ts";
@@ -46,7 +45,7 @@ export class StateTrust {
     return undefined;
   }
 
-  /** What was found out of the state in an earlier life: that it differs from the other masters'. */
+  /** The divergence that an earlier run recorded. */
   async diverged(): Promise<string | undefined> {
     const mark = await readCheckedJson(this.#disk, `${this.#directory}/${divergedName}`);
     return mark === undefined ? undefined : String(mark["details"]);
@@ -77,7 +76,7 @@ export class StateTrust {
     await this.#write(true);
   }
 
-  /** A full disk keeps no master from starting: it could still be read. */
+  /** A full disk must not prevent startup: the master can still serve reads. */
   async #write(clean: boolean): Promise<void> {
     const mark = { bootId: this.#bootId ?? "", clean };
     try {
@@ -89,7 +88,7 @@ export class StateTrust {
     }
   }
 
-  /** Takes no new room on most file systems. Cut short it is a damaged mark, and where it fails there is none: both make the state doubtful. */
+  /** Needs no new space on most file systems. A torn or failed write leaves the state untrusted, which is safe. */
   async #writeInPlace(bytes: Buffer): Promise<void> {
     const path = `${this.#directory}/${fileName}`;
     try {

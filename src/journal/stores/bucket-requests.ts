@@ -1,8 +1,8 @@
 /**
- * The requests to a bucket, whatever it speaks: calls that end in time and say whether they may have happened, of requests that are tried again a few times.
- *
- * A conflict is tried again, as is what may be temporary, a few times and for a short while: whoever calls knows better how long to go on. An answer
- * that was lost makes nobody certain, so a later "exists" may mean an attempt of our own: the caller reads it back.
+ * Timeouts and retries for bucket requests, independent of the protocol. Errors say whether the call may have taken
+ * effect.
+ * Conflicts and transient errors are retried only briefly; the caller decides how long to persist. After a lost
+ * response, "exists" may refer to an earlier attempt of the same call, so the caller reads the object back.
  */
 
 import { cancellation, HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
@@ -16,7 +16,7 @@ import { RequestGate, type RequestLimits } from "../../under-store/requests/gate
 import { objectBytesMax } from "./shared-store.ts";
 
 export type SharedBucketLimits = Pick<RequestLimits, "attemptsMax" | "backoffMinMs" | "backoffMaxMs" | "pauseMaxMs"> & {
-  /** A whole call, all its attempts together, except for large files. */
+  /** Timeout of a call including its retries, except for large files. */
   readonly callTimeoutMs: number;
 };
 
@@ -60,7 +60,7 @@ export type BucketRequest<T> = {
   readonly name: string;
   readonly call: BucketCall;
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "DELETE";
-  /** Anew for each attempt. */
+  /** Called for each attempt. */
   readonly prepare: () => Promise<PreparedRequest>;
   /** Throws what may be tried again. */
   readonly answer: (response: HttpClientResponse) => Promise<T>;

@@ -1,6 +1,6 @@
 /**
- * A bucket as the shared store of a journal, whatever it speaks: `s3-bucket.ts` and `google-bucket.ts` are its protocols. Here is what they have in
- * common: names and sizes that are refused, files that are sent and fetched, and the proof that the store refuses a second object under one name.
+ * A bucket as a journal's shared store: the part that `s3-bucket.ts` and `google-bucket.ts` have in common. Validates
+ * names and sizes, transfers files, and verifies that the store enforces exclusive creates.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

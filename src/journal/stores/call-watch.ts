@@ -1,7 +1,7 @@
 /**
- * Calls of a file system that may never come back: a server of NFS that is gone, a disk that hangs. The call that has made no
- * progress for `timeoutMs` is given up: its caller gets `unavailable`, and what hangs is left to itself. As long as `hungMax` such
- * are left, new ones are refused at once: each holds a thread of the process, and there are few.
+ * Timeouts for file system calls that may hang (a dead NFS server or disk). A call without progress for `timeoutMs`
+ * fails with `unavailable` and is abandoned. While `hungMax` calls hang, new ones are refused, because each occupies
+ * one of the few I/O threads.
  */
 
 import { cancellation, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -10,7 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 export type WatchedCall = {
   /** From now on it may have taken effect, whatever comes of it. */
   mayHaveHappened: boolean;
-  /** Some of the work is done: the time runs anew. Throws when nobody waits for the call any more. */
+  /** Restarts the timeout. Throws if the call was abandoned. */
   progress(): void;
 };
 
@@ -51,7 +51,7 @@ export class CallWatch {
       const call: WatchedCall = {
         mayHaveHappened: false,
         progress: () => {
-          if (isOver) throw new HeadpondError("cancelled", `${what}: nobody waits for it any more`);
+          if (isOver) throw new HeadpondError("cancelled", `${what}: the call was abandoned`);
           timer.clear();
           timer = this.#clock.timer(this.#timeoutMs, () => onTimeout());
         },
@@ -67,7 +67,7 @@ export class CallWatch {
         end();
         isHung = true;
         this.#hung++;
-        const text = `${this.#store}: ${what}: nothing happened for ${this.#timeoutMs} ms: the disk or its server hangs`;
+        const text = `${this.#store}: ${what}: no progress for ${this.#timeoutMs} ms: the disk or its server hangs`;
         reject(new HeadpondError("unavailable", text, { outcome: outcome() }));
       };
       const onAbort = (): void => {

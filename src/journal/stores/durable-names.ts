@@ -1,7 +1,7 @@
 /**
- * Makes names in directories durable, many at a time: whoever made one waits for a sync of its directory that *began* after
- * that, and all who wait share it. A sync that fails fails for those whom it covered, and the directory counts as not durable until one
- * succeeds. (After a failed sync of a directory the file systems that we know go read-only, so a later success does not lie.)
+ * Group commit for directory entries: callers share a directory sync that *started* after their entry was made. A
+ * failed sync fails all callers that it covered, and the directory is not durable until a sync succeeds. (Known file
+ * systems go read-only after a failed directory sync, so a later success can be trusted.)
  */
 
 import { errnoOf } from "../../base/errors.ts";

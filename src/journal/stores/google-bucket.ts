@@ -1,8 +1,7 @@
 /**
- * A bucket of Google Cloud Storage as the shared store of a journal, by its JSON interface. An object is created on condition that its name has generation 0, which is
- * to say none; a large one by one request, too, so that the condition is judged when all of it is there.
- *
- * Left out: uploads that are resumed. Only who is let in is the business of Google's own library, which knows its many ways (under-store/google/token.ts).
+ * A Google Cloud Storage bucket as a journal's shared store, through the JSON API. Creates require generation 0 (no
+ * such object). Large objects also use a single request, so that the condition is evaluated when the upload completes.
+ * Resumable uploads are not used. Google's library does only the authentication (under-store/google/token.ts).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -73,13 +72,13 @@ class GoogleProtocol implements BucketProtocol {
 
   upload(name: string, content: BucketContent, call: BucketCall): Promise<"created" | "exists"> {
     const url = `${this.#settings.endpoint}/upload/storage/v1/b/${this.#settings.bucket}/o?uploadType=multipart&ifGenerationMatch=0&fields=generation`;
-    // Nothing between us and the store may answer for it later.
+    // A proxy must not cache the response.
     const about = JSON.stringify({ name: this.#keyOf(name), cacheControl: "no-store" });
     const answer = async (response: HttpClientResponse): Promise<"created" | "exists"> => {
       const body = await response.text(errorBodyBytesMax);
       if (response.status === 200) return "created";
       if (response.status === 412) return "exists";
-      // It may come from between us and the store, after that has written.
+      // The error may come from a proxy after the store has written the object.
       if (response.status >= 500) call.mayHaveHappened = true;
       throw this.#failed(response, body, name);
     };
@@ -105,7 +104,7 @@ class GoogleProtocol implements BucketProtocol {
     const found = await this.#request("read", name, call, "GET", url, async (response) => {
       if (response.status === 200) return this.#requests.bytesOf(response, name);
       const body = await response.text(errorBodyBytesMax);
-      // So the store says it to those who ask for bytes.
+      // The store's own error format for media downloads.
       if (response.status === 404 && body.startsWith("No such object")) return "absent";
       if (response.status === 404) return "unclear";
       throw this.#failed(response, body, name);

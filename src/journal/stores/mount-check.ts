@@ -1,9 +1,8 @@
 /**
- * Whether the file system under a shared directory can keep the promises of a shared store: a name that one machine has created
- * must be there for every other one that asks. Client caches of names break it: with NFS's usual `lookupcache=all` a machine
- * may remember for seconds that a name is *absent*, and a deposed primary would go on to acknowledge.
- *
- * The kernel's table of mounts is read as it is; where there is none (other systems, simulations) nothing is refused.
+ * Checks that a file system is safe for a shared store: a name created on one machine must be visible to all others at
+ * once. Negative lookup caching breaks this. With NFS's default `lookupcache=all`, a deposed primary could miss a new
+ * epoch for seconds and keep acknowledging.
+ * The check reads the kernel's mount table. Without one (other systems, simulations), nothing is refused.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -19,7 +18,7 @@ export type Mount = {
 };
 
 const tablePath = "/proc/self/mountinfo";
-/** A machine with more mounts than fit has other troubles; what is behind the limit is not looked at. */
+/** Mounts beyond this size of the mount table are ignored. */
 const tableBytesMax = 4 * 1024 * 1024;
 
 /** The file system that holds `path` (absolute, links resolved); `undefined`: this system does not say. */

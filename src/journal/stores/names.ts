@@ -1,4 +1,4 @@
-/** What may be a name in a shared store: refused here, alike for all stores, so that none meets a name that another could not hold. */
+/** Validates object names, identically for all shared stores. */
 
 import { HeadpondError } from "../../base/errors.ts";
 

@@ -1,6 +1,6 @@
 /**
- * From `journal.zookeeper.store` to the shared store: `file:///directory`; `s3://bucket/prefix` with the options, references to
- * secrets and variables of the environment that mounts have; or `gs://bucket/prefix`.
+ * Opens the shared store named by `journal.zookeeper.store`: `file:///directory`, `gs://bucket/prefix`, or
+ * `s3://bucket/prefix` with the same options, secret references and environment variables as a mount.
  */
 
 import { nearestName } from "../../base/config.ts";

@@ -1,13 +1,11 @@
 /**
- * A directory as the shared store of a journal: a local disk, or a network file system that all masters mount.
- *
- * An object is written to a file of its own, flushed, and then given its name by a hard link, which is exclusive and shows it
- * whole or not at all; the directory is flushed before anybody is told, many creates by one flush. What this store has read
- * is durable before what it creates afterwards: a log can never go on behind something that a crash takes away. And
- * a name is only called absent while the directory is certain to be the one that was opened: an unmounted one would deny everything.
- *
- * Left out: locks and leases, which NFS keeps badly. Two files beside the objects, in `.headpond`: what is being written, and a
- * marker of each process. What a process that died leaves there is collected by the next ones.
+ * A directory as a journal's shared store: a local disk, or a network file system that all masters mount.
+ * An object is written to a temporary file, flushed, and named by a hard link, which is exclusive and atomic. The
+ * directory is flushed before the create resolves; concurrent creates share a flush. Objects that this store has read
+ * become durable before anything that it creates later, so a crash cannot leave a hole in the log. A name is reported
+ * absent only after checking that the directory is still the one that was opened: if unmounted, it would look empty.
+ * Locks and leases are not used, because NFS implements them badly. `.headpond` holds temporary files and one marker
+ * per process. Later processes remove the leftovers of dead ones.
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
@@ -23,11 +21,11 @@ import { objectBytesMax, type SharedObject, type SharedStore } from "./shared-st
 import { TemporaryFiles } from "./temporary-files.ts";
 
 export type SharedDirectoryLimits = {
-  /** Without progress for so long, a call is given up. */
+  /** A call is abandoned after this long without progress. */
   readonly callTimeoutMs: number;
-  /** Calls that were given up and still hang; beyond it new ones are refused. */
+  /** Maximum abandoned calls that still hang. Beyond it, new calls are refused. */
   readonly hungCallsMax: number;
-  /** Directories of which objects were read, and whose names are made durable no sooner than needed. */
+  /** Maximum directories whose sync is deferred after objects were read from them. */
   readonly seenDirectoriesMax: number;
 };
 
@@ -60,7 +58,7 @@ const beginningBytes = 64 * KiB;
 const beginningsMax = 8;
 /** Directories known to exist, so that they are not made again. */
 const knownDirectoriesMax = 256;
-/** Somebody may remove an empty directory between our making and our using it. */
+/** Another process may remove an empty directory between its creation and its use. */
 const linkAttemptsMax = 3;
 const openAttemptsMax = 3;
 
@@ -79,7 +77,7 @@ export class SharedDirectory implements SharedStore {
   readonly #seen = new Set<string>();
   readonly #knownDirectories = new Set<string>();
   readonly #beginnings: Uint8Array[] = [];
-  /** The next page goes on where the last one ended: an epoch may have hundreds of thousands of slots, too many to read them anew for each. */
+  /** Cached for the next page: an epoch may have hundreds of thousands of slots, too many to list for each page. */
   #listing: Listing | undefined;
   #isClosed = false;
 
@@ -130,7 +128,7 @@ export class SharedDirectory implements SharedStore {
 
   read(name: string, signal?: AbortSignal): Promise<Uint8Array | undefined> {
     return this.#call("read", name, signal, async (call) => {
-      // Opened anew each time: that is when NFS asks its server.
+      // Opens the file each time, which makes NFS revalidate it.
       const file = await this.#openIfAny(name);
       if (file === undefined) return undefined;
       try {
@@ -138,7 +136,7 @@ export class SharedDirectory implements SharedStore {
         await this.#noteSeen(name, call);
         return bytes;
       } finally {
-        // Of a file that was only read nobody needs to know when it is closed.
+        // A read-only file is closed in the background.
         file.close().catch(() => {});
       }
     });
@@ -179,7 +177,7 @@ export class SharedDirectory implements SharedStore {
       }
       const directory = parentOfName(name);
       if (!directory.includes("/")) return;
-      // The directory of an epoch goes with its last slot; whoever creates in it meanwhile makes it again.
+      // An epoch's directory is removed with its last slot; a concurrent create makes it again.
       await this.#disk.removeDirectory(this.#path(directory)).then(
         () => void this.#knownDirectories.delete(this.#path(directory)),
         () => {},
@@ -268,7 +266,7 @@ export class SharedDirectory implements SharedStore {
   async #link(temporary: string, name: string, directory: string, call: WatchedCall): Promise<"created" | "exists"> {
     for (let attempt = 1; ; attempt++) {
       try {
-        // May fail so, too, while somebody removes it.
+        // A concurrent removal can cause this error too.
         await this.#ensureDirectory(directory);
         call.progress();
         call.mayHaveHappened = true;
@@ -290,7 +288,7 @@ export class SharedDirectory implements SharedStore {
     // The file that is written may be in the right directory still, and this path lead to another one by now.
     await this.#checkStillHere();
     await this.#disk.makeDirectory(directory);
-    // Whoever made them may not have flushed them.
+    // Their creator may not have flushed them.
     for (let at = directory; at !== this.#root; ) {
       at = at.slice(0, at.lastIndexOf("/"));
       this.#names.mark(at);
@@ -325,7 +323,7 @@ export class SharedDirectory implements SharedStore {
 
   async #noteSeen(name: string, call: WatchedCall): Promise<void> {
     const directory = this.#path(parentOfName(name));
-    // With names of our own that are not durable yet this may be one of them: whoever reads it back takes it for written.
+    // This may be one of this process's names that are not durable yet, and a read-back would treat it as written.
     if (this.#names.isPending(directory)) {
       await this.#names.settle(directory);
       return;
@@ -339,7 +337,7 @@ export class SharedDirectory implements SharedStore {
   }
 
   async #readWhole(file: DiskFile, name: string): Promise<Uint8Array> {
-    // Its beginning while it is asked for its size: of most objects that is all.
+    // Reads the start concurrently with the size; for most objects that is everything.
     const beginning = this.#beginnings.pop() ?? Buffer.allocUnsafeSlow(beginningBytes);
     const [{ sizeBytes }, count] = await Promise.all([file.stat(), file.read(beginning, 0)]);
     if (sizeBytes > objectBytesMax) {
@@ -412,7 +410,7 @@ function translate(error: unknown, store: string, what: string, mayHaveHappened:
   const errno = errnoOf(error) ?? "";
   const text = `${store}: ${what}: ${error instanceof Error ? error.message : String(error)}`;
   if (errno === "ENOSPC" || errno === "EDQUOT") {
-    return new HeadpondError("no-space", `${text}: make room there`, { cause: error, outcome });
+    return new HeadpondError("no-space", `${text}: free some space there`, { cause: error, outcome });
   }
   if (errno === "EACCES" || errno === "EPERM" || errno === "EROFS") {
     return new HeadpondError("denied", `${text}: this process must be able to write there`, { cause: error, outcome });

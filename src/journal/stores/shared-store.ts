@@ -1,25 +1,22 @@
 /**
- * Shared storage, as the shared journal needs it (docs/shared-journal.md): objects that are created once, whole, under a name
- * that did not exist, and never changed. A directory (`shared-directory.ts`) and an S3-compatible bucket (`s3-bucket.ts`)
- * implement it; one contract suite (`testing/contracts/shared-store.ts`) holds both to it.
- *
- * What every rule of the protocol rests on: of several `create`s of one name exactly one is "created", ever; and what one
- * created, every later `read` of that name sees, on whichever machine. Nothing rests on listings.
- *
+ * The storage interface of the shared journal (docs/shared-journal.md): immutable objects, created atomically and
+ * exclusively. `shared-directory.ts` and `bucket.ts` implement it, and pass `testing/contracts/shared-store.ts`.
+ * The protocol relies on two guarantees: exactly one `create` of a name ever returns "created", and every later `read`
+ * on any machine sees that object. It does not rely on listings.
  * Names are `/`-separated parts of `[a-z0-9.-]`, at most 200 bytes.
  */
 
 export type SharedObject = { readonly name: string; readonly sizeBytes: number };
 
 /**
- * Errors of every call: `unavailable` (retryable) for a store that does not answer or answers nonsense, `no-space`, `denied`, `cancelled`
- * when the signal fired. An error of `create` has the outcome "unknown" unless nothing can have been written (then "none"): who creates
- * finds out by `read`.
+ * Every call may throw `unavailable` (retryable: no response, or an invalid one), `no-space`, `denied` or `cancelled`.
+ * A failed `create` has the outcome "unknown", unless nothing can have been written ("none"); the caller finds out with
+ * `read`.
  */
 export interface SharedStore {
   /** Without secrets: fit for logs. */
   readonly uri: string;
-  /** How many calls under way use it well. */
+  /** The concurrency at which the store performs well. */
   readonly parallelCalls: number;
 
   /** Durable when it resolves. "exists": something is under that name, perhaps of a lost attempt of our own. */

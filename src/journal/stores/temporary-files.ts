@@ -1,7 +1,7 @@
 /**
- * The files of a shared directory that have no name among the objects yet, in a directory of their own on the same file system; and
- * a marker of this process, by whose presence it knows that the directory is still the one that it opened. Names begin
- * with a random mark of the process, so that no two ever share one. Whatever is older than a day was left behind by a process that died.
+ * Temporary files of a shared directory, and a per-process marker whose presence proves that the directory is still the
+ * one that was opened. Names start with a random per-process prefix. Files older than a day are leftovers of dead
+ * processes.
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
@@ -19,12 +19,12 @@ export type TemporaryFilesDependencies = {
 
 const hourMs = 60 * 60 * 1000;
 const leftoverAgeMs = 24 * hourMs;
-/** The marker is written anew so often, and leftovers are sought. */
+/** Interval for rewriting the marker and collecting leftovers. */
 const careIntervalMs = hourMs;
 /** Leftovers that one round removes. */
 const leftoversMax = 1000;
 const closeTimeoutMs = 2000;
-/** Removals under way at once, beside which nobody is told to wait. */
+/** Maximum concurrent background removals. */
 const discardsMax = 64;
 
 export class TemporaryFiles {
@@ -36,7 +36,7 @@ export class TemporaryFiles {
   readonly #stop = new AbortController();
   readonly #discards = new Set<Promise<void>>();
   #marker: DiskFile | undefined;
-  /** An empty one, opened ahead: whoever writes next need not wait for that. */
+  /** An empty file, opened in advance for the next write. */
   #spare: Promise<DiskFile | undefined> | undefined;
   #care: Promise<void> = Promise.resolve();
   #count = 0;
@@ -74,7 +74,7 @@ export class TemporaryFiles {
     return path;
   }
 
-  /** Removes it, without anybody waiting: the object has its own name by now, or will never have one. */
+  /** Removes the file in the background. The object has its final name by now, or never will. */
   discard(path: string): void {
     const discard: Promise<void> = this.#disk.unlink(path).then(
       () => void this.#discards.delete(discard),
@@ -99,7 +99,7 @@ export class TemporaryFiles {
 
   async close(): Promise<void> {
     this.#stop.abort();
-    // What hangs is left to itself: it is collected a day later. By a timer, which does not keep a process that has ended.
+    // A hung call is abandoned and its file collected a day later. The timer does not keep the process alive.
     const late = sleepBy((callback) => this.#clock.timer(closeTimeoutMs, callback), undefined);
     await Promise.race([this.#clear(), late]);
   }
@@ -108,7 +108,7 @@ export class TemporaryFiles {
     return this.#disk.open(this.#path(`${++this.#count}`), "create");
   }
 
-  /** `undefined`: there is none, or it could not be made, of which whoever makes one then hears. */
+  /** `undefined`: there is no spare, or creating it failed; the caller's own attempt then reports the error. */
   async #takeSpare(): Promise<DiskFile | undefined> {
     const spare = this.#spare;
     this.#spare = undefined;
@@ -180,7 +180,7 @@ export class TemporaryFiles {
 
   async #collect(): Promise<void> {
     let removed = 0;
-    // By the clock that stamps all these files, which is that of the file server: this machine's own may be days ahead, and others are writing.
+    // Ages are measured by the file server's clock: the local one may be days ahead, and other processes are writing.
     const { modifiedMs: nowMs } = await this.#disk.stat(this.#path("marker"));
     for (const name of await this.#disk.list(this.#directory)) {
       if (removed >= leftoversMax || this.#stop.signal.aborted) break;

@@ -1,9 +1,8 @@
 /**
- * A backup of a journal (docs/formats/backup.md): one checkpoint and the committed entries behind it, in a directory of their
- * own. It begins a new cluster at any index from the checkpoint's to its last one. It counts once `backup.json` is there,
- * which is written last; every byte is checked when it is read.
- *
- * It holds what the journal holds, secrets of mounts among it, sealed or not: keep it as you keep those.
+ * Journal backups (docs/formats/backup.md): a directory with one checkpoint and the committed entries after it. A
+ * backup can start a new cluster at any index in that range. It is complete once `backup.json` exists, and is fully
+ * verified when read.
+ * A backup contains the mounts' secrets, encrypted or not as in the journal. Protect it accordingly.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

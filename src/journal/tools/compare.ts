@@ -1,4 +1,4 @@
-/** Compares two journals at rest: their logs entry by entry, and the digests of checkpoints that both have. */
+/** Compares two offline journals: their logs entry by entry, and the digests of their common checkpoints. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";

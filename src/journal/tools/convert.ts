@@ -1,7 +1,6 @@
 /**
- * Makes a local journal at rest the journal of the first of several masters, and back. The log is the same; what is added is
- * `raft.json`, written in one step, so that a crash leaves the one or the other. It can be taken back until the master has
- * started once with it: from then on it may have promised something to others.
+ * Converts an offline local journal into the first member of a Raft cluster, and back. The log is unchanged; only
+ * `raft.json` is added, atomically. The conversion is reversible until the master first starts as a Raft member.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

@@ -1,6 +1,6 @@
 /**
- * Looks into a journal at rest, without a running master: `journal status|dump|verify --dir`. Changes nothing, and
- * takes no lock: on a journal in use it sees some moment of it, and its newest batch may look torn.
+ * Inspects a journal directory without a running master: `journal status|dump|verify --dir`. Read-only and lock-free,
+ * so on a journal in use the newest batch may look torn.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";

@@ -1,11 +1,9 @@
 /**
- * Rebuilds the state of a master at rest whose state differs from the others' (docs/raft-journal.md, failure modes).
- *
- * Of a Raft journal its own state and checkpoints are put aside for a checkpoint of another master; its log, which holds what it has promised, stays as it is.
- * The next start takes the state from the checkpoint and applies the log behind it. A log that is damaged cannot be repaired so: what it had
- * acknowledged is gone from this disk, which must come back as a new member.
- *
- * Of a shared journal they are thrown away: the next start takes a checkpoint and the log from the store.
+ * Rebuilds the diverged state of a stopped master (docs/raft-journal.md, failure modes).
+ * Raft journal: another master's checkpoint replaces the state and the local checkpoints. The log is kept, because it
+ * holds the master's votes and acknowledged entries. A damaged log cannot be repaired: the master must rejoin as a new
+ * member.
+ * Shared journal: state and checkpoints are discarded, and the next start loads them from the store.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

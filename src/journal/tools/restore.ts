@@ -1,8 +1,7 @@
 /**
- * Begins the journal of a new cluster from what another one left: a backup, or the directory of a master that survived. The new one has an id of
- * its own, so that nobody takes what the old one's members, workers and clients still believe for true.
- *
- * It is built beside its place and moved there as a whole: what a crash leaves is removed by the next try.
+ * Creates a new cluster's journal from a backup or from a surviving master's directory. The cluster gets a new id, so
+ * that stale masters, workers and clients of the old one are rejected. The journal is built in a temporary directory
+ * and renamed into place; the next attempt removes what a crash left.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -46,8 +45,8 @@ export async function backupSource(disk: Disk, directory: string): Promise<Resto
 }
 
 /**
- * Everything in the log of a master that does not run, committed or not: nobody is left to ask. Only read. Throws `corrupt` for damage,
- * `unavailable` while it is in use, `not-found` where there is none.
+ * The whole log of a stopped master, committed or not, because no quorum is left to decide. Read-only. Throws
+ * `corrupt`, `not-found`, or `unavailable` while it is in use.
  */
 export async function survivorSource(disk: Disk, journalDirectory: string): Promise<RestoreSource> {
   await readMeta(disk, journalDirectory);

@@ -1,6 +1,6 @@
 /**
- * Looks into the log in a shared store, without a running master: what `journal status|dump|verify|diff --store` show. Changes nothing. Masters may run
- * meanwhile: what they take away is not missed, and what they add may be seen or not.
+ * Inspects a shared store without a running master: `journal status|dump|verify|diff --store`. Read-only. Masters may
+ * run meanwhile: objects that they remove are not reported missing, and objects that they add may or may not be seen.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -211,7 +211,7 @@ export class SharedLogAtRest {
       const content = await this.#objects.read(name, signal);
       await this.#records.look(signal);
       if (this.#records.mayBeGone(at)) {
-        throw new HeadpondError("compacted", `${name} was cut from the log meanwhile: begin anew`);
+        throw new HeadpondError("compacted", `${name} was cut from the log meanwhile: try again`);
       }
       if (content === undefined) return;
       if (content.kind === objectKind.seal) checkSeal(content, at);
@@ -274,7 +274,7 @@ export class SharedLogAtRest {
     }
   }
 
-  /** Slots are written by who holds their epoch. */
+  /** Each slot must be written by the holder of its epoch. */
   async #verifyMark({ at, name, content }: Step, damage: (error: unknown, file: string) => void): Promise<void> {
     if (content.kind === objectKind.seal || at.slot !== 1) return;
     const claim = await this.#objects.read(epochName(at.epoch), this.#options.signal);
@@ -288,7 +288,7 @@ export class SharedLogAtRest {
     );
   }
 
-  /** What is behind seals, of deposed primaries: no part of the log, and nobody's harm. */
+  /** Slots that deposed primaries wrote after a seal. They are harmless and not part of the log. */
   async #leftovers(end: Place): Promise<Finding[]> {
     const found: Finding[] = [];
     const { before } = this.#records;
@@ -332,7 +332,7 @@ export class SharedLogAtRest {
 }
 
 export function objectsAtRest(store: SharedStore, clusterId: ClusterId, clock: Clock): SharedObjects {
-  // What chance decides here are waits.
+  // Randomness only affects retry delays here.
   const random = new Random(1);
   return new SharedObjects({ store, clusterId, clock, random, limits: defaultRetryLimits, onTrouble: () => {} });
 }

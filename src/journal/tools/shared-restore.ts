@@ -1,8 +1,8 @@
 /**
- * Begins the log of a new cluster in an empty store from what another one left: a backup, the directory of a master that survived, or another
- * shared log. The new cluster has an id of its own. Its log begins with the checkpoint, in an epoch above all former terms, which is sealed.
- *
- * The store is no journal's before it is complete: its object `cluster` comes last. What a crash leaves is reported by the next try.
+ * Creates a new cluster's log in an empty store from a backup, a surviving master's directory or another shared log.
+ * The cluster gets a new id. Its log starts with the checkpoint, in a sealed epoch above all earlier terms.
+ * The `cluster` object is written last, and only then does the store count as a journal. The next attempt reports what
+ * a crash left.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -62,7 +62,7 @@ export async function restoreSharedJournal(options: SharedRestoreOptions): Promi
     const bytes = objects.encode(kind, name, mark, fields, entries);
     const created = await objects.create(name, bytes, mark, signal, { waitsForSpace: false });
     if (created.own) return;
-    throw new HeadpondError("already-exists", `${store.uri}: ${name} is there already: choose an empty place`);
+    throw new HeadpondError("already-exists", `${store.uri}: ${name} is there already: choose an empty location`);
   };
   await create(objectKind.epoch, epochName(epoch), { epoch, id: "restore", createdMs: clock.wallMs() });
   let slot = 1;
@@ -118,7 +118,7 @@ async function checkEmpty(store: SharedStore, signal: AbortSignal): Promise<void
     if (found === undefined) continue;
     throw new HeadpondError(
       "already-exists",
-      `${store.uri}: ${found.name} is here, of a try that was cut short: empty this place or choose another one`,
+      `${store.uri}: ${found.name} is here, left by an interrupted restore: empty this location or choose another one`,
     );
   }
 }

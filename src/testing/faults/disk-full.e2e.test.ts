@@ -64,7 +64,7 @@ test("a master whose disk is full answers no-space, goes on being read, and take
         const [error] = refused;
         assert.ok(isHeadpondError(error, "no-space"), String(error));
         assert.equal(error.outcome, "none");
-        assert.match(error.message, /free some space, the journal then goes on by itself/);
+        assert.match(error.message, /free some space, the journal then resumes automatically/);
         assert.deepEqual((await client.stat("/before")).attributes, attributes);
         assert.equal((await client.stat(acknowledged.at(-1) ?? "")).kind, "file");
         const doctor = await cluster.run("doctor");

@@ -26,8 +26,8 @@ export const sharedDirectory = "/journal";
 
 export const quickShared: Partial<SharedJournalLimits> = {
   idleCheckMs: 50,
-  storePatienceMs: 500,
-  readPatienceMs: 100,
+  storeTimeoutMs: 500,
+  readTimeoutMs: 100,
   noSpaceRetryMs: 10,
   pollMinMs: 2,
   pollMaxMs: 20,

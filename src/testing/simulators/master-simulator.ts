@@ -200,7 +200,7 @@ class MasterSimulation {
   #logged(machine: Machine, level: string, message: string, fields: LogFields | undefined): void {
     const { counts } = this.#faults;
     if ((message === "role" && fields?.["role"] === "leader") || message === "leads") counts.elections++;
-    if (message === "the state is a checkpoint of the leader") counts.installs++;
+    if (message === "installed a checkpoint from the leader") counts.installs++;
     if (/^the state is (rebuilt|replaced)/.test(message)) counts.rebuilds++;
     if (!this.#options.verbose) return;
     this.#world.note(

@@ -1,26 +1,28 @@
-/** Whether the store takes what a primary writes: one that is full is full for all, one that this master may not write to another one may be able to. */
+/**
+ * Tracks refused writes to the store. A full store affects all masters, whereas a denied write may succeed on another.
+ */
 
 import type { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { asRefusal } from "./writer.ts";
 
-export type SharedRoomOptions = {
+export type WriteRefusalsOptions = {
   readonly clock: Clock;
   readonly limits: {
-    /** After a refusal: how long until the next attempt. */
+    /** Retry delay after a refusal. */
     readonly noSpaceRetryMs: number;
-    /** So long a primary bears to be denied, and so long it is told that there was no room. */
-    readonly storePatienceMs: number;
+    /** How long a primary tolerates denied writes, and how long a full store is reported. */
+    readonly storeTimeoutMs: number;
   };
 };
 
-export class SharedRoom {
-  readonly #options: SharedRoomOptions;
+export class WriteRefusals {
+  readonly #options: WriteRefusalsOptions;
   #refused: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
   #deniedAtMs: number | undefined;
   #full: { readonly message: string; readonly atMs: number } | undefined;
 
-  constructor(options: SharedRoomOptions) {
+  constructor(options: WriteRefusalsOptions) {
     this.#options = options;
   }
 
@@ -33,7 +35,7 @@ export class SharedRoom {
   /** That the store is full, if that was found a moment ago. */
   get noSpace(): string | undefined {
     const { clock, limits } = this.#options;
-    if (this.#full === undefined || clock.monotonicMs() - this.#full.atMs >= limits.storePatienceMs) return undefined;
+    if (this.#full === undefined || clock.monotonicMs() - this.#full.atMs >= limits.storeTimeoutMs) return undefined;
     return `nothing can be changed: ${this.#full.message}`;
   }
 
@@ -57,6 +59,6 @@ export class SharedRoom {
     if (error.code === "no-space") this.foundFull(error);
     if (error.code !== "denied") return false;
     this.#deniedAtMs ??= nowMs;
-    return nowMs - this.#deniedAtMs >= limits.storePatienceMs;
+    return nowMs - this.#deniedAtMs >= limits.storeTimeoutMs;
   }
 }

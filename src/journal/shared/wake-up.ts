@@ -1,23 +1,23 @@
-/** Wakes a loop that waits: at once when it is rung, also if that was before the wait, else after a time. */
+/** A wake-up signal for a loop that sleeps with a timeout. A signal sent before the wait is not lost. */
 
 import type { Clock } from "../../io/clock.ts";
 
-export class SharedBell {
+export class WakeUp {
   readonly #clock: Clock;
-  #isRung = false;
+  #isSignaled = false;
   #wake: (() => void) | undefined;
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  ring(): void {
-    this.#isRung = true;
+  signal(): void {
+    this.#isSignaled = true;
     this.#wake?.();
   }
 
   async wait(durationMs: number): Promise<void> {
-    if (!this.#isRung) {
+    if (!this.#isSignaled) {
       await new Promise<void>((resolve) => {
         const timer = this.#clock.timer(durationMs, resolve);
         this.#wake = () => {
@@ -27,6 +27,6 @@ export class SharedBell {
       });
       this.#wake = undefined;
     }
-    this.#isRung = false;
+    this.#isSignaled = false;
   }
 }
