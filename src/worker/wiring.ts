@@ -70,7 +70,7 @@ import { WorkerStatus } from "./status.ts";
 import { BackgroundScrub } from "./verify/background-scrub.ts";
 import { DamageLog } from "./verify/damage-log.ts";
 import { FileDigests } from "./verify/file-digest.ts";
-import { CopyOffers } from "./writes/copy-offers.ts";
+import { ChainReplication } from "./writes/chain-replication.ts";
 import { OfferedCopies } from "./writes/offered-copies.ts";
 import { WorkerStorageWrites } from "./writes/worker-storage-writes.ts";
 
@@ -426,13 +426,14 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     limits: limits.reader,
     onRead: (_file, bytes, hit) => metrics.readBytes(bytes, hit),
   });
-  const offers = new CopyOffers({
+  const chains = {
     http: others.bulk,
     members,
-    ask: (file, sizeBytes) => links.copiersOf(file, sizeBytes),
+    peers: others.peers,
     clock,
     logger,
-  });
+    hedgeAfterMs: limits.keepHelpAfterMs,
+  };
   const tell = (version: FileVersionId): Promise<void> => {
     links.noteChange(version, { complete: true });
     return links.reported();
@@ -441,22 +442,22 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     cache,
     describe: async (file) => (await links.describe(file)).file,
     tell,
-    offer: (file, path) => offers.begin(file, path),
+    offer: (file, path) =>
+      new ChainReplication(chains, file, path).startBestEffort(() => links.copiersOf(file.id, file.sizeBytes)),
     clock,
     logger,
     limits: limits.written,
   });
   const kept = new WorkerStorageWrites({
-    ...{ cache, members, clock, logger, tell },
-    http: others.bulk,
-    peers: others.peers,
-    ask: (file, sizeBytes) => links.keepersOf(file, sizeBytes),
-    helpAfterMs: limits.keepHelpAfterMs,
+    ...chains,
+    cache,
+    report: tell,
+    targets: (file, sizeBytes) => links.keepersOf(file, sizeBytes),
   });
   const copies = new OfferedCopies({
     cache,
     written,
-    tell,
+    report: tell,
     http: others.bulk,
     peers: others.peers,
     members,

@@ -8,11 +8,10 @@ import { type MasterContext } from "../options.ts";
 import { storedJobs } from "../state/job-document.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
-import { Copiers } from "./copiers.ts";
 import { Drains } from "./drain.ts";
-import { Keepers } from "./keepers.ts";
 import { ReplicationManager } from "./replication-manager.ts";
 import { WorkerStorageReplicas } from "./worker-storage-replicas.ts";
+import { WriteTargets } from "./write-targets.ts";
 
 export type ReplicationParts = ReturnType<typeof makeReplication>;
 
@@ -31,14 +30,13 @@ export function makeReplication(
     readonly orders: WorkerOrders;
     readonly jobs: Jobs;
     readonly demand: NonNullable<ConstructorParameters<typeof ReplicationManager>[0]["wishes"]>;
-    readonly spreadOf: ConstructorParameters<typeof Copiers>[0]["spreadOf"];
+    readonly spreadOf: ConstructorParameters<typeof WriteTargets>[0]["spreadOf"];
   },
 ) {
-  const copiers = new Copiers({ namespace, registry, blockMap, jobs, clock, spreadOf });
-  const keepers = new Keepers({ namespace, leadership, registry, jobs, copiers });
+  const writeTargets = new WriteTargets({ namespace, registry, blockMap, jobs, clock, spreadOf });
   const kept = new WorkerStorageReplicas({ leadership, files, blockMap, registry, orders, lastHolders, clock });
   const upkeep = new ReplicationManager({
-    copiers,
+    copiers: writeTargets,
     kept,
     wishes: demand,
     held,
@@ -55,5 +53,5 @@ export function makeReplication(
     hubRoot,
     limits: limits.upkeep,
   });
-  return { copiers, keepers, kept, upkeep };
+  return { writeTargets, kept, upkeep };
 }

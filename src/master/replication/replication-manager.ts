@@ -26,12 +26,12 @@ import type { TimeSlices } from "../state/time-slices.ts";
 import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
-import type { Copiers } from "./copiers.ts";
 import { mergeByModel, planCopies, surplusCopies } from "./copies.ts";
 import { type CopyTask, type Demand, drainPriority, fileDemand, healPriority, type PolicyDemands } from "./demand.ts";
 import type { Drains } from "./drain.ts";
 import { PinSync } from "./pin-sync.ts";
 import type { UnderReplicated, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
+import type { WriteTargets } from "./write-targets.ts";
 
 export type ReplicationLimits = {
   /** Minimum interval between passes. */
@@ -64,7 +64,7 @@ const retriesRememberedMax = 10_000;
 export type ReplicationManagerDependencies = {
   readonly drains: Drains;
   readonly jobs: Jobs;
-  readonly copiers: Pick<Copiers, "brings" | "isWaiting" | "forgetLate">;
+  readonly copiers: Pick<WriteTargets, "brings" | "isWaiting" | "forgetLate">;
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly files: TreeFiles;

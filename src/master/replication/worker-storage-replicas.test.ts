@@ -77,7 +77,7 @@ describe("files that are nowhere but on workers", () => {
     await attach("full", { capacityBytes: 99 });
     await assert.rejects(
       keepersOf(writer, "/runs/a"),
-      /3 copies are wanted, and 2 workers have room for 100 B of 3 that/,
+      /3 copies are wanted, and 2 workers have room for 100 B, of 3 in this region/,
     );
     await attach("w2");
     assert.deepEqual(await keepersOf(writer, "/runs/a"), { workers: ["w2", "beside"], needed: 2, wanted: 2 });

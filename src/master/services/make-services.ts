@@ -67,7 +67,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { blockMap, registry, lists, known, lastHolders } = parts.workers;
   const { files, revisions, models } = parts.models;
   const { prices, budgets, recorder } = parts.egress;
-  const { upkeep, copiers, keepers, kept } = parts.replication;
+  const { upkeep, writeTargets, kept } = parts.replication;
   const data = new DataService({
     id,
     clock,
@@ -167,8 +167,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       prices,
       aliases,
       egress: recorder,
-      copiers,
-      keepers,
+      writeTargets,
     }),
     backups: new BackupService({ id, clusterId, leadership, disk: context.disk, clock }),
     status: new StatusService({ master: context, leadership, registry, members, clocks }),

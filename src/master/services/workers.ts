@@ -12,8 +12,7 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import type { Copiers } from "../replication/copiers.ts";
-import type { Keepers } from "../replication/keepers.ts";
+import type { WriteTargets } from "../replication/write-targets.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 
@@ -24,8 +23,7 @@ export type WorkerServiceDependencies = {
   readonly leadership: Leadership;
   readonly registry: WorkerRegistry;
   readonly jobs: Jobs;
-  readonly copiers: Copiers;
-  readonly keepers: Keepers;
+  readonly writeTargets: WriteTargets;
   readonly budgets: OriginRateLimits;
   readonly clocks: Pick<MachineClocks, "heard">;
   readonly access: Pick<Access, "news" | "policy">;
@@ -82,15 +80,15 @@ export class WorkerService {
   }
 
   copiers({ workerId, incarnation, id, sizeBytes }: Request<"copiers">): Reply<"copiers"> {
-    const { registry, copiers } = this.#deps;
+    const { registry, writeTargets } = this.#deps;
     registry.check(workerId, incarnation);
-    return { workers: copiers.choose(workerId, id, sizeBytes) };
+    return { workers: writeTargets.forCache(workerId, id, sizeBytes) };
   }
 
   keepers({ workerId, incarnation, id, sizeBytes }: Request<"keepers">): Reply<"keepers"> {
-    const { registry, keepers } = this.#deps;
+    const { registry, writeTargets } = this.#deps;
     registry.check(workerId, incarnation);
-    return keepers.choose(workerId, id, sizeBytes);
+    return writeTargets.forWorkerStorage(workerId, id, sizeBytes);
   }
 
   async reportEgress(request: Request<"reportEgress">): Promise<Reply<"reportEgress">> {

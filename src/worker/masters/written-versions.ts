@@ -29,13 +29,8 @@ export const writtenVersionsLimits: WrittenVersionsLimits = {
   giveUpAfterMs: 60_000,
 };
 
-/** A file that others copy while it is written: they hear at the end what became of it. */
-export type OfferedFile = {
-  /** The under store has it. `checksums`: of its blocks. */
-  readonly confirm: (content: WrittenContent, checksums: Uint8Array) => void;
-  /** The write has failed, or this worker has not kept the file: nobody does. */
-  readonly cancel: () => void;
-};
+/** The best-effort replication of a write (`ChainReplication`). */
+type Replication = { confirm(content: WrittenContent): Promise<void>; cancel(): void };
 
 export type WrittenVersionsDependencies = {
   readonly cache: Pick<BlockCache, "staging">;
@@ -44,7 +39,7 @@ export type WrittenVersionsDependencies = {
   /** Resolves when the masters have heard that it is here, or cannot be waited for. */
   readonly tell: (id: FileVersionId) => Promise<void>;
   /** To the workers that are to hold it, too. */
-  readonly offer: (file: WrittenFile, path: string) => OfferedFile;
+  readonly offer: (file: WrittenFile, path: string) => Replication;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: WrittenVersionsLimits;
@@ -52,7 +47,7 @@ export type WrittenVersionsDependencies = {
 
 export class WrittenVersions {
   readonly #deps: WrittenVersionsDependencies;
-  readonly #offered = new Map<WrittenFile, OfferedFile>();
+  readonly #offered = new Map<WrittenFile, Replication>();
   readonly #asking = new Set<Promise<void>>();
   readonly #closing = new AbortController();
 
@@ -73,7 +68,7 @@ export class WrittenVersions {
     file.confirm(content);
     if (!(await file.end())) return this.fail(file);
     // Others hear of it before its writer does, and so before any reader.
-    this.#offered.get(file)?.confirm(content, file.checksums);
+    await this.#offered.get(file)?.confirm(content);
     this.#offered.delete(file);
     await this.#keep(file);
   }

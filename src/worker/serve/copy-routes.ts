@@ -10,7 +10,13 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import { copyBodyBytesMax, copyLines, keptStatus, parseCopyConfirmation, parseCopyOffer } from "../writes/copy-wire.ts";
+import {
+  copyBodyBytesMax,
+  copyLines,
+  parseCopyConfirmation,
+  parseCopyOffer,
+  pinnedStatus,
+} from "../writes/copy-wire.ts";
 import type { OfferedCopies } from "../writes/offered-copies.ts";
 
 export type CopyRoutesDependencies = {
@@ -37,7 +43,7 @@ export class CopyRoutes {
     confirmation.catch(() => {});
     if (offer.keep === true) {
       await this.#deps.copies.keep(id, offer, confirmation, request.signal);
-      response.empty(keptStatus);
+      response.empty(pinnedStatus);
       return;
     }
     await this.#deps.copies.take(id, offer, confirmation);

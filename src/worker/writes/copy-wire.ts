@@ -1,7 +1,4 @@
-/**
- * `POST /v1/copies/<fileVersionId>`: the worker that a file is written through offers it to another one that is to keep it, too, and says at the
- * end what the under store has. docs/formats/copies.md.
- */
+/** Messages of `POST /v1/copies/<fileVersionId>`, which starts and confirms one copy (docs/formats/copies.md). */
 
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
@@ -12,24 +9,23 @@ import type { Path } from "../../base/path.ts";
 import { Count, MountIdSchema, TimeMs, Type, WorkerIdSchema } from "../../base/schema.ts";
 import type { WrittenFile } from "../cache/written-file.ts";
 
-/** Checksums of as many blocks as a file may have, and signs of life for days. */
+/** Enough for the checksums of the largest file, and for days of heartbeats. */
 export const copyBodyBytesMax = 16 * 1024 * 1024;
 
 export const CopyOffer = Type.Object({
-  /** Files of one directory are kept together. */
+  /** Lets the target put the files of one directory on one disk. */
   path: Type.String({ minLength: 1, maxLength: 4096 }),
   sizeBytes: Count,
-  /** Who has its bytes, or gets them before: whom to ask first comes first, whom it is written through last. */
+  /** Workers to pull from, in order of preference. The writer's worker is last. */
   from: Type.Array(WorkerIdSchema, { minItems: 1, maxItems: 64 }),
-  /** It will be nowhere else: who takes it answers with `keptStatus` when all of it is durable there, and does not let go of it. */
+  /** A `workers://` replica: the target responds with `pinnedStatus` when its copy is durable and pinned. */
   keep: Type.Optional(Type.Boolean()),
 });
 export type CopyOffer = Static<typeof CopyOffer>;
 
-/** The answer of who keeps a file. */
-export const keptStatus = 201;
+export const pinnedStatus = 201;
 
-/** The under store has all of it, or the worker that it is written through. */
+/** Sent when the writer's worker, and the under store if there is one, have the whole file. */
 export const CopyConfirmation = Type.Object({
   mountId: MountIdSchema,
   key: Type.String(),
@@ -37,13 +33,13 @@ export const CopyConfirmation = Type.Object({
   sha256: Type.String({ pattern: "^[0-9a-f]{64}$" }),
   /** The xxh64 of its blocks, 8 bytes each, base64. */
   checksums: Type.String(),
-  /** Of a file that is to be kept. */
+  /** Only for `workers://` replicas. */
   modifiedMs: Type.Optional(TimeMs),
 });
 export type CopyConfirmation = Static<typeof CopyConfirmation>;
 
-/** What masters will say of a file that is nowhere else, once it is complete. */
-export function keptDescriptor(
+/** The descriptor that a `workers://` file will have after its commit. */
+export function replicaDescriptor(
   { id, sizeBytes, blockSizeBytes }: Pick<WrittenFile, "id" | "sizeBytes" | "blockSizeBytes">,
   path: string,
   { sha256, modifiedMs, ...content }: Omit<CopyConfirmation, "checksums">,
@@ -56,7 +52,7 @@ export function keptDescriptor(
 const offer = Compile(CopyOffer);
 const confirmation = Compile(CopyConfirmation);
 
-/** One document a line; empty lines are signs of life. */
+/** One document a line; empty lines are heartbeats. */
 export function copyLine(document: CopyOffer | CopyConfirmation | undefined): Uint8Array {
   return Buffer.from(document === undefined ? "\n" : `${JSON.stringify(document)}\n`);
 }
@@ -73,18 +69,18 @@ export async function* copyLines(body: AsyncIterable<Uint8Array>): AsyncGenerato
 
 export function parseCopyOffer(document: unknown): CopyOffer {
   if (offer.Check(document)) return document;
-  throw new HeadpondError("invalid", "this is no offer of a file that is being written");
+  throw new HeadpondError("invalid", "the first line of a copy request is not a valid offer");
 }
 
 export function parseCopyConfirmation(document: unknown): CopyConfirmation {
   if (confirmation.Check(document)) return document;
-  throw new HeadpondError("invalid", "nobody says that the under store has the file");
+  throw new HeadpondError("invalid", "the copy request ended without a confirmation");
 }
 
 function parseLine(line: string): unknown {
   try {
     return JSON.parse(line);
   } catch (error) {
-    throw new HeadpondError("invalid", "a line of an offer is not JSON", { cause: error });
+    throw new HeadpondError("invalid", "a line of a copy request is not JSON", { cause: error });
   }
 }

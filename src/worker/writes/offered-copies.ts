@@ -1,7 +1,7 @@
 /**
- * Files that are being written through other workers, and that this one is to keep, too: their bytes come while they go to the under store.
- * Nobody is served any of them before the masters say that the file is complete, and what came is compared with the checksums of the worker that it was
- * written through. Until that one has said what the under store has, the end of its connection is the end of the copy.
+ * The target's side of chain replication: pulls a file while it is written through another worker. Readers get none of
+ * it before the commit, and every block is compared with the checksums of the writer's worker. Until that worker
+ * confirms the file, losing its connection aborts the copy.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -15,23 +15,23 @@ import type { WrittenContent, WrittenFile } from "../cache/written-file.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { WrittenVersions } from "../masters/written-versions.ts";
 import type { Members } from "../peers/members.ts";
-import { type CopyConfirmation, type CopyOffer, keptDescriptor } from "./copy-wire.ts";
+import { type CopyConfirmation, type CopyOffer, replicaDescriptor } from "./copy-wire.ts";
 
-/** The worker before this one hears of the file at the same time, and may begin a little later. */
+/** The upstream worker gets its offer at the same time, and may start a little later. */
 const beginsWithinMs = 500;
-const askAgainMs = 50;
-/** When no worker gives anything. */
+const retryMs = 50;
+/** Between rounds in which no upstream worker delivered anything. */
 const pauseMs = 500;
-/** What has not come so long after the under store had all of it comes as any other file: sooner, if somebody wants it. */
+/** Blocks that are still missing this long after the confirmation are left to ordinary fetches. */
 const lateMs = 60_000;
 const connectTimeoutMs = 1500;
-/** After so long without a byte the other worker must show that it lives. */
+/** An upstream worker that is silent for this long gets a liveness probe. */
 const quietMs = 5000;
 
 export type OfferedCopiesDependencies = {
   readonly cache: Pick<BlockCache, "staging">;
-  /** Resolves when the masters have heard that a version is here, or cannot be waited for. */
-  readonly tell: (id: FileVersionId) => Promise<void>;
+  /** Reports the version to the masters. Resolves when they have the report, or after a timeout. */
+  readonly report: (id: FileVersionId) => Promise<void>;
   readonly written: Pick<WrittenVersions, "keep" | "fail">;
   readonly http: HttpClient;
   readonly peers: Pick<PeerClient, "isAlive">;
@@ -52,61 +52,58 @@ export class OfferedCopies {
   }
 
   /**
-   * Resolves when the file is confirmed; what is missing then goes on coming for a while. Rejects, and keeps nothing, if `confirmation` does. Throws `no-space` when it cannot
-   * be taken.
+   * A best-effort copy. Resolves when the file is confirmed; missing blocks continue to arrive. Rejects and drops the
+   * copy if `confirmation` rejects. Throws `no-space` if the cache cannot stage it.
    */
   async take(id: FileVersionId, offer: CopyOffer, confirmation: Promise<CopyConfirmation>): Promise<void> {
     const { cache, written } = this.#deps;
     this.#closing.signal.throwIfAborted();
     const file = await cache.staging.receive(id, offer.path, offer.sizeBytes, "elsewhere");
-    if (file === undefined) throw new HeadpondError("no-space", `${id} is not copied here while it is written`);
+    if (file === undefined) throw new HeadpondError("no-space", `${id} cannot be staged on this worker`);
     const over = new AbortController();
     const signal = AbortSignal.any([over.signal, this.#closing.signal]);
-    const coming = this.#bringIn(file, offer.from, signal);
+    const pulling = this.#pull(file, offer.from, signal);
     try {
       const { checksums, ...content } = await untilAborted(confirmation, this.#closing.signal);
       file.confirm(content, Buffer.from(checksums, "base64"));
-      const kept = this.#keep(file, content, coming, over).finally(() => this.#running.delete(kept));
+      const kept = this.#keep(file, content, pulling, over).finally(() => this.#running.delete(kept));
       this.#running.add(kept);
     } catch (error) {
       over.abort(error);
-      await coming;
+      await pulling;
       await written.fail(file);
       throw error;
     }
   }
 
-  /**
-   * As `take`, of a file that is nowhere else: resolves when all of it is durable here and stays. Rejects, and keeps nothing, if that cannot be, or `signal`
-   * fires.
-   */
+  /** A `workers://` replica. Resolves when it is durable and pinned; drops it on any failure or if `signal` fires. */
   async keep(
     id: FileVersionId,
     offer: CopyOffer,
     confirmation: Promise<CopyConfirmation>,
     signal: AbortSignal,
   ): Promise<void> {
-    const { cache, tell, onCopied } = this.#deps;
+    const { cache, report, onCopied } = this.#deps;
     const over = new AbortController();
     const any = AbortSignal.any([over.signal, signal, this.#closing.signal]);
     const file = await cache.staging.receiveToKeep(id, offer.path, offer.sizeBytes, "elsewhere", any);
-    const coming = this.#bringIn(file, offer.from, any);
+    const pulling = this.#pull(file, offer.from, any);
     try {
       const { checksums, ...content } = await untilAborted(confirmation, any);
       file.confirm(content, Buffer.from(checksums, "base64"));
-      await coming;
+      await pulling;
       if (!(await file.end()) || !file.isWhole) {
         throw new HeadpondError(
           "unavailable",
-          `${file.arrivedBytes} of ${file.sizeBytes} bytes have come, or its disk fails`,
+          `${file.arrivedBytes} of ${file.sizeBytes} bytes have arrived, or the disk has failed`,
         );
       }
-      await cache.staging.keep(keptDescriptor(file, offer.path, content));
+      await cache.staging.keep(replicaDescriptor(file, offer.path, content));
       onCopied(content, file.sizeBytes);
-      await tell(id);
+      await report(id);
     } catch (error) {
       over.abort(error);
-      await coming;
+      await pulling;
       await cache.staging.discard(file);
       throw error;
     }
@@ -118,38 +115,43 @@ export class OfferedCopies {
   }
 
   /** Never rejects. */
-  async #keep(file: WrittenFile, content: WrittenContent, coming: Promise<void>, over: AbortController): Promise<void> {
+  async #keep(
+    file: WrittenFile,
+    content: WrittenContent,
+    pulling: Promise<void>,
+    over: AbortController,
+  ): Promise<void> {
     const { written, clock, onCopied } = this.#deps;
-    const late = clock.timer(lateMs, () => over.abort(new HeadpondError("timeout", `${file.id} comes too slowly`)));
-    await coming;
+    const late = clock.timer(lateMs, () => over.abort(new HeadpondError("timeout", `${file.id} arrives too slowly`)));
+    await pulling;
     late.clear();
     onCopied(content, file.arrivedBytes);
     await written.keep(file);
   }
 
-  /** From whoever gives it, in this order, from the missing byte on. Never rejects. */
-  async #bringIn(file: WrittenFile, from: readonly WorkerId[], signal: AbortSignal): Promise<void> {
+  /** Pulls from the first missing byte on, trying the upstream workers in order. Never rejects. */
+  async #pull(file: WrittenFile, from: readonly WorkerId[], signal: AbortSignal): Promise<void> {
     const { clock, logger } = this.#deps;
     const isOver = (): boolean => file.isOver || file.arrivedBytes === file.sizeBytes || signal.aborted;
     for (;;) {
       const { arrivedBytes } = file;
       for (const worker of from) {
         try {
-          await this.#takeFrom(worker, file, signal);
+          await this.#pullFrom(worker, file, signal);
         } catch (error) {
           const { message } = toHeadpondError(error);
-          logger.debug("a worker gives no more of a file", { id: file.id, worker, error: message });
+          logger.debug("an upstream worker stopped sending a copy", { id: file.id, worker, error: message });
         }
         if (isOver()) return;
       }
-      // It is complete, and those who had it have it as any other file.
+      // The upstream workers have moved the file from their staging areas into their caches.
       if (file.isConfirmed && file.arrivedBytes === arrivedBytes) return;
       await clock.sleep(pauseMs, signal).catch(() => {});
       if (isOver()) return;
     }
   }
 
-  async #takeFrom(worker: WorkerId, file: WrittenFile, signal: AbortSignal): Promise<void> {
+  async #pullFrom(worker: WorkerId, file: WrittenFile, signal: AbortSignal): Promise<void> {
     const { clock } = this.#deps;
     const endMs = clock.monotonicMs() + beginsWithinMs;
     for (;;) {
@@ -159,7 +161,7 @@ export class OfferedCopies {
         const mayBegin = file.arrivedBytes === 0 && isHeadpondError(error, "not-found") && clock.monotonicMs() < endMs;
         if (!mayBegin) throw error;
       }
-      await clock.sleep(askAgainMs, signal);
+      await clock.sleep(retryMs, signal);
     }
   }
 
@@ -182,7 +184,7 @@ export class OfferedCopies {
     await response.consume(async (bytes) => {
       onBytes(bytes.length);
       await file.add(bytes);
-      if (file.isOver) throw new HeadpondError("cancelled", `${file.id} is not copied any more`);
+      if (file.isOver) throw new HeadpondError("cancelled", `the copy of ${file.id} was aborted`);
     });
   }
 }

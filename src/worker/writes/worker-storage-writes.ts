@@ -1,123 +1,115 @@
 /**
- * Writes of files that are nowhere but on workers (base/worker-storage.ts). The writer is answered when as many workers as the mount says have the whole file
- * durably, this one included, and the masters have heard of it: whoever then completes the file can lose all of them but one. Until a master says that the
- * version is dead, none of them lets go of it, even if its writer never comes back.
+ * Stages the content of a `workers://` file (base/worker-storage.ts). The client gets its response when as many workers
+ * as the mount requires, this one included, have the whole file durably and have reported it to the masters. The
+ * replicas stay pinned until the leader declares the version dead, whether or not the client commits it.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
+import type { FileVersionId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import type { Clock } from "../../io/clock.ts";
 import { Digest, digestHex } from "../../io/hash/hash.ts";
 import type { ObjectInfo } from "../../under-store/under-store.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { WrittenFile } from "../cache/written-file.ts";
 import type { Keepers } from "../masters/master-link.ts";
-import { keptDescriptor } from "./copy-wire.ts";
-import { KeptOffer, type KeptOfferDependencies } from "./replica-offer.ts";
+import { ChainReplication, type ChainReplicationDependencies } from "./chain-replication.ts";
+import { replicaDescriptor } from "./copy-wire.ts";
 
-export type KeptWritesDependencies = KeptOfferDependencies & {
+export type WorkerStorageWritesDependencies = ChainReplicationDependencies & {
   readonly cache: Pick<BlockCache, "staging">;
-  /** Who may keep a file beside this worker, as the leading master says. Throws `unavailable` when there are too few. */
-  readonly ask: (id: FileVersionId, sizeBytes: number) => Promise<Keepers>;
-  /** Resolves when the masters have heard that it is here, or cannot be waited for. */
-  readonly tell: (id: FileVersionId) => Promise<void>;
-  readonly clock: Clock;
+  /** Asks the leader for replication targets. Throws `unavailable` or `no-space` when there are too few. */
+  readonly targets: (id: FileVersionId, sizeBytes: number) => Promise<Keepers>;
+  /** Reports the version to the masters. Resolves when they have the report, or after a timeout. */
+  readonly report: (id: FileVersionId) => Promise<void>;
 };
 
-export type KeptWrite = {
+export type WorkerStorageWrite = {
   readonly id: FileVersionId;
   readonly mountId: MountId;
   readonly key: string;
   readonly path: Path;
+  /** Not read before space is reserved, so that a refused client can send it to another worker. */
   readonly body: AsyncIterable<Uint8Array>;
-  /** Undefined: nobody knows it before the body has ended. */
+  /** Undefined: unknown until the body ends. */
   readonly sizeBytes: number | undefined;
-  /** That the writer expects. */
+  /** The digest that the client expects. */
   readonly sha256: string | undefined;
   readonly signal: AbortSignal;
 };
 
-export type KeptObject = ObjectInfo & { readonly digest: { readonly algorithm: "sha256"; readonly value: string } };
-
 export class WorkerStorageWrites {
-  readonly #deps: KeptWritesDependencies;
+  readonly #deps: WorkerStorageWritesDependencies;
 
-  constructor(dependencies: KeptWritesDependencies) {
+  constructor(dependencies: WorkerStorageWritesDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Whatever it throws: nobody will ever read anything of it, because only its writer could have completed the file. */
-  async write(write: KeptWrite): Promise<KeptObject> {
+  /** Every error is definite: only the client could commit the content. */
+  async write(write: WorkerStorageWrite): Promise<ObjectInfo> {
     try {
-      return await this.#take(write);
+      return await this.#writeAnySize(write);
     } catch (thrown) {
       const { code, message, retryable, details } = toHeadpondError(thrown);
       throw new HeadpondError(code, message, { cause: thrown, retryable, details: { ...details, isUnwritten: true } });
     }
   }
 
-  async #take(write: KeptWrite): Promise<KeptObject> {
-    const { cache, ask } = this.#deps;
+  async #writeAnySize(write: WorkerStorageWrite): Promise<ObjectInfo> {
+    const { cache, targets } = this.#deps;
     const { id, path, sizeBytes } = write;
-    // Before anything is taken: who cannot be served hears of it at once.
-    const keepers = sizeBytes === 0 ? undefined : await ask(id, sizeBytes ?? 0);
-    if (sizeBytes !== undefined) return this.#write({ ...write, sizeBytes }, keepers);
+    // Also for an unknown size: a write with too few targets fails before its body is sent.
+    const first = sizeBytes === 0 ? undefined : await targets(id, sizeBytes ?? 0);
+    if (sizeBytes !== undefined) return this.#write({ ...write, sizeBytes }, first);
     const spool = await cache.staging.spool(id, path, write.body);
     try {
       const whole = { ...write, sizeBytes: spool.sizeBytes, body: spool.read() };
-      return await this.#write(whole, spool.sizeBytes === 0 ? undefined : await ask(id, spool.sizeBytes));
+      return await this.#write(whole, spool.sizeBytes === 0 ? undefined : await targets(id, spool.sizeBytes));
     } finally {
       await spool.drop();
     }
   }
 
-  async #write(write: KeptWrite & { readonly sizeBytes: number }, keepers: Keepers | undefined): Promise<KeptObject> {
-    const { cache, clock } = this.#deps;
-    const { id, path, sizeBytes, signal } = write;
-    if (keepers === undefined) {
-      // Of an empty file there is nothing to keep; its body ends all the same.
+  /** `targets` is undefined for an empty file, which needs no replicas. */
+  async #write(
+    write: WorkerStorageWrite & { readonly sizeBytes: number },
+    targets: Keepers | undefined,
+  ): Promise<ObjectInfo> {
+    const { cache, clock, report } = this.#deps;
+    const { id, mountId, key, path, sizeBytes, signal } = write;
+    if (targets === undefined) {
       for await (const _ of write.body);
-      return this.#object(write, digestHex("sha256", ""), Math.floor(clock.wallMs()));
+      return objectOf(key, 0, digestHex("sha256", ""), Math.floor(clock.wallMs()));
     }
     const file = await cache.staging.receiveToKeep(id, path, sizeBytes, "here", signal);
-    const offer = new KeptOffer(this.#deps, file, path, keepers);
+    const { workers, wanted, needed: required } = targets;
+    const chain = new ChainReplication(this.#deps, file, path).start({ workers, wanted, required, pins: true });
     try {
-      const sha256 = await takeBody(write, file, offer);
-      return await this.#settle(write, file, offer, sha256);
+      const sha256 = await receiveBody(write, file, chain);
+      // The content's digest is its etag.
+      const content = { mountId, key, etag: sha256, sha256, modifiedMs: Math.floor(clock.wallMs()) };
+      file.confirm(content);
+      if (!(await file.end()) || !file.isWhole) throw notStored(path, file);
+      await chain.confirm(content);
+      await cache.staging.keep(replicaDescriptor(file, path, content)).catch((error: unknown) => {
+        // Targets hold this version, so the code must not make the client send it to another worker.
+        throw new HeadpondError("under-store", toHeadpondError(error).message, { cause: error });
+      });
+      await report(id);
+      return objectOf(key, sizeBytes, sha256, content.modifiedMs);
     } catch (error) {
-      offer.cancel();
+      chain.cancel();
       await cache.staging.discard(file);
       throw error;
     }
   }
-
-  /** All of it is here. */
-  async #settle(write: KeptWrite, file: WrittenFile, offer: KeptOffer, sha256: string): Promise<KeptObject> {
-    const { cache, clock, tell } = this.#deps;
-    const { id, path, mountId, key } = write;
-    const modifiedMs = Math.floor(clock.wallMs());
-    // The name of the content is its digest.
-    const content = { mountId, key, etag: sha256, sha256 };
-    file.confirm(content);
-    if (!(await file.end()) || !file.isWhole) throw notStored(path, file);
-    const checksums = Buffer.from(file.checksums).toString("base64");
-    await offer.confirm({ ...content, modifiedMs, checksums });
-    await cache.staging.keep(keptDescriptor(file, path, { ...content, modifiedMs })).catch((error: unknown) => {
-      // As in replica-offer.ts: others have it.
-      throw new HeadpondError("under-store", toHeadpondError(error).message, { cause: error });
-    });
-    await tell(id);
-    return this.#object(write, sha256, modifiedMs, file.sizeBytes);
-  }
-
-  #object({ key }: KeptWrite, sha256: string, modifiedMs: number, sizeBytes = 0): KeptObject {
-    return { key, sizeBytes, etag: sha256, modifiedMs, digest: { algorithm: "sha256", value: sha256 } };
-  }
 }
 
-/** Returns the SHA-256 of the body. Throws as soon as it cannot be kept. */
-async function takeBody(write: KeptWrite, file: WrittenFile, offer: KeptOffer): Promise<string> {
+function objectOf(key: string, sizeBytes: number, sha256: string, modifiedMs: number): ObjectInfo {
+  return { key, sizeBytes, etag: sha256, modifiedMs, digest: { algorithm: "sha256", value: sha256 } };
+}
+
+/** Returns the SHA-256 of the body. Throws as soon as it cannot be stored or replicated. */
+async function receiveBody(write: WorkerStorageWrite, file: WrittenFile, chain: ChainReplication): Promise<string> {
   const { path, sha256: expected } = write;
   const digest = new Digest("sha256");
   let count = 0;
@@ -126,7 +118,7 @@ async function takeBody(write: KeptWrite, file: WrittenFile, offer: KeptOffer): 
     count += bytes.length;
     await file.add(bytes);
     if (file.isOver) throw notStored(path, file);
-    if (offer.failure !== undefined) throw offer.failure;
+    if (chain.failure !== undefined) throw chain.failure;
   }
   if (count !== file.sizeBytes) {
     throw new HeadpondError("invalid", `${path}: the body has ${count} bytes, not ${file.sizeBytes}`);
@@ -136,9 +128,8 @@ async function takeBody(write: KeptWrite, file: WrittenFile, offer: KeptOffer): 
   throw new HeadpondError("invalid", `${path}: the body has the SHA-256 ${sha256}, not ${expected}`);
 }
 
-function notStored(path: string, { id, directory }: WrittenFile): HeadpondError {
-  const { inodeId } = parseFileVersionId(id);
-  const why = directory.problem ?? "the worker is stopping, or the file was written anew";
+function notStored(path: string, { directory }: WrittenFile): HeadpondError {
+  const reason = directory.problem ?? "the worker is stopping, or the write was restarted";
   const code = directory.state === "full" ? "no-space" : "unavailable";
-  return new HeadpondError(code, `${path} (inode ${inodeId}) could not be stored: ${why}`);
+  return new HeadpondError(code, `${path} could not be stored: ${reason}`);
 }

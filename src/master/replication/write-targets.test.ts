@@ -6,7 +6,7 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../master.test-support.ts";
 import type { RegisteredWorker } from "../workers/worker-registry.ts";
-import { Copiers } from "./copiers.ts";
+import { WriteTargets } from "./write-targets.ts";
 
 const { methods } = masterService;
 
@@ -106,15 +106,19 @@ test("what is about to come is waited for, for a moment", async () => {
     keptBytes: 0,
   })) as unknown as readonly [RegisteredWorker, RegisteredWorker];
   const id = "5-1" as FileVersionId;
-  const copiers = new Copiers({
-    namespace: { get: () => ({ path: "/m/a", replicas: { min: 2, max: 2 } }) as FileStatus, *children() {} },
+  const copiers = new WriteTargets({
+    namespace: {
+      get: () => ({ path: "/m/a", replicas: { min: 2, max: 2 } }) as FileStatus,
+      *children() {},
+      mountOf: () => undefined,
+    },
     registry: { live: () => [writer, other], get: () => writer },
     blockMap: { isComplete: () => false },
     jobs: { promisedBytes: () => 0 },
     spreadOf: () => undefined,
     clock,
   });
-  assert.deepEqual(copiers.choose(writer.id, id, 100), [other.id]);
+  assert.deepEqual(copiers.forCache(writer.id, id, 100), [other.id]);
   await clock.advance(100_000);
   copiers.forgetLate();
   assert.equal(copiers.isWaiting, false, "it is still being written");
