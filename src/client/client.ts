@@ -17,8 +17,10 @@ import type {
   WorkerList,
 } from "../base/cluster.ts";
 import type { ClusterLink } from "../base/cluster-chain.ts";
+import { etagMismatch } from "../base/content-metadata.ts";
+import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Attributes, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
-import type { FileVersionId, InodeId, JobId, WorkerId } from "../base/ids.ts";
+import type { FileVersionId, JobId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
@@ -56,8 +58,8 @@ import { Session } from "./session.ts";
 import { type WatchOptions, watchChanges } from "./watch.ts";
 import { chooseWorkers } from "./worker-choice.ts";
 import { WorkerHealth } from "./worker-health.ts";
-import { writeInTurn } from "./write-turn.ts";
-import { type WriteBody, type WrittenFile, writeFile } from "./writer.ts";
+import type { WriteBody, WriteOptions, WrittenFile } from "./write-request.ts";
+import { writeFile } from "./writer.ts";
 
 const methods = masterService.methods;
 
@@ -102,6 +104,8 @@ export type RemoveOptions = ChangeOptions & {
   readonly expect?: FileKind;
   /** Fail with `version-mismatch` unless the inode has this `version` (see `stat`). */
   readonly ifVersion?: number;
+  /** Fail with `version-mismatch` unless the file has this `etag` or entity tag, as for `write`. */
+  readonly ifEtag?: string;
 };
 /** Changes for `setAttributes`. Omitted fields are left unchanged. */
 export type AttributeChanges = {
@@ -114,20 +118,6 @@ export type AttributeChanges = {
   readonly group?: string;
   /** Modification time, in milliseconds since the Unix epoch. */
   readonly modifiedMs?: number;
-};
-/** Options of `write`. */
-export type WriteOptions = ChangeOptions & {
-  /** Expected size of a streamed body. The write fails if the body has a different size. */
-  readonly sizeBytes?: number;
-  /** Fail with `already-exists` if the file exists. */
-  readonly exclusive?: boolean;
-  /**
-   * Fail with `version-mismatch` unless the file has this `etag` (see `stat`), or if another conditional write of it is
-   * in progress. Unconditional writes are not serialized with conditional ones.
-   */
-  readonly ifEtag?: string;
-  /** Create missing parent directories. Default true. */
-  readonly recursive?: boolean;
 };
 /** Options of `load` and `planLoad`. */
 export type LoadOptions = ChangeOptions & {
@@ -182,7 +172,9 @@ export class HeadpondClient implements AsyncDisposable {
     this.#masters = parts.masters;
     this.#session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
     this.#health = new WorkerHealth(parts);
-    if (parts.staleOnUnavailable === true) this.#metadataCache = new MetadataCache(parts);
+    if (parts.staleOnUnavailable === true) {
+      this.#metadataCache = new MetadataCache({ clock: parts.clock, reachesMasters: () => this.#reachesMasters() });
+    }
   }
 
   // Mounts.
@@ -305,9 +297,24 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.remove("/runs/7", { recursive: true });
    */
   async remove(path: string, options: RemoveOptions = {}): Promise<void> {
-    const { recursive, expect, ifVersion } = options;
-    const fields = defined({ recursive, expect, ifVersion });
-    await this.#session.change(methods.remove, { path, ...fields, ...requested(options) }, options);
+    const { recursive, expect, ifEtag } = options;
+    const remove = async (ifVersion: number | undefined): Promise<void> => {
+      const fields = defined({ recursive, expect, ifVersion });
+      await this.#session.change(methods.remove, { path, ...fields, ...requested(options) }, options);
+    };
+    if (ifEtag === undefined) return remove(options.ifVersion);
+    // The version makes comparison and removal atomic. It also changes with attributes, hence the loop.
+    for (let attempt = 0; attempt < conditionAttemptsMax; attempt++) {
+      const { status } = await this.#read(methods.stat, { path }, options);
+      const mismatch = etagMismatch(path, status, ifEtag);
+      if (mismatch !== undefined) throw mismatch;
+      try {
+        return await remove(options.ifVersion ?? status.version);
+      } catch (error) {
+        if (!isHeadpondError(error, "version-mismatch") || options.ifVersion !== undefined) throw error;
+      }
+    }
+    throw new HeadpondError("unavailable", `${path} changes continuously, and was not removed: try again`);
   }
 
   /**
@@ -426,40 +433,17 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
-   * Writes a file through to the mounted under store, completely or not at all. Throws `no-mount` if the path is not
-   * below a mount, and `read-only` if the mount is read-only.
+   * Writes a file. The content is invisible until one atomic commit, which evaluates the conditions; of concurrent
+   * writes, the last commit wins. A failed write never takes effect, unless its error has `outcome: "unknown"`. Throws
+   * `no-mount` if the path is not below a mount, `read-only`, and `no-space`.
    *
    * @example
    * await client.write("/models/acme/new/config.json", Buffer.from("{}"));
    */
   write(path: string, body: WriteBody, options: WriteOptions = {}): Promise<WrittenFile> {
-    const { sizeBytes, exclusive, ifEtag, recursive, requestId } = options;
-    const write = (): Promise<WrittenFile> =>
-      writeFile(
-        {
-          session: this.#session,
-          dataPort: this.#parts.dataPort,
-          workers: (id, signal) => this.#workersFor(id, signal),
-          failed: (worker) => this.#health.failed(worker),
-          etagOf: async (at, call) => (await this.stat(at, call)).etag,
-          abandon: (inodeId, contentVersion) => this.#abandon(inodeId, contentVersion),
-        },
-        { path, body, sizeBytes, exclusive, ifEtag, recursive, requestId, call: options },
-      );
-    if (ifEtag === undefined) return write();
-    const { clock } = this.#parts;
-    const { signal, timeoutMs } = options;
-    const call = defined({ signal, timeoutMs });
-    return writeInTurn(
-      {
-        clock,
-        stat: (at) => this.stat(at, call),
-        setAttributes: (at, changes, more) => this.setAttributes(at, changes, { ...call, ...more }),
-      },
-      path,
-      ifEtag,
-      write,
-    );
+    const { masters, dataPort, clock, logger } = this.#parts;
+    const parts = { masters, dataPort, clock, logger, session: this.#session, health: this.#health };
+    return writeFile({ ...parts, workers: (...given) => this.#workersFor(...given) }, path, body, options);
   }
 
   /**
@@ -884,11 +868,15 @@ export class HeadpondClient implements AsyncDisposable {
     return { holders, workers, ticket };
   }
 
-  async #workersFor(file: FileVersionId, signal: AbortSignal | undefined): Promise<readonly WorkerAddress[]> {
+  async #workersFor(
+    file: FileVersionId,
+    holders: readonly WorkerId[],
+    signal: AbortSignal | undefined,
+  ): Promise<readonly WorkerAddress[]> {
     const { workers } = await this.workers(defined({ signal }));
     return chooseWorkers({
       file,
-      holders: [],
+      holders,
       workers,
       place: this.#parts.place,
       preferred: this.#parts.preferredWorker?.id,
@@ -903,13 +891,12 @@ export class HeadpondClient implements AsyncDisposable {
     return this.#workers.list;
   }
 
-  /** Best effort: the masters eventually abort an intent that is left open. */
-  async #abandon(inodeId: InodeId, contentVersion: number): Promise<void> {
-    const options = { timeoutMs: locateTimeoutMs, retryUnknown: true };
+  async #reachesMasters(): Promise<boolean> {
     try {
-      await this.#masters.call(methods.abandon, { inodeId, contentVersion }, options);
+      await this.#read(methods.stat, { path: "/" }, { timeoutMs: reachTimeoutMs });
+      return true;
     } catch (error) {
-      this.#parts.logger.debug("failed to abort a failed write", { inodeId, contentVersion, error });
+      return !isHeadpondError(error, "unavailable", "not-leader", "timeout");
     }
   }
 
@@ -922,6 +909,8 @@ const readOnly: MasterCallOptions = Object.freeze({ readOnly: true });
 
 /** Timeout of auxiliary requests, whose failure does not stop the main operation. */
 const locateTimeoutMs = 3000;
+const reachTimeoutMs = 1000;
+const conditionAttemptsMax = 10;
 
 type Defined<T> = { [Key in keyof T]?: Exclude<T[Key], undefined> };
 

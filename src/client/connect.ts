@@ -40,6 +40,7 @@ export type {
   WorkerState,
   WorkerStatus,
 } from "../base/cluster.ts";
+export { type ContentMetadata, entityTagOf, metadataOf } from "../base/content-metadata.ts";
 export type { ErrorCode, ErrorDetails, ErrorDocument, HeadpondErrorOptions, Outcome } from "../base/errors.ts";
 export { HeadpondError, isHeadpondError } from "../base/errors.ts";
 export type {
@@ -99,7 +100,6 @@ export type {
   MakeDirectoryOptions,
   MountOptions,
   RemoveOptions,
-  WriteOptions,
 } from "./client.ts";
 export type { ByteSink, FileRange } from "./data-port.ts";
 export type { Egress, EgressQuestion } from "./egress.ts";
@@ -114,7 +114,7 @@ export type { Policies } from "./policies.ts";
 export type { PriceList } from "./prices.ts";
 export type { ReadOptions } from "./read-options.ts";
 export type { WatchOptions } from "./watch.ts";
-export type { WriteBody, WrittenFile } from "./writer.ts";
+export type { WriteBody, WriteOptions, WrittenFile } from "./write-request.ts";
 
 /** Options of `connect`. Only `masters` is required. */
 export type ConnectOptions = {

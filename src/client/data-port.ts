@@ -22,6 +22,8 @@ export type ObjectPut = {
   /** The file version that the object will become. The worker caches the bytes under it. */
   readonly file: FileVersionId;
   readonly ifAbsent: boolean;
+  /** Stages the object under this handle, instead of writing it to its key. */
+  readonly handle?: string | undefined;
   readonly ticket?: string | undefined;
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
@@ -34,6 +36,8 @@ export type WrittenObject = {
   readonly etag: string;
   readonly modifiedMs: number;
   readonly digest?: ContentDigest;
+  /** Of a staged object, for the commit. Its `etag` is not known before. */
+  readonly receipt?: string;
 };
 
 export type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };

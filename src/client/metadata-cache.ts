@@ -24,13 +24,20 @@ type Entry = { readonly value: unknown; readonly weight: number };
 export class MetadataCache {
   readonly #clock: Clock;
   readonly #limits: MetadataCacheLimits;
+  readonly #reachesMasters: () => Promise<boolean>;
   /** Least recently used first. */
   readonly #entries = new Map<string, Entry>();
   #weight = 0;
   /** Why the masters are considered down, and when to try them again. */
   #down: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
 
-  constructor(parts: { readonly clock: Clock; readonly limits?: Partial<MetadataCacheLimits> }) {
+  constructor(parts: {
+    readonly clock: Clock;
+    /** Sends a request that concerns no particular path, to tell an outage from an error about one path. */
+    readonly reachesMasters?: () => Promise<boolean>;
+    readonly limits?: Partial<MetadataCacheLimits>;
+  }) {
+    this.#reachesMasters = parts.reachesMasters ?? (() => Promise.resolve(false));
     this.#clock = parts.clock;
     this.#limits = { ...defaultLimits, ...parts.limits };
   }
@@ -66,7 +73,7 @@ export class MetadataCache {
     return Promise.race([fresh, fallback]).finally(() => settled.abort());
   }
 
-  async #refresh<T>(key: string, ask: () => Promise<T>, weigh: (value: T) => number): Promise<T> {
+  async #refresh<T>(key: string, ask: () => Promise<T>, weigh: (value: T) => number, isRetry = false): Promise<T> {
     try {
       const value = await ask();
       this.#down = undefined;
@@ -78,6 +85,12 @@ export class MetadataCache {
         if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "unauthenticated"))
           this.#delete(key);
         throw error;
+      }
+      if (await this.#reachesMasters()) {
+        this.#down = undefined;
+        // The masters may have come back only just now.
+        if (isRetry || !this.#entries.has(key)) throw error;
+        return this.#refresh(key, ask, weigh, true);
       }
       this.#markDown(error);
       const last = this.#entries.get(key);

@@ -28,6 +28,8 @@ import { Handover } from "./handover.ts";
 /** Maximum number of RPC connections. The least recently used one is closed first. */
 const rpcClientsMax = 256;
 const errorBytesMax = 64 * 1024;
+/** A receipt can name 10,000 parts. */
+const putResponseBytesMax = 1024 * 1024;
 const connectTimeoutMs = 2000;
 /** Idle timeout of a read. It is extended while the worker reports that it is waiting for the under store. */
 const idleTimeoutMs = 20_000;
@@ -135,15 +137,21 @@ export class WorkerDataPort implements DataPort {
   }
 
   async put(object: ObjectPut): Promise<WrittenObject> {
-    const { address, mountId, key, file, ifAbsent, sizeBytes, ticket, signal } = object;
-    const query = new URLSearchParams({ key, ifAbsent: String(ifAbsent), file });
+    const { address, mountId, key, file, ifAbsent, handle, sizeBytes, ticket, signal } = object;
+    const query = new URLSearchParams({
+      key,
+      file,
+      ...(handle === undefined ? { ifAbsent: String(ifAbsent) } : { handle }),
+    });
     const body = new SentBody(object.body);
     try {
       const response = await translated(
         this.#http.request({
           method: "PUT",
-          url: `http://${address}/v1/objects/${mountId}?${query.toString()}`,
+          url: `http://${address}/v1/objects/${mountId}${handle === undefined ? "" : "/staged"}?${query.toString()}`,
           headers: {
+            // A worker that refuses the write leaves the body unread, so another worker can get it.
+            ...(sizeBytes === 0 ? {} : { expect: "100-continue" }),
             ...(sizeBytes === undefined ? {} : { "content-length": String(sizeBytes) }),
             ...ticketHeaders(ticket),
           },
@@ -156,7 +164,7 @@ export class WorkerDataPort implements DataPort {
       );
       if (response.status !== 200 && response.status !== 201)
         throw await responseError(response, `${key} at ${address}`);
-      return JSON.parse(await response.text(errorBytesMax)) as WrittenObject;
+      return JSON.parse(await response.text(putResponseBytesMax)) as WrittenObject;
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       // The worker discards an incomplete body. After a complete one, only its response can rule out the write.

@@ -1,190 +1,181 @@
 /**
- * Writing a file through to its under store: the masters note the intent and say where the bytes go, a worker writes them,
- * whole or not at all, and the masters note what the store answered. Until then the file is incomplete, and nobody reads
- * it. When the fate of the bytes is not known, the error says so (`unknown-outcome`): it is never reported as failed.
+ * The client's part of the write protocol (docs/internals/writes.md): begin a write at the leader, stage the body
+ * through a worker, commit. Only the commit makes the content visible, so every error before it is definite. If the
+ * commit's outcome cannot be determined, the error has `outcome: "unknown"`.
+ *
+ * Falls back to direct-write.ts where the cluster or the under store cannot stage writes.
  */
 
 import type { WorkerAddress } from "../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
-import { type FileVersionId, fileVersionId, type InodeId, type MountId, type WorkerId } from "../base/ids.ts";
-import { type InodeRef, masterService } from "../rpc/master-service.ts";
-import type { DataPort, WrittenObject } from "./data-port.ts";
-import type { CallOptions } from "./master-calls.ts";
-import type { Session } from "./session.ts";
+import type { Timer } from "../io/clock.ts";
+import { type MasterMethods, masterService } from "../rpc/master-service.ts";
+import type { ReplyOf } from "../rpc/method.ts";
+import type { WrittenObject } from "./data-port.ts";
+import { writeDirectly } from "./direct-write.ts";
+import {
+  asUnwritten,
+  callOptions,
+  cleanupCall,
+  metadataToCommit,
+  WorkerFailures,
+  type WriteBody,
+  type WriteOptions,
+  type WriterParts,
+  WriteSource,
+  type WrittenFile,
+} from "./write-request.ts";
 
-/** All bytes at once, or in pieces: a stream of Node is one, too. */
-export type WriteBody = Uint8Array | AsyncIterable<Uint8Array>;
+const { methods } = masterService;
+const renewalsPerLease = 5;
 
-export type WriteRequest = {
-  readonly path: string;
-  readonly body: WriteBody;
-  readonly sizeBytes?: number | undefined;
-  readonly exclusive?: boolean | undefined;
-  readonly ifEtag?: string | undefined;
-  readonly recursive?: boolean | undefined;
-  readonly requestId?: string | undefined;
-  readonly call: CallOptions;
-};
+type Begun = ReplyOf<MasterMethods["beginWrite"]>;
 
-export type WriterParts = {
-  readonly session: Session;
-  readonly dataPort: DataPort;
-  /** Live workers, the one to ask first at the front. */
-  readonly workers: (file: FileVersionId, signal?: AbortSignal) => Promise<readonly WorkerAddress[]>;
-  readonly failed: (worker: WorkerId) => void;
-  /** The etag of the present content; undefined: there is none. */
-  readonly etagOf: (path: string, call: CallOptions) => Promise<string | undefined>;
-  /** Gives the intent up, as far as that can be done; never throws. */
-  readonly abandon: (inodeId: InodeId, contentVersion: number) => Promise<void>;
-};
-
-/** What was written, as its under store has it. */
-export type WrittenFile = InodeRef & { readonly sizeBytes: number; readonly etag: string };
-
-export async function writeFile(parts: WriterParts, request: WriteRequest): Promise<WrittenFile> {
-  const { path, exclusive, recursive, requestId, call } = request;
-  const created = await parts.session.change(
-    masterService.methods.create,
-    {
-      path,
-      forWriting: true,
-      recursive: recursive ?? true,
-      ...(exclusive === undefined ? {} : { exclusive }),
-      ...(requestId === undefined ? {} : { requestId: `${requestId}/create` }),
-    },
-    call,
-  );
-  if (created.target === undefined) {
-    throw new HeadpondError(
-      "no-mount",
-      `${path} lies under no mount, so its bytes would go nowhere: mount a store first`,
-    );
-  }
-  const { inodeId, contentVersion, target } = created;
-  let written: WrittenObject;
-  try {
-    await checkEtag(parts, request);
-    written = await put(parts, request, target, fileVersionId(inodeId, contentVersion));
-  } catch (thrown) {
-    const error = target.hasNoStore === true ? asUnwritten(path, thrown) : thrown;
-    // Nothing reached the store: the path is free again, and what was there before is there still.
-    if (toHeadpondError(error).outcome === "none") await parts.abandon(inodeId, contentVersion);
-    throw error;
-  }
-  const completed = await parts.session
-    .change(
-      masterService.methods.complete,
-      {
-        inodeId,
-        contentVersion,
-        sizeBytes: written.sizeBytes,
-        etag: written.etag,
-        modifiedMs: written.modifiedMs,
-        ...(written.digest === undefined ? {} : { digest: written.digest }),
-        ...(requestId === undefined ? {} : { requestId: `${requestId}/complete` }),
-      },
-      call,
-    )
-    .catch((thrown: unknown) => {
-      if (!isHeadpondError(thrown, "version-mismatch")) throw thrown;
-      // The store had it, and has another one by now: some callers take that for a write that was followed by another.
-      const details = { ...toHeadpondError(thrown).details, writtenEtag: written.etag };
-      throw new HeadpondError("version-mismatch", (thrown as Error).message, { cause: thrown, details });
-    });
-  return { ...completed, sizeBytes: written.sizeBytes, etag: written.etag };
-}
-
-/** Where no store has the bytes nobody will ever see them now, even if workers do have them: only this writer could have completed the file. */
-function asUnwritten(path: string, thrown: unknown): HeadpondError {
-  const error = toHeadpondError(thrown);
-  if (error.outcome !== "unknown") return error;
-  return new HeadpondError("unavailable", `${path} was not written: ${error.message}`, { cause: thrown });
-}
-
-/**
- * Asked after the write has begun: whoever was writing then is superseded, and whoever begins later supersedes this one. So no other content
- * can come between the answer and the end.
- */
-async function checkEtag(parts: WriterParts, { path, ifEtag, call }: WriteRequest): Promise<void> {
-  if (ifEtag === undefined) return;
-  const etag = await parts.etagOf(path, call);
-  if (etag === ifEtag) return;
-  throw new HeadpondError("version-mismatch", `${path}: its etag is ${etag ?? "none, it is new"}, not ${ifEtag}`);
-}
-
-async function put(
+export async function writeFile(
   parts: WriterParts,
-  request: WriteRequest,
-  target: { readonly mountId: MountId; readonly key: string; readonly ticket?: string },
-  file: FileVersionId,
-): Promise<WrittenObject> {
-  const { path, body, exclusive, call } = request;
-  const sizeBytes = body instanceof Uint8Array ? body.length : request.sizeBytes;
-  const source = new Body(body, path, sizeBytes);
-  const workers = await parts.workers(file, call.signal);
-  let failure = new HeadpondError("unavailable", `no live worker can write ${path}: start one`);
-  for (const worker of workers) {
-    try {
-      return await parts.dataPort.put({
-        address: worker.data,
-        ...target,
-        file,
-        ifAbsent: exclusive === true,
-        body: source.chunks(),
-        sizeBytes,
-        signal: call.signal,
-      });
-    } catch (error) {
-      failure = toHeadpondError(error);
-      // Another worker may try only if nothing of this attempt can reach the store, and the body is still whole.
-      const isTheirs = failure.details?.["isEverywhere"] !== true;
-      const mayTryAnother =
-        isTheirs && isHeadpondError(failure, "unavailable", "overloaded", "no-space") && source.isWhole;
-      if (failure.outcome === "unknown" || !mayTryAnother) throw failure;
-      parts.failed(worker.id);
-    }
-  }
-  throw failure;
+  path: string,
+  body: WriteBody,
+  options: WriteOptions,
+): Promise<WrittenFile> {
+  const source = new WriteSource(path, body, options.sizeBytes);
+  await source.prepare().catch((error: unknown) => Promise.reject(toHeadpondError(error)));
+  return (await writeStaged(parts, path, source, options)) ?? writeDirectly(parts, path, source, options);
 }
 
-/** A body that knows whether it can be sent again, and that it has the length that was announced. */
-class Body {
-  readonly #body: WriteBody;
+/** Undefined: staged writes are not available, and the body is unread. */
+async function writeStaged(
+  parts: WriterParts,
+  path: string,
+  source: WriteSource,
+  options: WriteOptions,
+): Promise<WrittenFile | undefined> {
+  const failures = new WorkerFailures(path, parts.health);
+  let workers: WorkerAddress[] | undefined;
+  let hasOldWorker = false;
+  // Each worker gets a write of its own, so that the remains of a failed attempt cannot mix with the next.
+  do {
+    const write = await StagedWrite.begin(parts, path, source, options);
+    if (write === undefined) return undefined;
+    try {
+      workers ??= [...(await parts.workers(write.begun.id, write.begun.workersWithSpace ?? [], options.signal))];
+      const worker = workers.shift();
+      if (worker === undefined) break;
+      const { readCount } = source;
+      const staged = await write.stage(worker).catch((thrown: unknown) => {
+        const error = asUnwritten(path, toHeadpondError(thrown));
+        // A worker of an older release does not know the route.
+        const isOld = error.code === "not-found" && write.begun.handle !== undefined && source.readCount === readCount;
+        if (isOld) hasOldWorker = true;
+        else failures.note(worker.id, error, source);
+      });
+      if (staged !== undefined) return await write.commit(staged);
+    } finally {
+      await write.end();
+    }
+  } while (workers.length > 0);
+  if (hasOldWorker) return undefined;
+  throw failures.final();
+}
+
+/** One write, from `beginWrite` to its commit or abort. Renews its lease meanwhile. */
+class StagedWrite {
+  readonly begun: Begun;
+  readonly #parts: WriterParts;
   readonly #path: string;
-  readonly #sizeBytes: number | undefined;
-  #taken = false;
+  readonly #source: WriteSource;
+  readonly #options: WriteOptions;
+  /** Fires when the leader has aborted the write. */
+  readonly #expired = new AbortController();
+  #renewal: Timer | undefined;
+  #isCommitted = false;
 
-  constructor(body: WriteBody, path: string, sizeBytes: number | undefined) {
-    this.#body = body;
+  private constructor(parts: WriterParts, path: string, source: WriteSource, options: WriteOptions, begun: Begun) {
+    this.begun = begun;
+    this.#parts = parts;
     this.#path = path;
-    this.#sizeBytes = sizeBytes;
+    this.#source = source;
+    this.#options = options;
+    this.#renewLater();
   }
 
-  get isWhole(): boolean {
-    return !this.#taken || this.#body instanceof Uint8Array;
-  }
-
-  async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
-    this.#taken = true;
-    if (this.#body instanceof Uint8Array) {
-      yield this.#body;
-      return;
+  /** Undefined: the masters refuse staged writes, or do not know them. */
+  static async begin(
+    parts: WriterParts,
+    path: string,
+    source: WriteSource,
+    options: WriteOptions,
+  ): Promise<StagedWrite | undefined> {
+    const { sizeBytes } = source;
+    // The first attempt of a repeated request may itself have made the conditions false.
+    const { recursive } = options;
+    const target = targetOf(path, options.requestId === undefined ? options : { recursive: recursive ?? true });
+    const request = { ...target, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
+    try {
+      // `readOnly`: a write that is begun and never committed changes nothing.
+      const begun = await parts.masters.call(methods.beginWrite, request, { ...callOptions(options), readOnly: true });
+      return new StagedWrite(parts, path, source, options, begun);
+    } catch (error) {
+      if (isHeadpondError(error, "unsupported")) return undefined;
+      throw error;
     }
-    let count = 0;
-    for await (const chunk of this.#body) {
-      count += chunk.length;
-      this.#checkSize(count, false);
-      if (chunk.length > 0) yield chunk;
-    }
-    this.#checkSize(count, true);
   }
 
-  #checkSize(count: number, ended: boolean): void {
-    const size = this.#sizeBytes;
-    if (size === undefined || (ended ? count === size : count <= size)) return;
-    throw new HeadpondError(
-      "invalid",
-      `${this.#path}: the body has ${ended ? "" : "at least "}${count} bytes, not ${size}`,
-    );
+  stage(worker: WorkerAddress): Promise<WrittenObject> {
+    const { id, mountId, key, handle, ticket } = this.begun;
+    const signals = [this.#expired.signal, this.#options.signal].filter((signal) => signal !== undefined);
+    return this.#parts.dataPort.put({
+      address: worker.data,
+      ...{ mountId, key, handle, ticket, file: id, ifAbsent: false },
+      body: this.#source.chunks(),
+      sizeBytes: this.#source.sizeBytes,
+      signal: AbortSignal.any(signals),
+    });
   }
+
+  async commit({ sizeBytes, etag, modifiedMs, digest, receipt }: WrittenObject): Promise<WrittenFile> {
+    const options = this.#options;
+    const { requestId } = options;
+    const request = {
+      ...targetOf(this.#path, options),
+      ...{ id: this.begun.id, sizeBytes, etag, modifiedMs, sha256: digest?.value ?? "" },
+      metadata: metadataToCommit(options),
+      ...(receipt === undefined ? {} : { receipt }),
+      ...(requestId === undefined ? {} : { requestId: `${requestId}/commit` }),
+    };
+    const file = await this.#parts.session.change(methods.commitWrite, request, callOptions(options));
+    // With a request id, the result may be that of an earlier write, and this one is still open.
+    this.#isCommitted = requestId === undefined;
+    return file;
+  }
+
+  /** Aborts the write unless it is committed. Never rejects. */
+  async end(): Promise<void> {
+    const { masters, logger } = this.#parts;
+    this.#renewal?.clear();
+    if (this.#isCommitted) return;
+    const write = { path: this.#path, id: this.begun.id };
+    await masters
+      .call(methods.abortWrite, write, cleanupCall)
+      .catch((error: unknown) => logger.debug("failed to abort a write; its lease will expire", { ...write, error }));
+  }
+
+  #renewLater(): void {
+    const { masters, clock, logger } = this.#parts;
+    const write = { path: this.#path, id: this.begun.id };
+    const intervalMs = this.begun.leaseMs / renewalsPerLease;
+    this.#renewal = clock.timer(intervalMs, () => {
+      this.#renewLater();
+      masters.call(methods.renewWrite, write, { timeoutMs: intervalMs, readOnly: true }).then(
+        ({ isOpen }) => {
+          const message = `${write.path} was not written: the leader aborted the write: write it again`;
+          if (!isOpen) this.#expired.abort(new HeadpondError("timeout", message));
+        },
+        (error: unknown) => logger.debug("failed to renew the lease of a write", { ...write, error }),
+      );
+    });
+  }
+}
+
+function targetOf(path: string, { recursive = true, exclusive, ifEtag }: WriteOptions) {
+  return { path, recursive, ...(exclusive === true ? { exclusive } : {}), ...(ifEtag === undefined ? {} : { ifEtag }) };
 }

@@ -10,6 +10,7 @@ import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { baseName, type Path } from "../base/path.ts";
+import type { CallOptions, WrittenFile } from "../client/connect.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import type { Clock } from "../io/clock.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
@@ -152,11 +153,11 @@ export class FilesGateway {
       throw new HeadpondError("invalid", `${path} names a directory: PUT takes the path of a file`);
     }
     const { headers } = request;
-    for (const name of ["content-range", "if-match", "if-unmodified-since"]) {
+    for (const name of ["content-range", "if-unmodified-since"]) {
       if (headers[name] === undefined) continue;
       throw new HeadpondError(
         "unsupported",
-        `PUT with ${name} is not supported: send the whole file, optionally with if-none-match: *`,
+        `PUT with ${name} is not supported: send the whole file, optionally with if-match or if-none-match: *`,
       );
     }
     const encoding = headers["content-encoding"];
@@ -175,18 +176,24 @@ export class FilesGateway {
     }
     const exclusive = ifNoneMatch === "*";
     const sizeBytes = request.lengthBytes;
+    const call = { timeoutMs: this.#limits.metadataTimeoutMs };
+    const ifMatch = headers["if-match"]?.trim();
+    let written: WrittenFile;
     try {
-      await client.write(path, request.stream(this.#limits.putBytesMax), {
+      written = await client.write(path, request.stream(this.#limits.putBytesMax), {
         exclusive,
         signal: request.signal,
+        ...(ifMatch === undefined ? {} : { ifEtag: await etagToMatch(client, path, ifMatch, call) }),
         ...(sizeBytes === undefined ? {} : { sizeBytes }),
       });
     } catch (error) {
       if (exclusive && isHeadpondError(error, "already-exists")) return response.error(error, 412);
       throw error;
     }
-    const status = await client.stat(path, { timeoutMs: this.#limits.metadataTimeoutMs });
-    response.json(201, status, status.etag === undefined ? {} : { etag: quoteEtag(status.etag) });
+    // The write is committed, whatever this finds. Another client may have replaced or removed the file already.
+    const status = await client.stat(path, call).catch(() => undefined);
+    const isOurs = status?.inodeId === written.inodeId && status.contentVersion === written.contentVersion;
+    response.json(201, isOurs ? status : { path, kind: "file", ...written }, { etag: quoteEtag(written.etag) });
   }
 
   async #list(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
@@ -219,6 +226,15 @@ export class FilesGateway {
     await response.write(Buffer.from(text + format.end));
     response.end();
   }
+}
+
+/** The file's etag, if the `If-Match` header lists it. Otherwise the header itself, which fails unless it is `*`. */
+async function etagToMatch(client: GatewayClient, path: Path, ifMatch: string, call: CallOptions): Promise<string> {
+  const status = await client.stat(path, call).catch((error: unknown) => {
+    if (!isHeadpondError(error, "not-found")) throw error;
+  });
+  const listed = ifMatch.split(",").map((each) => each.trim());
+  return status?.etag !== undefined && listed.includes(quoteEtag(status.etag)) ? status.etag : ifMatch;
 }
 
 type ListingFormat = {

@@ -8,6 +8,7 @@ import type { AccessService } from "./auth/access-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
 import type { Jobs } from "./jobs/jobs.ts";
 import type { Leadership } from "./leader/leadership.ts";
+import type { StagedWriteService } from "./leader/staged-writes.ts";
 import type { WorkerOrders } from "./leader/worker-orders.ts";
 import type { Models } from "./models/models.ts";
 import type { AliasService } from "./policies/alias-service.ts";
@@ -32,6 +33,7 @@ export type Services = {
   readonly access: AccessService;
   readonly leadership: Leadership;
   readonly namespace: NamespaceService;
+  readonly writes: StagedWriteService;
   readonly data: DataService;
   readonly mounts: MountService;
   readonly sessions: SessionService;
@@ -77,6 +79,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     create: leader((request, context) => namespace.create(request, context)),
     complete: leader((request) => namespace.complete(request)),
     abandon: leader((request) => namespace.abandon(request)),
+    beginWrite: leader((request, context) => services.writes.begin(request, context)),
+    renewWrite: leader((request) => services.writes.renew(request)),
+    commitWrite: leader((request, context) => services.writes.commit(request, context)),
+    abortWrite: leader((request) => services.writes.abort(request)),
     mkdir: leader((request, context) => namespace.mkdir(request, context)),
     remove: leader((request, context) => namespace.remove(request, context)),
     rename: leader((request, context) => namespace.rename(request, context)),

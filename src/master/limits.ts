@@ -4,6 +4,7 @@ import type { StoreLookLimits } from "./hooks/store-refresh.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
+import type { StagedWriteLimits } from "./leader/staged-writes.ts";
 import type { PublishingLimits } from "./policies/publishing.ts";
 import type { ReplicationLimits } from "./replication/replication-manager.ts";
 import type { DeadVersionLimits } from "./services/dead-versions.ts";
@@ -24,6 +25,7 @@ export type MasterLimits = {
   readonly workers: Partial<WorkerRegistryLimits>;
   readonly sync: Partial<SyncLimits>;
   readonly intents: Partial<IntentLimits>;
+  readonly writes: Partial<StagedWriteLimits>;
   readonly jobs: Partial<JobLimits>;
   readonly jobRuns: Partial<JobRunLimits>;
   readonly upkeep: Partial<ReplicationLimits>;
@@ -42,6 +44,7 @@ export const masterLimits: MasterLimits = {
   workers: {},
   sync: {},
   intents: {},
+  writes: {},
   jobs: {},
   jobRuns: {},
   upkeep: {},

@@ -41,6 +41,28 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     "Changes that are being made in an under store",
     () => intents.drivenCount,
   );
+  const { writeCounts } = events;
+  metrics.gauge(
+    "headpond_master_open_writes",
+    "Staged writes that have not ended, or whose space is not freed yet",
+    () => namespace.stagedWrites().length,
+  );
+  metrics.total("headpond_master_writes_staged_total", "Staged writes that have begun", () => writeCounts.staged);
+  metrics.total(
+    "headpond_master_writes_committed_total",
+    "Staged writes that were committed",
+    () => writeCounts.committed,
+  );
+  metrics.total(
+    "headpond_master_writes_aborted_total",
+    "Staged writes that were aborted, expired or refused, other than by a condition",
+    () => writeCounts.aborted,
+  );
+  metrics.total(
+    "headpond_master_writes_condition_failed_total",
+    "Writes whose If-Match or If-None-Match condition failed, at the start or at the commit",
+    () => writeCounts.conditionFailed,
+  );
   metrics.total(
     "headpond_master_inode_cache_hits_total",
     "Inodes that were found in memory",

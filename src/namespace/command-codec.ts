@@ -48,6 +48,9 @@ const kinds = [
   "seal-mount",
   "change-access",
   "record-egress",
+  "begin-write",
+  "commit-write",
+  "abort-write",
 ] as const satisfies readonly CommandKind[];
 
 const kindNumbers = new Map<CommandKind, number>(kinds.map((kind, number) => [kind, number]));

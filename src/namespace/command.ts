@@ -7,6 +7,7 @@
  */
 
 import type { Grant } from "../base/auth/access.ts";
+import type { ContentMetadata, WriteCondition } from "../base/content-metadata.ts";
 import type { EgressRow } from "../base/egress/egress.ts";
 import type { ErrorDocument } from "../base/errors.ts";
 import type { Attributes, ContentDigest, FileKind, ListedRow, TtlAction } from "../base/file.ts";
@@ -62,6 +63,45 @@ export type Complete = Stamp & {
   readonly etag: string;
   readonly modifiedMs: number;
   readonly digest?: ContentDigest;
+};
+
+/** Starts a staged write and gives it an id. The conditions only let it fail early. Changes nothing in the tree. */
+export type BeginWrite = Stamp &
+  WriteCondition & {
+    readonly kind: "begin-write";
+    readonly path: Path;
+    /** Allows missing parents. */
+    readonly recursive: boolean;
+    /** The mount that holds `path`, and the name of the staged object in its under store (absent for `workers://`). */
+    readonly mountId: MountId;
+    readonly handle?: string;
+  };
+
+/** What the writer says of a content. */
+export type WrittenContent = { readonly sha256: string; readonly metadata: ContentMetadata };
+/** What the under store, or for `workers://` the worker, says of a content. */
+export type StoredContent = { readonly sizeBytes: number; readonly etag: string; readonly modifiedMs: number };
+
+/** Evaluates the conditions and replaces the path's content. Any failure but a conflicting intent aborts the write. */
+export type CommitWrite = Stamp &
+  WriteCondition & {
+    readonly kind: "commit-write";
+    readonly id: FileVersionId;
+    readonly path: Path;
+    /** Creates missing parents. */
+    readonly recursive: boolean;
+    readonly content: WrittenContent;
+    /** Replaced by `finish-intent` on a mount with an under store. */
+    readonly stored: StoredContent;
+    /** What the under store needs to publish the staged object. */
+    readonly receipt?: string;
+  };
+
+/** `isDiscarded`: the leader has freed the space of an aborted write, so its row can go. */
+export type AbortWrite = Stamp & {
+  readonly kind: "abort-write";
+  readonly id: FileVersionId;
+  readonly isDiscarded?: boolean;
 };
 
 /** Under a mount: an intent; the directory appears with `finish-intent`. */
@@ -196,6 +236,8 @@ export type FinishIntent = Stamp & {
   readonly intentId: number;
   readonly outcome: "done" | "undone";
   readonly error?: ErrorDocument;
+  /** Of a `publish` that is done. */
+  readonly stored?: StoredContent;
 };
 
 export type OpenSession = Stamp & {
@@ -307,6 +349,9 @@ export type RecordEgress = Stamp & {
 export type Command =
   | Create
   | Complete
+  | BeginWrite
+  | CommitWrite
+  | AbortWrite
   | Mkdir
   | Remove
   | Rename
@@ -362,6 +407,12 @@ export type CreateDone = InodeDone & {
   readonly key?: string;
 };
 
+export type CommittedFile = Omit<StoredContent, "modifiedMs"> & {
+  readonly inodeId: InodeId;
+  readonly version: number;
+  readonly contentVersion: number;
+};
+
 /** An inode that a slice of work touched. */
 export type TouchedInode = { readonly inodeId: InodeId; readonly path: Path };
 
@@ -377,6 +428,12 @@ export type SyncDone = {
 export type CommandResults = {
   create: CreateDone;
   complete: InodeDone;
+  "begin-write": { readonly ok: true; readonly id: FileVersionId; readonly key: string };
+  /** `intentId`: the leader has yet to publish it; the stored result is replaced when the intent ends. */
+  "commit-write":
+    | { readonly ok: true; readonly inodeId: InodeId; readonly file: CommittedFile }
+    | { readonly ok: true; readonly intentId: number };
+  "abort-write": { readonly ok: true; readonly aborted: boolean };
   mkdir: InodeDone & { readonly created: boolean };
   /** `kind` and `inodeId` of what went. */
   remove: InodeDone & { readonly removed: FileKind };
@@ -392,7 +449,8 @@ export type CommandResults = {
   "seal-mount": { readonly ok: true };
   "sync-rows": SyncDone;
   "sync-end": SyncDone;
-  "finish-intent": { readonly ok: true; readonly inodeId?: InodeId };
+  /** `commit`: of a `publish` that is done, the final result of its `commit-write`. */
+  "finish-intent": { readonly ok: true; readonly inodeId?: InodeId; readonly commit?: CommitResult };
   "open-session": { readonly ok: true; readonly sessionId: SessionId };
   /** `unknown`: sessions that are no more; their clients must open new ones. */
   "renew-sessions": { readonly ok: true; readonly unknown: readonly SessionId[] };
@@ -424,6 +482,8 @@ export type CommandResults = {
   "record-egress": { readonly ok: true };
   "set-feature-level": { readonly ok: true; readonly level: number };
 };
+
+type CommitResult = CommandResults["commit-write"] | Failed;
 
 export type Failed = { readonly ok: false; readonly error: ErrorDocument };
 export type ResultOf<K extends CommandKind> = CommandResults[K] | Failed;

@@ -55,6 +55,13 @@ export class Contents {
     this.#found(inode, true);
   }
 
+  /** As `note`, for a committed write: workers cache the content under the id of the write. */
+  adopt(inode: Inode, staged: FileVersionId): void {
+    if (!this.#isCounted(inode)) return;
+    this.#point(inode, parseFileVersionId(staged));
+    this.note(inode);
+  }
+
   /** Makes a file share the content that has this id, if there is such a one with the same digest. Returns whether it does. */
   share(inode: Inode, version: FileVersionId): boolean {
     const id = parseFileVersionId(version);

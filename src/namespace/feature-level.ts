@@ -12,7 +12,7 @@ import type { Command, CommandKind } from "./command.ts";
 /** The level of a new state. */
 export const featureLevelMin = 1;
 /** Highest level that this software understands. */
-export const featureLevelMax = 5;
+export const featureLevelMax = 6;
 /** Beyond, it is a mistake and no level. */
 export const featureLevelLimit = 65_535;
 
@@ -27,6 +27,8 @@ export const accessLevel = 3;
 export const egressLevel = 4;
 /** From this level on masters know of files that are on workers alone. Older ones would let go of them. */
 export const keptLevel = 5;
+/** From this level on, writes are staged and committed (docs/internals/writes.md). */
+export const stagedWritesLevel = 6;
 
 /** Kinds that came after the first release, with the level that brought them. A new field of an old kind needs a look at the command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
@@ -35,6 +37,9 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "seal-mount": sealedLevel,
   "change-access": accessLevel,
   "record-egress": egressLevel,
+  "begin-write": stagedWritesLevel,
+  "commit-write": stagedWritesLevel,
+  "abort-write": stagedWritesLevel,
 };
 
 /** Settings that masters act by (aliases, policies, webhooks, budgets). Older ones would keep them and know nothing of them: where they lead, nobody would get there. */

@@ -2,6 +2,8 @@
 
 export const mountPrefix = Buffer.from("M");
 export const intentPrefix = Buffer.from("I");
+/** Writes that have begun and not yet ended, by the text of their id. */
+export const stagedWritePrefix = Buffer.from("w");
 export const jobPrefix = Buffer.from("J");
 export const jobProgressPrefix = Buffer.from("P");
 export const revisionPrefix = Buffer.from("V");

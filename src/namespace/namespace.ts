@@ -8,8 +8,15 @@
 
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor, FileStatus, MountInfo } from "../base/file.ts";
-import { type FileVersionId, type InodeId, type MountId, parseFileVersionId, type SessionId } from "../base/ids.ts";
-import { baseName, joinPath, lastSlash, type Path, rootPath } from "../base/path.ts";
+import {
+  type FileVersionId,
+  fileVersionId,
+  type InodeId,
+  type MountId,
+  parseFileVersionId,
+  type SessionId,
+} from "../base/ids.ts";
+import { baseName, joinPath, lastSlash, type Path, parentPath, rootPath } from "../base/path.ts";
 import { MiB } from "../base/units.ts";
 import { type ApplyObserver, applyPayload } from "./apply/apply.ts";
 import type { CommandResult } from "./command.ts";
@@ -24,6 +31,7 @@ import { keyNumber, ttlPrefix } from "./keys.ts";
 import { Ledger } from "./ledger.ts";
 import type { Policy } from "./policy.ts";
 import type { Intent, MountRow } from "./registry.ts";
+import type { StagedWrite } from "./staged-writes.ts";
 import { describeHeader, headerKey, State } from "./state.ts";
 import { type FileSum, rowsTable, type Store } from "./store/store.ts";
 import { Tree } from "./tree.ts";
@@ -253,11 +261,33 @@ export class Namespace {
     return inode === undefined || path === undefined ? undefined : statusOf(this.#tree, inode, path);
   }
 
-  /** Whether a content that the file does not have may still become that: somebody writes it, or is about to. */
+  /** Whether a version that no file has yet may still be committed or completed. */
   mayComplete(inodeId: InodeId, contentVersion: number): boolean {
+    const write = this.#tree.writes.get(fileVersionId(inodeId, contentVersion));
+    if (write !== undefined) return write.state !== "aborted";
     const inode = this.#state.inodes.get(inodeId);
     if (inode === undefined) return false;
     return inode.contentVersionPending === contentVersion || contentVersion > inode.contentVersionIssued;
+  }
+
+  stagedWrite(id: FileVersionId): StagedWrite | undefined {
+    return this.#tree.writes.get(id);
+  }
+
+  stagedWrites(): readonly StagedWrite[] {
+    return this.#tree.writes.all();
+  }
+
+  /** Where a version is being written, and the replica target that applies there. Undefined: its write has ended. */
+  writeTarget(id: FileVersionId): Pick<FileStatus, "path" | "replicas"> | undefined {
+    const write = this.#tree.writes.get(id);
+    if (write === undefined) return this.get(parseFileVersionId(id).inodeId);
+    if (write.state === "aborted") return undefined;
+    let nearest: FileStatus | undefined;
+    for (let at: Path | undefined = write.path; at !== undefined && nearest === undefined; at = parentPath(at)) {
+      nearest = this.find(at);
+    }
+    return { path: write.path, ...(nearest?.replicas === undefined ? {} : { replicas: nearest.replicas }) };
   }
 
   /** What metadata sync asks of a directory: when it was last listed as a whole (0: never). */
@@ -437,6 +467,11 @@ export class Namespace {
   /** Whether an intent holds `path` or a directory above it. */
   isChanging(path: Path): boolean {
     return this.#tree.registry.intentAbove(path) !== undefined;
+  }
+
+  /** The intent that holds `path` or a directory above it. */
+  intentAbove(path: Path): Intent | undefined {
+    return this.#tree.registry.intentAbove(path);
   }
 
   intent(id: number): Intent | undefined {

@@ -3,9 +3,9 @@
  */
 
 import type { ErrorDocument } from "../base/errors.ts";
-import type { InodeId, MountId } from "../base/ids.ts";
+import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import { isWithin, type Path, parentPath, relativePath } from "../base/path.ts";
-import type { Origin } from "./command.ts";
+import type { Origin, WrittenContent } from "./command.ts";
 import { detachedPrefix, intentPrefix, mountPrefix, pastRootPrefix, rowKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
 
@@ -49,7 +49,7 @@ export function keyOf({ path: mountPath, root = "" }: Pick<MountRow, "path" | "r
 /** A change under a mount that is not complete: the under store may or may not have it yet. */
 export type Intent = {
   readonly id: number;
-  readonly kind: "create" | "mkdir" | "remove" | "rename";
+  readonly kind: "create" | "mkdir" | "remove" | "rename" | "publish";
   readonly mountId: MountId;
   readonly path: Path;
   /** Relative to the mount. */
@@ -69,6 +69,14 @@ export type Intent = {
   /** Of a mkdir. */
   readonly ownership?: { readonly mode: number; readonly owner: string; readonly group: string };
   readonly attributes?: Readonly<Record<string, string>>;
+  /** Of a publish: the staged write, and the conditions that the under store checks against outside writers. */
+  readonly publish?: {
+    readonly id: FileVersionId;
+    readonly content: WrittenContent;
+    readonly receipt: string;
+    readonly ifAbsent?: boolean;
+    readonly ifEtag?: string;
+  };
   readonly startedMs: number;
   readonly origin?: Origin;
   readonly requestId?: string;

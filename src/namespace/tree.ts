@@ -13,6 +13,7 @@ import { detachedPrefix, keptVersionPrefix, revisionPrefix, rowKey, ttlPrefix } 
 import { PathCache } from "./path-cache.ts";
 import { PolicyTable } from "./policy.ts";
 import { type MountRow, Registry } from "./registry.ts";
+import { StagedWrites } from "./staged-writes.ts";
 import type { State } from "./state.ts";
 
 export type NewInode = { readonly mode: number; readonly owner: string; readonly group: string };
@@ -27,6 +28,7 @@ export class Tree {
   readonly state: State;
   readonly registry: Registry;
   readonly contents: Contents;
+  readonly writes: StagedWrites;
   readonly policies: PolicyTable;
   readonly #directories: PathCache;
 
@@ -34,6 +36,7 @@ export class Tree {
     this.state = state;
     this.registry = new Registry(state.rows);
     this.contents = new Contents(state, this.registry);
+    this.writes = new StagedWrites(state.rows);
     this.policies = new PolicyTable(state.rows);
     this.#directories = new PathCache(cachedDirectoriesMax);
   }

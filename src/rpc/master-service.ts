@@ -103,6 +103,17 @@ const ticket = { ticket: Type.Optional(Type.String()) };
 export const InodeRef = Type.Object({ inodeId: InodeIdSchema, version: Count, contentVersion: Count });
 export type InodeRef = Static<typeof InodeRef>;
 
+const writeTarget = {
+  path: PathText,
+  /** Creates missing parents. Default true. */
+  recursive: Type.Optional(Type.Boolean()),
+  /** Fails with `already-exists` if the file exists. */
+  exclusive: Type.Optional(Type.Boolean()),
+  /** Fails with `version-mismatch` unless the file has this etag or entity tag; `*` matches any file. */
+  ifEtag: Type.Optional(Type.String({ maxLength: 1024 })),
+};
+const StagedWriteRef = Type.Object({ path: PathText, id: FileVersionIdSchema });
+
 export const LoadRequest = Type.Object({
   path: PathText,
   /** `all`, a number of workers, or a location selector. */
@@ -332,6 +343,47 @@ export const masterService = service("headpond.master", 1, {
    * Idempotent; has no effect once the content is complete.
    */
   abandon: unary("abandon", Type.Object({ inodeId: InodeIdSchema, contentVersion: Count }), Empty),
+  /**
+   * Begins a staged write (docs/internals/writes.md). The conditions only let it fail early. Throws `unsupported` if the
+   * client must use `create` and `complete` instead. A repeated request begins another write; the unused one expires.
+   */
+  beginWrite: unary(
+    "beginWrite",
+    Type.Object({ ...writeTarget, sizeBytes: Type.Optional(Count) }),
+    Type.Object({
+      id: FileVersionIdSchema,
+      mountId: MountIdSchema,
+      key: Type.String(),
+      /** The write is aborted unless it is renewed within this time. */
+      leaseMs: Count,
+      /** Names the staged object in the under store; absent for `workers://`. */
+      handle: Type.Optional(Type.String()),
+      ...ticket,
+      /** For `workers://`, if some workers are too full for the file: some that are not. */
+      workersWithSpace: Type.Optional(Type.Array(WorkerIdSchema)),
+    }),
+  ),
+  /** `isOpen` is false if the write was aborted or has ended. */
+  renewWrite: unary("renewWrite", StagedWriteRef, Type.Object({ isOpen: Type.Boolean() })),
+  /** Atomically evaluates the conditions and replaces the content. Repeats the fields of the worker's response. */
+  commitWrite: unary(
+    "commitWrite",
+    Type.Object({
+      id: FileVersionIdSchema,
+      sizeBytes: Count,
+      sha256: Type.String({ pattern: "^[0-9a-f]{64}$" }),
+      etag: Type.String({ maxLength: 1024 }),
+      modifiedMs: TimeMs,
+      ...writeTarget,
+      receipt: Type.Optional(Type.String({ maxLength: 768 * 1024 })),
+      /** Stored with the content (base/content-metadata.ts). */
+      metadata: Type.Optional(Type.Record(Type.String(), Attributes)),
+      ...mutation,
+    }),
+    Type.Object({ ...InodeRef.properties, sizeBytes: Count, etag: Type.String() }),
+  ),
+  /** No effect if the write is committed or being published. Can be repeated. */
+  abortWrite: unary("abortWrite", StagedWriteRef, Empty),
   mkdir: unary(
     "mkdir",
     Type.Object({

@@ -17,6 +17,8 @@
  * - `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>`: writes the body atomically to the under store and returns `{
  *   sizeBytes, etag, modifiedMs, digest? }`. The optional `x-headpond-sha256` must match the body. With
  *   `file=<fileVersionId>`, which the writer is about to complete, the worker caches the bytes as that version.
+ * - `PUT /v1/objects/<mountId>/staged?key=<key>&file=<fileVersionId>&handle=<handle>`: stages the body in the under store
+ *   for `commitWrite`. The response also has a `receipt`, and its `etag` is empty. Older workers respond with `404`.
  * - `POST /v1/copies/<fileVersionId>`, from the worker that receives a write: store a replica. `GET` streams the bytes
  *   received so far to further replicas (docs/formats/copies.md).
  *

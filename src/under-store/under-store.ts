@@ -12,6 +12,7 @@ import type { ClusterLink } from "../base/cluster-chain.ts";
 import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
+import type { ObjectStaging } from "./staging.ts";
 
 export type ObjectInfo = {
   readonly key: string;
@@ -146,6 +147,8 @@ export interface UnderStore {
   /** The mount's URI without secrets; safe to log. */
   readonly uri: string;
   readonly traits: UnderStoreTraits;
+  /** Absent: clients write files of this store directly, with `write`. */
+  readonly staging?: ObjectStaging | undefined;
 
   /**
    * Lists one directory level, in `compareEntries` order across all pages, with memory proportional to one page. A

@@ -3,6 +3,7 @@
  * version, so new content does not inherit them.
  */
 
+import { type ContentMetadata, metadataOf } from "../../base/content-metadata.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { contentType } from "../content-type.ts";
@@ -71,14 +72,19 @@ export function parseTags(text: string | undefined): ObjectTags {
 }
 
 export function headersOf(status: FileStatus): ObjectHeaders {
-  return noteOf(status, headersAttribute);
+  return metadataOf(status, headersAttribute);
 }
 
 export function tagsOf(status: FileStatus): ObjectTags {
-  return noteOf(status, tagsAttribute);
+  return metadataOf(status, tagsAttribute);
 }
 
 export type ObjectNotes = { readonly headers?: ObjectHeaders; readonly tags?: ObjectTags };
+
+/** For the commit of a write. */
+export function notesAsMetadata({ headers = {}, tags = {} }: ObjectNotes): ContentMetadata {
+  return { [headersAttribute]: headers, [tagsAttribute]: tags };
+}
 
 /** The file state that metadata refers to. `version` increases on any change, `contentVersion` on new content. */
 export type NotedFile = { readonly version: number; readonly contentVersion: number };
@@ -119,17 +125,5 @@ export async function keepNotes(
     });
     if (now?.contentVersion !== contentVersion) return;
     ifVersion = now.version;
-  }
-}
-
-function noteOf({ attributes, contentVersion }: FileStatus, name: string): Readonly<Record<string, string>> {
-  const text = attributes[name];
-  if (text === undefined) return {};
-  try {
-    const [of, note] = JSON.parse(text) as [number, Record<string, string>];
-    return of === contentVersion ? note : {};
-  } catch {
-    // An unrelated attribute with the same name.
-    return {};
   }
 }

@@ -96,7 +96,7 @@ export class S3Gateway {
     const refused = new RefusedEnds(clock);
     const completed: CompletedUploads = new BoundedMap({ entriesMax: completedMax });
     this.#serversFor = (of) => {
-      const writer = new ObjectWriter({ client: of, clock });
+      const writer = new ObjectWriter({ client: of });
       const uploads = new MultipartUploads({ store: parts.uploads, relay, writer, clock, completed });
       const opener = new ObjectOpener({ client: of, clock, timeoutMs: metadataTimeoutMs });
       const reading = { client: of, opener, clock, idleTimeoutMs, refused, sender: parts.sender };

@@ -36,6 +36,8 @@ export class HttpExchange {
   readonly #parser: HttpResponseParser;
   readonly #head = Promise.withResolvers<HttpClientResponse>();
   #response: HttpClientResponse | undefined;
+  /** Set while a streamed body waits for `100 Continue`. If the exchange ends first, the body is never read. */
+  #onContinue: (() => void) | undefined;
   #keepAlive = false;
   #requestSent = false;
   #done = false;
@@ -55,6 +57,7 @@ export class HttpExchange {
       { method: request.method, headerBytesMax: options.headerBytesMax },
       {
         onHead: (head) => this.#onHead(head),
+        onContinue: () => this.#onContinue?.(),
         onBody: (bytes) => this.#deliver(bytes),
         onEnd: (trailers) => this.#onEnd(trailers),
       },
@@ -104,7 +107,11 @@ export class HttpExchange {
       }
       await Promise.all(writes);
     } else {
-      await writeHead;
+      const expects = this.#request.headers["expect"] === "100-continue";
+      await Promise.all([
+        writeHead,
+        expects ? new Promise<void>((resolve) => (this.#onContinue = resolve)) : undefined,
+      ]);
       if (body !== undefined) await this.#sendStream(body);
     }
     this.#progress();

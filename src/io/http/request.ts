@@ -99,7 +99,8 @@ export class HttpRequest {
       });
     let timer = watch();
     try {
-      for await (const chunk of this.#incoming as AsyncIterable<Buffer>) {
+      // The server drains what a reader leaves, so the stream must stay intact.
+      for await (const chunk of this.#incoming.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>) {
         timer.clear();
         count += chunk.length;
         if (count > bytesMax) throw this.#tooLarge(bytesMax);

@@ -17,6 +17,8 @@ export type ResponseHead = {
 export type ResponseHandlers = {
   /** Once, unless the response is malformed. Interim (1xx) responses are skipped. */
   readonly onHead: (head: ResponseHead) => void;
+  /** Called for `100 Continue`. */
+  readonly onContinue?: () => void;
   /** Receives body bytes and returns how many it consumed. Fewer than all stops the parser there. */
   readonly onBody: (bytes: Uint8Array) => number;
   readonly onEnd: (trailers: Readonly<Record<string, string>>) => void;
@@ -159,6 +161,7 @@ export class HttpResponseParser {
     if (match === null) throw malformed(`${JSON.stringify(statusLine.slice(0, 40))} is not a status line`);
     const status = Number(match[2]);
     if (status === 101) throw malformed("it switches protocols unasked");
+    if (status === 100) this.#handlers.onContinue?.();
     if (status < 200) return;
     const headers = parseFields(lines);
     const connection = (headers["connection"] ?? "").toLowerCase();

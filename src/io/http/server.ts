@@ -25,6 +25,9 @@ const http = process.getBuiltinModule("node:http");
 
 export type { HttpLimits } from "./limits.ts";
 
+/** As nginx's `lingering_time`. */
+const lingerMs = 30_000;
+
 export type HttpHandler = (request: HttpRequest, response: HttpResponse) => Promise<void>;
 
 export type HttpServerOptions = {
@@ -150,9 +153,13 @@ export class HttpServer {
     const request = new HttpRequest(incoming, outgoing, this.#limits, this.#clock);
     const response = new HttpResponse(request, outgoing, this.#limits, this.#clock);
     if (this.#hasPages) response.set(browserHeaders);
-    const before = this.#last.get(incoming.socket);
+    const { socket } = incoming;
+    const before = this.#last.get(socket);
     this.#last.set(incoming.socket, outgoing);
     this.#activeCount++;
+    if (request.method === "PUT" || request.method === "POST") {
+      outgoing.prependOnceListener("finish", () => this.#linger(incoming, socket));
+    }
     if (this.#closing) outgoing.shouldKeepAlive = false;
     // With pipelining, wait for the previous response, so that this one is not buffered in memory.
     if (outgoing.socket === null && before !== undefined && !before.closed) {
@@ -174,6 +181,22 @@ export class HttpServer {
       if (outgoing.closed) this.#requestDone();
       else outgoing.once("close", () => this.#requestDone());
     }
+  }
+
+  /**
+   * Lingering close (RFC 9112, section 9.6). Closing a socket with unread data resets the connection, and a client that
+   * is still sending would see a broken pipe instead of the response. So the rest of the body is read and dropped.
+   */
+  #linger(incoming: nodeHttp.IncomingMessage, socket: net.Socket): void {
+    if (incoming.complete) return;
+    incoming.removeAllListeners("readable");
+    incoming.resume();
+    // node:http calls this after a response with `connection: close`.
+    socket.destroySoon = () => {
+      const timer = this.#clock.timer(lingerMs, () => socket.destroy());
+      socket.once("close", () => timer.clear());
+      socket.end();
+    };
   }
 
   #requestDone(): void {

@@ -111,6 +111,16 @@ export const rules: Rules = {
   },
   complete: writtenContent,
   abandon: writtenContent,
+  beginWrite: {
+    ...to("write"),
+    ticketed: (reply, ticket) => ({
+      ...reply,
+      ticket: ticket({ write: reply.id, mountId: reply.mountId, key: reply.key }),
+    }),
+  },
+  renewWrite: to("write"),
+  commitWrite: to("write"),
+  abortWrite: to("write"),
   mkdir: to("write"),
   remove: to("write"),
   rename: {

@@ -31,6 +31,10 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   // The `create` was already recorded.
   complete: "quiet",
   abandon: "quiet",
+  beginWrite: "quiet",
+  renewWrite: "quiet",
+  commitWrite: "change",
+  abortWrite: "quiet",
   mkdir: "change",
   remove: "change",
   rename: "change",

@@ -1,18 +1,26 @@
 /**
- * Changes under a mount, between the journaled intent and its journaled end: the under store is changed, then
- * `finish-intent` says how it went. Each step may be taken again: a new leader drives all open intents anew, and a change
- * that the store already has counts as done.
+ * Drives the intents of changes under a mount: changes the under store, then journals the result with `finish-intent`.
+ * Every step can be repeated. A new leader drives all open intents again, and a change that the store already has counts
+ * as done.
  *
- * A store that says no (denied, not empty, ...) undoes the intent. A store that does not answer says nothing: the
- * intent stays open, is tried again with growing pauses, and whoever waits for it is told `unknown-outcome`, never that it
- * failed. Writers end the intents of `create` themselves (`complete`); one whose session has ended will not come
- * back, and is given up; one without a session after a day.
+ * A refusal by the store (denied, not empty, ...) undoes the intent. If the store does not respond, the intent stays
+ * open and is retried with backoff, and a waiting request gets `unknown-outcome`, never a failure. Clients end the
+ * intents of direct writes (`create`) themselves; the leader undoes one when its session ends, or after a day.
  */
 
-import { type ErrorDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { present } from "../../base/assert.ts";
+import {
+  type ErrorDocument,
+  errorFromDocument,
+  HeadpondError,
+  isHeadpondError,
+  toHeadpondError,
+} from "../../base/errors.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { CommandResults, StoredContent } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intent } from "../../namespace/registry.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
@@ -27,9 +35,9 @@ export type IntentLimits = {
   readonly waitMs: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
-  /** A file whose writer has not come back for so long is given up. */
+  /** A direct write is undone after this time. */
   readonly createMaxMs: number;
-  /** Objects removed at one time, of one tree. */
+  /** Concurrent deletes in one tree. */
   readonly removalsAtOnce: number;
 };
 
@@ -43,7 +51,17 @@ export const intentLimits: IntentLimits = {
 };
 
 export type IntentsDependencies = {
-  readonly namespace: Pick<Namespace, "intent" | "openIntents" | "get" | "hasSession" | "mountWithSecrets">;
+  readonly namespace: Pick<
+    Namespace,
+    | "intent"
+    | "intentAbove"
+    | "openIntents"
+    | "stagedWrite"
+    | "stagedWrites"
+    | "get"
+    | "hasSession"
+    | "mountWithSecrets"
+  >;
   readonly stores: UnderStores;
   readonly sync: Pick<MetadataSync, "refreshLater">;
   readonly proposer: Proposer;
@@ -52,13 +70,16 @@ export type IntentsDependencies = {
   readonly limits?: Partial<IntentLimits>;
 };
 
-/** How an intent ended. */
-type Ending = { readonly outcome: "done" } | { readonly outcome: "undone"; readonly error: ErrorDocument };
+type Ending =
+  | { readonly outcome: "done"; readonly stored?: StoredContent }
+  | { readonly outcome: "undone"; readonly error: ErrorDocument };
+/** `commit`: the result of the `commit-write` that opened a `publish`. */
+type Ended = Ending & Pick<CommandResults["finish-intent"], "commit">;
 
 export class Intents {
   readonly #deps: IntentsDependencies;
   readonly #limits: IntentLimits;
-  readonly #driven = new Map<number, Promise<Ending>>();
+  readonly #driven = new Map<number, Promise<Ended>>();
   readonly #waiting: (() => void)[] = [];
   #active = 0;
   #stopping: AbortController | undefined;
@@ -72,43 +93,47 @@ export class Intents {
     return this.#driven.size;
   }
 
-  /** This master leads: it drives what is open. */
+  /** Call when this master becomes the leader. */
   start(): void {
     this.#stopping = new AbortController();
     for (const intent of this.#deps.namespace.openIntents())
       if (intent.kind !== "create") void this.#drive(intent, false);
   }
 
-  /** This master leads no more: the next leader goes on. */
+  /** The next leader continues the open intents. */
   async stop(): Promise<void> {
-    this.#stopping?.abort(new HeadpondError("cancelled", "this master leads no more"));
+    this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
     await Promise.allSettled(this.#driven.values());
   }
 
-  /** Resolves when the change is complete. Throws the store's refusal, or `unknown-outcome` when it takes too long. */
-  async settle(intentId: number, waitMs: number = this.#limits.waitMs): Promise<void> {
+  /**
+   * Resolves when the change is complete, for a `publish` with the result of its commit. Throws the store's refusal, or
+   * `unknown-outcome` after `waitMs`.
+   */
+  async settle(intentId: number, waitMs: number = this.#limits.waitMs): Promise<Ended["commit"]> {
     const intent = this.#deps.namespace.intent(intentId);
-    // It has ended meanwhile (somebody else waited for it): its result is that of the request.
     const driven = this.#driven.get(intentId) ?? (intent === undefined ? undefined : this.#drive(intent, true));
-    if (driven === undefined) return;
-    let ending: Ending | undefined;
-    const timeout = new AbortController();
-    try {
-      ending = await Promise.race([
-        driven,
-        this.#deps.clock.sleep(Math.min(waitMs, this.#limits.waitMs), timeout.signal).then(() => undefined),
-      ]);
-    } catch (error) {
+    if (driven === undefined) return undefined;
+    const ended = await this.#within(driven, waitMs).catch((error: unknown) => {
       throw unknownOutcome(intent, error);
-    } finally {
-      timeout.abort();
-    }
-    if (ending === undefined) throw unknownOutcome(intent, undefined);
-    if (ending.outcome === "undone") {
-      const { code, message, retryable } = ending.error;
-      throw new HeadpondError(code, message, { retryable });
-    }
+    });
+    if (ended === undefined) throw unknownOutcome(intent, undefined);
+    if (ended.outcome === "undone") throw errorFromDocument(ended.error);
+    return ended.commit;
+  }
+
+  /** Waits, for at most `waitMs`, for the change that the leader is making at or above `path`. Never waits for a client. */
+  async idle(path: Path, waitMs: number): Promise<void> {
+    const driven = this.#driven.get(this.#deps.namespace.intentAbove(path)?.id ?? 0);
+    if (driven !== undefined) await this.#within(driven, waitMs).catch(() => {});
+  }
+
+  /** Undefined: it took too long. */
+  async #within(driven: Promise<Ended>, waitMs: number): Promise<Ended | undefined> {
+    const over = new AbortController();
+    const timeout = this.#deps.clock.sleep(Math.min(waitMs, this.#limits.waitMs), over.signal).then(() => undefined);
+    return Promise.race([driven, timeout]).finally(() => over.abort());
   }
 
   /** Writes the empty object of a `create` whose file has no bytes. Throws as the store, or `unknown-outcome`. */
@@ -131,7 +156,7 @@ export class Intents {
     }
   }
 
-  /** Gives up files whose writers are gone, or have been away for too long. To be called now and then. */
+  /** Undoes direct writes whose session has ended or that are too old. Call periodically. */
   async giveUpOldCreates(limit: number): Promise<number> {
     const { proposer, namespace } = this.#deps;
     const timeMs = proposer.nowMs();
@@ -149,17 +174,17 @@ export class Intents {
     return old.length;
   }
 
-  #drive(intent: Intent, isFirst: boolean): Promise<Ending> {
+  #drive(intent: Intent, isFirst: boolean): Promise<Ended> {
     const signal = this.#stopping?.signal;
     if (signal === undefined) return Promise.reject(new HeadpondError("not-leader", "this master does not lead"));
     const driven = this.#run(intent, isFirst, signal).finally(() => this.#driven.delete(intent.id));
-    // Whoever waits sees the error; when nobody does, the next leader tries again.
+    // A waiting request gets the error; otherwise the next leader tries again.
     driven.catch(() => {});
     this.#driven.set(intent.id, driven);
     return driven;
   }
 
-  async #run(intent: Intent, isFirst: boolean, signal: AbortSignal): Promise<Ending> {
+  async #run(intent: Intent, isFirst: boolean, signal: AbortSignal): Promise<Ended> {
     await this.#enter();
     try {
       let isFresh = isFirst;
@@ -170,12 +195,14 @@ export class Intents {
         backoffMs = Math.min(backoffMs * 2, this.#limits.backoffMaxMs)
       ) {
         signal.throwIfAborted();
-        // A store may not end what was asked of it when it is told to, or ever: whoever leads next does not wait for that.
+        // A store may ignore the signal, and `stop` must not wait for it.
         ending ??= await untilAborted(this.#attempt(intent, isFresh, signal), signal);
-        if (ending !== undefined && (await this.#finish(intent, ending))) return ending;
+        const ended = ending === undefined ? undefined : await this.#finish(intent, ending);
+        if (ended !== undefined) return ended;
         if (this.#deps.namespace.intent(intent.id) === undefined) {
-          if (ending !== undefined) return ending;
-          throw new HeadpondError("unknown-outcome", `${intent.kind} of ${intent.path} was given up`);
+          // Another leader may have given a publish another end.
+          if (ending !== undefined && intent.kind !== "publish") return ending;
+          throw new HeadpondError("unknown-outcome", `the ${intent.kind} of ${intent.path} was ended elsewhere`);
         }
         isFresh = false;
         await this.#deps.clock.sleep(backoffMs, signal);
@@ -185,13 +212,15 @@ export class Intents {
     }
   }
 
-  /** Undefined: it is not known, try again. */
+  /** Undefined: the outcome is unknown, so the caller tries again. */
   async #attempt(intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<Ending | undefined> {
     try {
       const store = await this.#storeOf(intent);
       switch (intent.kind) {
         case "create":
           return undefined;
+        case "publish":
+          return await this.#publish(store, intent, isFresh, signal);
         case "mkdir":
           await store.makeDirectory(intent.key, { signal });
           break;
@@ -210,11 +239,12 @@ export class Intents {
     } catch (thrown) {
       signal.throwIfAborted();
       const error = toHeadpondError(thrown);
-      if (error.outcome === "none" && !error.retryable && error.code !== "internal") {
+      const isRefusal = error.outcome === "none" && !error.retryable && error.code !== "internal";
+      if (isRefusal && intent.kind !== "publish") {
         const message = `${intent.kind} of ${intent.path}: ${error.message}`;
         return { outcome: "undone", error: { ...error.toJSON(), message } };
       }
-      this.#deps.logger.warn("an under store did not confirm a change, it is tried again", {
+      this.#deps.logger.warn("an under store did not confirm a change; retrying", {
         intentId: intent.id,
         kind: intent.kind,
         path: intent.path,
@@ -224,16 +254,54 @@ export class Intents {
     }
   }
 
+  /** Throws if the outcome is unknown and another attempt can find it out. */
+  async #publish(store: UnderStore, intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<Ending> {
+    const { key, path } = intent;
+    const { id, receipt, ifAbsent, ifEtag } = present(intent.publish, "a publish intent names its write");
+    const handle = this.#deps.namespace.stagedWrite(id)?.handle ?? "";
+    try {
+      const staging = present(store.staging, "the store of a staged write has staging");
+      const { sizeBytes, etag, modifiedMs } = await staging.publish(key, handle, { receipt, ifAbsent, ifEtag, signal });
+      return { outcome: "done", stored: { sizeBytes, etag, modifiedMs: Math.floor(modifiedMs) } };
+    } catch (thrown) {
+      const error = toHeadpondError(thrown);
+      const message = `${path} was not written: ${error.message}`;
+      const undone = (...given: ConstructorParameters<typeof HeadpondError>): Ending => ({
+        outcome: "undone",
+        error: new HeadpondError(...given).toJSON(),
+      });
+      // An earlier attempt had the same condition, so it has failed too.
+      if (error.code === "already-exists" || error.code === "version-mismatch") {
+        return undone(error.code, message, { details: { isConditionFailed: true } });
+      }
+      if (error.outcome === "unknown" || signal.aborted || (!isFresh && error.retryable)) throw error;
+      // Clients repeat a request after the codes in this list, and would get the same stored result.
+      if (isFresh)
+        return undone(
+          ["not-found", "unavailable", "timeout", "overloaded"].includes(error.code) ? "under-store" : error.code,
+          message,
+        );
+      const unknown = `it is not known whether ${path} was written: ${error.message}`;
+      return undone("unknown-outcome", unknown, { retryable: false });
+    }
+  }
+
   async #rename(store: UnderStore, intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<void> {
     const { namespace } = this.#deps;
     const { key, toKey = "" } = intent;
     if (isFresh && intent.replace === false && (await store.head(toKey, { signal })) !== undefined) {
       throw new HeadpondError("already-exists", `${toKey} is already in ${store.uri}`);
     }
+    // Staged files would move with their directory, where no discard finds them. Their writes fail at the commit.
+    for (const write of intent.isDirectory && store.traits.rename === "atomic" ? namespace.stagedWrites() : []) {
+      if (write.handle !== undefined && isWithin(write.path, intent.path)) {
+        await store.staging?.discard(write.key, write.handle, { signal });
+      }
+    }
     try {
       await store.rename(key, toKey, { signal });
     } catch (error) {
-      // Tried again: it may have been done the last time, and the answer or this master's memory of it was lost.
+      // An earlier attempt may have succeeded.
       if (isFresh || !isHeadpondError(error, "not-found")) throw error;
       const target = await store.head(toKey, { signal });
       const sizeBytes = intent.inodeId === undefined ? undefined : namespace.get(intent.inodeId)?.sizeBytes;
@@ -269,31 +337,28 @@ export class Intents {
     await store.removeDirectory(key, { signal });
   }
 
-  /** False: the end could not be journaled now; it is tried again. Rejects when this master leads no more. */
-  async #finish(intent: Intent, ending: Ending): Promise<boolean> {
+  /** Undefined: the end could not be journaled, so the caller tries again. Rejects after a leader change. */
+  async #finish(intent: Intent, ending: Ending): Promise<Ended | undefined> {
     const { proposer, logger } = this.#deps;
-    const command = { kind: "finish-intent" as const, intentId: intent.id, timeMs: proposer.nowMs() };
     try {
-      await proposer.propose(
-        ending.outcome === "done"
-          ? { ...command, outcome: "done" }
-          : { ...command, outcome: "undone", error: ending.error },
-      );
+      const { commit } = await proposer.propose({
+        kind: "finish-intent",
+        intentId: intent.id,
+        timeMs: proposer.nowMs(),
+        ...ending,
+      });
+      if (commit === undefined) this.#refreshEnded(intent);
+      return commit === undefined ? ending : { ...ending, commit };
     } catch (error) {
       if (!isHeadpondError(error, "overloaded", "unknown-outcome", "not-found", "invalid")) throw error;
-      logger.warn("the end of a change under a mount was not journaled yet", { intentId: intent.id, error });
-      return false;
+      logger.warn("failed to journal the end of a change under a mount", { intentId: intent.id, error });
+      return undefined;
     }
-    this.#refreshEnded(intent);
-    return true;
   }
 
-  /**
-   * What is in the store now is what the file has: a copy under another name may have another etag, and readers would be told that the
-   * content has changed. Of a writer that is gone, the bytes may be there.
-   */
+  /** A renamed object may have a new etag, and a write that was undone may have reached the store or lost to another. */
   #refreshEnded(intent: Intent): void {
-    const path = intent.kind === "create" ? intent.path : intent.toPath;
+    const path = intent.kind === "create" || intent.kind === "publish" ? intent.path : intent.toPath;
     const mount = this.#deps.namespace.mountWithSecrets(intent.mountId);
     if (path === undefined || intent.isDirectory || mount === undefined) return;
     this.#deps.sync.refreshLater(path, mount);
@@ -317,7 +382,7 @@ export class Intents {
   }
 }
 
-/** Never over what somebody else has put there; an empty object is what an earlier attempt of ours left. */
+/** Never replaces an object. An existing empty one counts as the result of an earlier attempt. */
 async function writeIfAbsent(store: UnderStore, key: string, signal: AbortSignal): Promise<ObjectInfo> {
   try {
     return await store.write(key, { body: emptyBody(), sizeBytes: 0, ifAbsent: true, signal });

@@ -108,7 +108,8 @@ test("what is about to come is waited for, for a moment", async () => {
   const id = "5-1" as FileVersionId;
   const copiers = new WriteTargets({
     namespace: {
-      get: () => ({ path: "/m/a", replicas: { min: 2, max: 2 } }) as FileStatus,
+      find: () => undefined,
+      writeTarget: () => ({ path: "/m/a", replicas: { min: 2, max: 2 } }) as FileStatus,
       *children() {},
       mountOf: () => undefined,
     },

@@ -8,7 +8,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isWeightsName } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
-import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { type BlockIndex, type FileVersionId, type WorkerId } from "../../base/ids.ts";
 import { type Area, areasOf, type Spread } from "../../base/models/placement.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
 import { egressDomain, nearness } from "../../base/place.ts";
@@ -30,7 +30,7 @@ const lateMs = 1000;
 const trackedWritesMax = 1000;
 
 export type WriteTargetsDependencies = {
-  readonly namespace: Pick<Namespace, "get" | "children" | "mountOf">;
+  readonly namespace: Pick<Namespace, "writeTarget" | "children" | "find" | "mountOf">;
   readonly registry: Pick<WorkerRegistry, "live" | "get">;
   readonly blockMap: Pick<BlockMap, "isComplete">;
   readonly jobs: Pick<Jobs, "promisedBytes">;
@@ -66,7 +66,7 @@ export class WriteTargets {
   forCache(writer: WorkerId, id: FileVersionId, sizeBytes: number): WorkerId[] {
     const { namespace, registry } = this.#deps;
     const place = registry.get(writer)?.address.place;
-    const file = namespace.get(parseFileVersionId(id).inodeId);
+    const file = namespace.writeTarget(id);
     if (place === undefined || file === undefined) return [];
     const areas = this.#areasFor(file);
     if (areas.length === 0) return [];
@@ -93,7 +93,7 @@ export class WriteTargets {
    */
   forWorkerStorage(writer: WorkerId, id: FileVersionId, sizeBytes: number): ReplicaTargets {
     const { namespace, registry } = this.#deps;
-    const file = namespace.get(parseFileVersionId(id).inodeId);
+    const file = namespace.writeTarget(id);
     if (file === undefined) throw new HeadpondError("not-found", `the write of ${id} was aborted: write it again`);
     const copies = copiesOf(namespace.mountOf(file.path));
     if (copies === 0) throw new HeadpondError("invalid", `${file.path} is in a mount that has an under store`);
@@ -112,6 +112,13 @@ export class WriteTargets {
     const wanted = Math.min(workers.length, Math.max(copies, file.replicas?.min ?? 0) - own);
     this.#track(id, workers.slice(0, wanted));
     return { workers, needed, wanted };
+  }
+
+  /** Some workers that have space for a file; undefined if all have. */
+  withSpace(sizeBytes: number): WorkerId[] | undefined {
+    const live = this.#deps.registry.live();
+    const fit = live.filter((worker) => this.#fits(worker, sizeBytes));
+    return fit.length === live.length ? undefined : fit.slice(0, chainLengthMax).map(({ id }) => id);
   }
 
   /** Whether the last bytes of a committed file are about to reach the worker. */
@@ -162,7 +169,9 @@ export class WriteTargets {
   /** The files of a model are useful only together, so workers that cache most of the directory come first. */
   #byCachedSiblings(path: Path, workers: readonly RegisteredWorker[]): RegisteredWorker[] {
     const { namespace, blockMap } = this.#deps;
-    const [siblings = []] = namespace.children(parentPath(path) ?? path, { limit: siblingsMax });
+    const directory = parentPath(path) ?? path;
+    const exists = namespace.find(directory)?.kind === "directory";
+    const [siblings = []] = exists ? namespace.children(directory, { limit: siblingsMax }) : [];
     const cachedBytes = new Map<WorkerId, number>();
     for (const { id } of workers) {
       let bytes = 0;

@@ -27,7 +27,19 @@ type Handler = (request: { readonly path: string }, context: RequestContext) => 
 /** Methods that only need their path rewritten. */
 const followed = ["authorize", "confirm", "watch", "sync"] as const satisfies readonly Key[];
 const refused = [
-  ...(["create", "mkdir", "remove", "setAttributes", "pin", "ttl", "replicas", "mount", "unmount"] as const),
+  ...([
+    "create",
+    "beginWrite",
+    "commitWrite",
+    "mkdir",
+    "remove",
+    "setAttributes",
+    "pin",
+    "ttl",
+    "replicas",
+    "mount",
+    "unmount",
+  ] as const),
 ] as const satisfies readonly Key[];
 
 /** Carries a request's commit from `aliased` to `pinnedReads`. Never serialized. */

@@ -1,4 +1,4 @@
-/** Which content a path has now, and who holds it: for readers, gateways and workers. */
+/** Resolves paths to contents and their holders for readers, gateways and workers, and frees and pins cached files. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -24,7 +24,7 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 const filesMax = 200_000;
-/** Other files with the same bytes that are named to a worker. */
+/** Other files with the same content that `describe` returns. */
 const placesMax = 8;
 
 export type DataServiceDependencies = {
@@ -60,13 +60,13 @@ export class DataService {
     const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
     if (status.kind === "directory") throw new HeadpondError("is-a-directory", `${path} is a directory`);
     const file = relaxed ? this.#deps.files.describe(status) : await this.#deps.files.describeOpened(status);
-    if (file === undefined)
-      throw new HeadpondError("unavailable", `${path} is being written: it can be read when it is complete`);
+    // A direct write (`create`, then `complete`) has made the inode, but the file has no content yet.
+    if (file === undefined) throw new HeadpondError("not-found", `${path} does not exist yet: it is being written`);
     if (!relaxed && leadership.leads && !this.#isThere(file)) await this.#refuseLost(file);
     return this.opened(file, request, read);
   }
 
-  /** Whether somebody has it: its store, or workers. */
+  /** Whether the under store or the live workers have the content. */
   #isThere(file: FileDescriptor): boolean {
     const { files, blockMap } = this.#deps;
     const { inodeId, contentVersion, sizeBytes, blockSizeBytes } = file;
@@ -74,15 +74,14 @@ export class DataService {
     return blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytes) === sizeBytes;
   }
 
-  /** A new leader gives workers time to come back first. */
+  /** A new leader first gives the workers time to register. */
   async #refuseLost(file: FileDescriptor): Promise<void> {
     const { orders, lastHolders, known } = this.#deps;
     await orders.settled;
     if (this.#isThere(file)) return;
     const had = lastHolders.of(file.id);
     const away = had.length > 0 ? had : known.missing();
-    const who =
-      had.length > 0 ? `${had.join(", ")} had it last` : `these are away: ${away.join(", ") || "nobody knows whom"}`;
+    const who = had.length > 0 ? `${had.join(", ")} had it last` : `missing workers: ${away.join(", ") || "unknown"}`;
     throw new HeadpondError(
       "unavailable",
       `no live worker has ${file.path}, and it is nowhere else; ${who}: it can be read when one of them is started again with its disks`,
@@ -90,7 +89,7 @@ export class DataService {
     );
   }
 
-  /** What a reader of a content gets to know. */
+  /** The response to `open`. */
   opened(
     file: FileDescriptor,
     request: Request<"open">,
@@ -147,11 +146,11 @@ export class DataService {
     return { file, holders, ...(read === undefined ? {} : { read }) };
   }
 
-  /** Thousands of workers are a long list, and most who ask have it. */
+  /** Omits the list if the client has it already: it can name thousands of workers. */
   workers(request: Request<"workers">): Reply<"workers"> & { readonly workersTag: string } {
     const { id, registry, orders } = this.#deps;
     const workersTag = `${id} ${this.#startedMs} ${registry.listVersion}`;
-    // Readers name it to workers, which wait until they have been told as much: the list itself may be newer.
+    // Readers pass this version to workers, which wait until they have received it. The list itself may be newer.
     const version = orders.toldVersion;
     return { version, workers: request.workersTag === workersTag ? [] : [...registry.list.workers], workersTag };
   }
@@ -163,7 +162,7 @@ export class DataService {
     return found.commit === request.known ? { ...found, files: [], unchanged: true } : found;
   }
 
-  /** Drops what the workers hold of all files at or below a path, save what is pinned or being loaded there. */
+  /** Evicts all files at or below a path from the workers, except files that are pinned or being loaded. */
   async free(request: Request<"free">, signal: AbortSignal): Promise<Reply<"free">> {
     const { files, blockMap, jobs } = this.#deps;
     const all = await files.known(parsePath(request.path), filesMax, signal);
@@ -210,7 +209,7 @@ export class DataService {
     return reply;
   }
 
-  /** Whether a program on the worker's machine has the model open that a file is part of. */
+  /** Whether a program on the worker's machine has opened the model that contains the file. */
   #isInUse(worker: WorkerId, path: Path): boolean {
     const shown = this.#deps.registry.get(worker)?.shown ?? [];
     return shown.some((model) => model.inUse !== undefined && isWithin(path, model.path));
@@ -222,11 +221,11 @@ export class DataService {
     await this.free({ path }, signal);
   }
 
-  /** Tells the holders of what is at or below a path that it is pinned, or is not any more. */
+  /** Sends a pin change to the holders of the files at or below a path. */
   async pinned(path: Path, pinned: boolean, signal: AbortSignal): Promise<void> {
     const orders = new Map<WorkerId, FileVersionId[]>();
     for (const file of await this.#deps.files.known(path, filesMax, signal)) {
-      // What is below another pinned directory stays pinned.
+      // A file below another pinned directory stays pinned.
       if (file.pinned !== pinned || (!pinned && this.#isPinned(file))) continue;
       for (const id of this.#deps.blockMap.holders(file.inodeId, file.contentVersion)) addTo(orders, id, file.id);
     }

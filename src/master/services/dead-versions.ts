@@ -94,10 +94,8 @@ export class DeadVersions {
 
   #isDead({ id, inodeId, contentVersion }: MappedVersion): boolean {
     if (inodeId >= this.#namespace.nextInodeId) return false;
+    if (this.#namespace.mayComplete(inodeId, contentVersion)) return false;
     const status = this.#namespace.get(inodeId);
-    if (status !== undefined && status.contentVersion < contentVersion) {
-      return !this.#namespace.mayComplete(inodeId, contentVersion);
-    }
     if (status?.contentVersion === contentVersion && status.cachedAs === undefined) return false;
     return !this.#namespace.isUsed(id);
   }

@@ -10,6 +10,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intents } from "../leader/intents.ts";
 import type { Pauses } from "../leader/pauses.ts";
+import type { StagedWriteService } from "../leader/staged-writes.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { DataService } from "./data.ts";
@@ -41,6 +42,7 @@ export type HousekeepingDependencies = {
   /** Starts a check for root changes of mounts that switch atomically. */
   readonly followRoots: () => void;
   readonly intents: Intents;
+  readonly writes: Pick<StagedWriteService, "reset" | "sweep">;
   readonly deadVersions: DeadVersions;
   readonly orders: Pick<WorkerOrders, "free" | "pin">;
   readonly data: Pick<DataService, "freePath">;
@@ -65,6 +67,7 @@ export class Housekeeping {
     this.#stopping = new AbortController();
     this.#reclaimIsDue = true;
     this.#deps.deadVersions.reset();
+    this.#deps.writes.reset();
     this.#loop = this.#run(this.#stopping.signal);
   }
 
@@ -89,6 +92,7 @@ export class Housekeeping {
         const nowMs = clock.monotonicMs();
         await this.#deps.pauses.look();
         this.#deps.followRoots();
+        await this.#deps.writes.sweep();
         await this.#expireTtl(signal);
         if (nowMs - sweptMs >= this.#limits.sweepIntervalMs) {
           sweptMs = nowMs;

@@ -16,6 +16,7 @@ import { type Hooks } from "../hooks/make-hooks.ts";
 import { Jobs } from "../jobs/jobs.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { Pauses } from "../leader/pauses.ts";
+import { StagedWriteService } from "../leader/staged-writes.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
 import { type ModelParts } from "../models/make-models.ts";
 import { type MasterContext } from "../options.ts";
@@ -81,7 +82,18 @@ export function makeServices(context: MasterContext, parts: Components) {
     lastHolders,
     known,
   });
+  const writes = new StagedWriteService({
+    leadership,
+    stores,
+    blockMap,
+    orders,
+    workersWithSpace: (sizeBytes) => writeTargets.withSpace(sizeBytes),
+    clock,
+    logger,
+    limits: limits.writes,
+  });
   const housekeeping = new Housekeeping({
+    writes,
     namespace,
     followRoots: () => sync.followRoots(leadership.mounts()),
     pauses,
@@ -139,6 +151,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     access: new AccessService({ access, leadership, features, owners, secrets: secretKeys }),
     leadership,
     namespace: namespaceService,
+    writes,
     data,
     mounts,
     sessions: new SessionService({ leadership, timeoutMs }),

@@ -117,6 +117,9 @@ export class NamespaceService {
     } catch (ended) {
       if (!isHeadpondError(ended, "not-found")) throw ended;
     }
+    // The client may not know whether its bytes reached the store.
+    const mount = this.#leadership.mountById(intent.mountId);
+    if (mount !== undefined) this.#leadership.sync.refreshLater(intent.path, mount);
     return {};
   }
 
@@ -315,6 +318,8 @@ export class NamespaceService {
     const path = parsePath(request.path);
     const recursive = request.recursive ?? false;
     const mount = leadership.mountOf(path);
+    // A reader asks for a sync when the store has replaced its content. The sync would skip a path with an intent.
+    await leadership.intents.idle(path, context.remainingMs());
     if (mount !== undefined && !recursive) {
       yield* leadership.sync.sync(path, mount, false, context.signal);
       return;

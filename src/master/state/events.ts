@@ -13,6 +13,7 @@ import type { Intent } from "../../namespace/registry.ts";
 import type { ChangeEvent } from "../../rpc/master-service.ts";
 import { ChangeRing } from "./change-ring.ts";
 import { PushQueue } from "./push-queue.ts";
+import { countWrite, type WriteCounts } from "./write-counts.ts";
 
 export type EventLimits = {
   readonly keptMax: number;
@@ -26,6 +27,8 @@ export const eventLimits: EventLimits = { keptMax: 65_536, watchersMax: 1000, qu
 type Watcher = { readonly path: Path; readonly fromIndex: number; readonly queue: PushQueue<ChangeEvent> };
 
 export class EventLog {
+  /** Since this master started. */
+  readonly writeCounts: WriteCounts = { staged: 0, committed: 0, aborted: 0, conditionFailed: 0 };
   readonly #limits: EventLimits;
   readonly #namespace: Namespace;
   #ring: ChangeRing;
@@ -83,6 +86,7 @@ export class EventLog {
   /** Called in index order. For `finish-intent`, `intent` is the intent that it ended. */
   #applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void {
     this.#lastIndex = index;
+    countWrite(this.writeCounts, command, result, intent);
     if (!result.ok) return;
     // A change that waits for its under store is reported when it completes.
     if ("intentId" in result && result.intentId !== undefined) {
@@ -98,6 +102,9 @@ export class EventLog {
         return;
       case "complete":
         this.#add(index, command.timeMs, "completed", this.#pathOf(command.inodeId), inodeId);
+        return;
+      case "commit-write":
+        this.#add(index, command.timeMs, "completed", command.path, inodeId);
         return;
       case "remove":
         this.#add(index, command.timeMs, "removed", command.path, inodeId);
@@ -187,6 +194,7 @@ export class EventLog {
   #addOfIntent(index: number, command: Command, intent: Intent, inodeId: number): void {
     const { kind, path } = intent;
     if (kind === "mkdir") this.#add(index, command.timeMs, "created", path, inodeId);
+    else if (kind === "publish") this.#add(index, command.timeMs, "completed", path, inodeId);
     else if (kind === "remove") this.#add(index, command.timeMs, "removed", path, inodeId);
     else if (kind === "rename") this.#add(index, command.timeMs, "renamed", path, inodeId, intent.toPath);
   }
@@ -209,6 +217,8 @@ export class EventLog {
 
 /** Commands that change no file and no directory. */
 const withoutFiles: ReadonlySet<Command["kind"]> = new Set([
+  "begin-write",
+  "abort-write",
   "open-session",
   "renew-sessions",
   "put-job",

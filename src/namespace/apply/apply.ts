@@ -6,7 +6,7 @@
 import { unreachable } from "../../base/assert.ts";
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { InodeId } from "../../base/ids.ts";
-import { type Command, type CommandResult, type Origin, requestIdBytesMax } from "../command.ts";
+import { type Command, type CommandOf, type CommandResult, type Origin, requestIdBytesMax } from "../command.ts";
 import { decode } from "../command-codec.ts";
 import { fail, quote } from "../failure.ts";
 import { featureLevelLimit, requireUnderstood } from "../feature-level.ts";
@@ -34,6 +34,7 @@ import { PlainCreate } from "./plain-create.ts";
 import { applyExpireTtl, applyReclaim, forgetRequestIds } from "./reclaim.ts";
 import { applyMoveRoot } from "./roots.ts";
 import { applyCloseSession, applyExpireSessions, applyOpenSession, applyRenewSessions } from "./sessions.ts";
+import { applyAbortWrite, applyBeginWrite, applyCommitWrite } from "./writes.ts";
 
 /** Request ids are promised for 10 minutes, so when there are too many, new ones are refused rather than old ones forgotten. */
 export const requestIdsMax = 1_000_000;
@@ -65,11 +66,17 @@ export function applyPayload(tree: Tree, payload: Uint8Array, observer?: ApplyOb
   const { origin, requestId } = command;
   if (origin === undefined && requestId === undefined) return perform(tree, command);
   // The kind counts as an argument, the time and the origin do not: they differ between attempts.
-  hashBytes(payload, bodyOffset, payload.length, payload[1] as number);
+  const body = command.kind === "commit-write" ? commitArguments(command) : payload.subarray(bodyOffset);
+  hashBytes(body, 0, body.length, payload[1] as number);
   const low = hashLow;
   const high = hashHigh;
   if (origin === undefined) return applyWithRequestId(tree, command, requestId as string, low, high);
   return applyInSession(tree, command, origin, low, high);
+}
+
+/** A write that is repeated under its request id is staged again, so the id and the receipt differ between attempts. */
+function commitArguments({ path, content, exclusive, ifEtag }: CommandOf<"commit-write">): Uint8Array {
+  return Buffer.from(JSON.stringify([path, content.sha256, exclusive === true, ifEtag]));
 }
 
 function applyPlainCreate(tree: Tree, payload: Uint8Array): CommandResult {
@@ -206,6 +213,12 @@ function dispatch(tree: Tree, command: Command): CommandResult {
       return applyCreate(tree, command);
     case "complete":
       return applyComplete(tree, command);
+    case "begin-write":
+      return applyBeginWrite(tree, command);
+    case "commit-write":
+      return applyCommitWrite(tree, command);
+    case "abort-write":
+      return applyAbortWrite(tree, command);
     case "mkdir":
       return applyMkdir(tree, command);
     case "remove":

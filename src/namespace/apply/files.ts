@@ -68,7 +68,7 @@ function createOver(tree: Tree, command: CommandOf<"create">, parent: Inode, exi
   return beginContent(tree, command, mount, existing, false);
 }
 
-function noMount(path: Path): Failed {
+export function noMount(path: Path): Failed {
   return fail("no-mount", `${quote(path)} is under no mount: it can hold no bytes; mount an under store above it`);
 }
 
@@ -131,6 +131,19 @@ export function applyComplete(tree: Tree, command: CommandOf<"complete">): Resul
   const intent = registry.intentAt(path);
   if (intent?.kind === "create" && intent.inodeId === inodeId) registry.removeIntent(intent);
   return { ok: true, inodeId, version: inode.version };
+}
+
+/** Ends a direct write without a content. */
+export function undoContent(tree: Tree, intent: Intent): void {
+  const inode = intent.inodeId === undefined ? undefined : tree.state.inodes.get(intent.inodeId);
+  if (inode === undefined || inode.contentVersionPending !== intent.contentVersion) return;
+  if (!inode.complete) {
+    if (tree.pathOf(inode) !== undefined) tree.detach(inode, false);
+    return;
+  }
+  tree.state.inodes.touch(inode);
+  inode.contentVersionPending = 0;
+  inode.version = tree.state.header.version;
 }
 
 export function applyMkdir(tree: Tree, command: CommandOf<"mkdir">): ResultOf<"mkdir"> {
@@ -289,7 +302,7 @@ function refuseReplacing(inode: Inode, target: Inode, to: Path, replace: boolean
 }
 
 /** Why a change under a mount cannot begin. `tree`: it also concerns what lies below `path`. */
-function refuseChange(
+export function refuseChange(
   tree: Tree,
   mount: MountRow,
   path: Path,
@@ -325,7 +338,7 @@ function mountOf(tree: Tree, directory: Inode): MountRow | undefined {
   return id === 0 ? undefined : tree.registry.mount(id);
 }
 
-function directoryInTheWay(path: Path, exclusive: boolean): Failed {
+export function directoryInTheWay(path: Path, exclusive: boolean): Failed {
   return exclusive
     ? fail("already-exists", `${quote(path)} exists`)
     : fail("is-a-directory", `${quote(path)} is a directory`);
@@ -344,9 +357,9 @@ export function frozenAttributes(attributes: Readonly<Record<string, string>>): 
 type BeginningIntent = Omit<Intent, "id" | "startedMs" | "origin" | "requestId">;
 
 /** Returns the id of the new intent, which remembers who asked: its end decides the answer. */
-function beginIntent(
+export function beginIntent(
   tree: Tree,
-  command: CommandOf<"create" | "mkdir" | "remove" | "rename">,
+  command: CommandOf<"create" | "mkdir" | "remove" | "rename" | "commit-write">,
   intent: BeginningIntent,
 ): number {
   const { header } = tree.state;

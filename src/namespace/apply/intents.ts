@@ -6,7 +6,8 @@ import { fail, isFailed, quote } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, undoneError } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";
-import { frozenAttributes, renamed } from "./files.ts";
+import { frozenAttributes, renamed, undoContent } from "./files.ts";
+import { finishPublish } from "./writes.ts";
 
 /** Puts the final result in the place of the first one, which said that the request waits. */
 export type Amend = (intent: Intent, result: CommandResult) => void;
@@ -25,6 +26,13 @@ export function applyFinishIntent(
   if (intent.kind === "create") {
     return fail("invalid", `the content of ${quote(intent.path)} ends with complete, which says what was written`);
   }
+  if (intent.kind === "publish") {
+    if (command.stored === undefined) return fail("invalid", `the publish of ${quote(intent.path)} names no object`);
+    tree.registry.removeIntent(intent);
+    const commit = finishPublish(tree, intent, command.stored);
+    amend(intent, commit);
+    return "inodeId" in commit ? { ok: true, inodeId: commit.inodeId, commit } : { ok: true, commit };
+  }
   tree.registry.removeIntent(intent);
   const result = finishDone(tree, intent);
   amend(intent, result);
@@ -33,21 +41,10 @@ export function applyFinishIntent(
 
 export function giveUpIntent(tree: Tree, intent: Intent, error: ErrorDocument, amend: Amend): void {
   tree.registry.removeIntent(intent);
+  if (intent.publish !== undefined) tree.writes.abort(intent.publish.id);
   // A create was answered when it began; whoever writes the content learns its end from `complete`.
   if (intent.kind === "create") undoContent(tree, intent);
   else amend(intent, { ok: false, error });
-}
-
-function undoContent(tree: Tree, intent: Intent): void {
-  const inode = intent.inodeId === undefined ? undefined : tree.state.inodes.get(intent.inodeId);
-  if (inode === undefined || inode.contentVersionPending !== intent.contentVersion) return;
-  if (!inode.complete) {
-    if (tree.pathOf(inode) !== undefined) tree.detach(inode, false);
-    return;
-  }
-  tree.state.inodes.touch(inode);
-  inode.contentVersionPending = 0;
-  inode.version = tree.state.header.version;
 }
 
 function finishDone(tree: Tree, intent: Intent): ResultOf<"mkdir"> | ResultOf<"remove"> | ResultOf<"rename"> {

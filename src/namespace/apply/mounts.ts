@@ -87,10 +87,12 @@ export function applyUnmount(
   const inner = registry.mounts().find((other) => other.id !== mount.id && isWithin(other.path, path));
   if (inner !== undefined) return fail("invalid", `the mount ${quote(inner.path)} lies inside: unmount that first`);
   const intents = registry.intents().filter((intent) => intent.mountId === mount.id);
-  if (intents.length > 0 && !force) {
+  const writes = tree.writes.all().filter((write) => write.mountId === mount.id);
+  const underWay = intents.length + writes.filter((write) => write.state === "open").length;
+  if (underWay > 0 && !force) {
     return fail(
       "unavailable",
-      `${intents.length} changes below ${quote(path)} are under way: try again, or force it to give them up`,
+      `${underWay} changes below ${quote(path)} are under way: try again, or force it to give them up`,
     );
   }
   const point = state.inodes.get(mount.inodeId) as Inode;
@@ -101,6 +103,7 @@ export function applyUnmount(
     );
   }
   for (const intent of intents) giveUp(intent.id);
+  for (const write of writes) tree.writes.delete(write.id);
   if (mount.revisionsId !== undefined) tree.dropRevisions(mount.revisionsId, 0);
   const parent = tree.parentOf(point) as Inode;
   registry.removeMount(mount.id);

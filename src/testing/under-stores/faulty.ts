@@ -18,7 +18,10 @@ import {
   type WriteOptions,
 } from "../../under-store/under-store.ts";
 
-export type UnderStoreOperation = Exclude<keyof UnderStore, "uri" | "traits" | "close" | "readWhole">;
+export type UnderStoreOperation =
+  | Exclude<keyof UnderStore, "uri" | "traits" | "close" | "readWhole" | "staging">
+  | "publish"
+  | "discard";
 
 export type UnderStoreFault =
   /** Fails before anything is asked of the store. */
@@ -64,6 +67,8 @@ export class FaultyUnderStore implements UnderStore {
   /** As the store below: absent where it has none. */
   readonly currentRoot?: NonNullable<UnderStore["currentRoot"]>;
   readonly confirm?: NonNullable<UnderStore["confirm"]>;
+  /** Faults of `write` also apply to `stage`. */
+  readonly staging: UnderStore["staging"];
   readonly #inner: UnderStore;
   readonly #clock: Clock;
   readonly #rules: ActiveRule[] = [];
@@ -78,6 +83,26 @@ export class FaultyUnderStore implements UnderStore {
     this.#clock = clock;
     this.uri = inner.uri;
     this.traits = inner.traits;
+    const { staging } = inner;
+    const harmed = async <T>(
+      operation: UnderStoreOperation,
+      key: string,
+      signal: AbortSignal | undefined,
+      call: () => Promise<T>,
+    ): Promise<T> => {
+      const fault = await this.#enter(operation, key, signal);
+      const result = await call();
+      this.#leave(fault);
+      return result;
+    };
+    this.staging = staging && {
+      begin: (key, options) => staging.begin(key, options),
+      stage: (key, handle, options) => harmed("write", key, options.signal, () => staging.stage(key, handle, options)),
+      publish: (key, handle, options) =>
+        harmed("publish", key, options.signal, () => staging.publish(key, handle, options)),
+      discard: (key, handle, options) =>
+        harmed("discard", key, options?.signal, () => staging.discard(key, handle, options)),
+    };
     const currentRoot = inner.currentRoot?.bind(inner);
     const confirm = inner.confirm?.bind(inner);
     if (currentRoot !== undefined) {

@@ -6,6 +6,7 @@
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { type ObjectStaging, stagedObjectGone } from "../../under-store/staging.ts";
 import {
   type CallOptions,
   checkFileKey,
@@ -44,6 +45,37 @@ export class MemoryUnderStore implements UnderStore {
   readonly traits: UnderStoreTraits;
   readonly currentRoot?: NonNullable<UnderStore["currentRoot"]>;
   readonly confirm?: NonNullable<UnderStore["confirm"]>;
+  /** Staged objects by handle; undefined between `begin` and the end of `stage`. */
+  readonly staged = new Map<string, Uint8Array | undefined>();
+  readonly staging: ObjectStaging = {
+    begin: async (key) => {
+      checkFileKey(key);
+      const handle = `staged-${++this.#lastHandle}`;
+      this.staged.set(handle, undefined);
+      return handle;
+    },
+    stage: async (key, handle, options) => {
+      const bytes = await collect(key, options);
+      if (!this.staged.has(handle)) throw stagedObjectGone(key);
+      this.staged.set(handle, bytes);
+      return { sizeBytes: bytes.length, receipt: "" };
+    },
+    publish: async (key, handle, { ifAbsent, ifEtag }) => {
+      const [bytes, current] = [this.staged.get(handle), this.#objects.get(key)?.info];
+      if (current !== undefined && this.#handles.get(current) === handle) return current;
+      if (bytes === undefined) throw stagedObjectGone(key);
+      if (ifAbsent === true && current !== undefined) throw new HeadpondError("already-exists", `${key} exists`);
+      if (ifEtag !== undefined && current?.etag !== ifEtag)
+        throw new HeadpondError("version-mismatch", `${key} is not ${ifEtag}`);
+      const info = this.put(key, bytes);
+      this.staged.delete(handle);
+      this.#handles.set(info, handle);
+      return info;
+    },
+    discard: async (_key, handle) => void this.staged.delete(handle),
+  };
+  readonly #handles = new WeakMap<ObjectInfo, string>();
+  #lastHandle = 0;
   readonly #clock: Clock;
   readonly #chunkSizeBytes: number;
   readonly #objects = new Map<string, StoredObject>();
@@ -146,23 +178,12 @@ export class MemoryUnderStore implements UnderStore {
     }
   }
 
-  async write(key: string, { body, sizeBytes, ifAbsent = false, signal }: WriteOptions): Promise<ObjectInfo> {
-    checkFileKey(key);
-    const parts: Uint8Array[] = [];
-    let total = 0;
-    for await (const part of body) {
-      throwIfCancelled(signal);
-      parts.push(Uint8Array.from(part));
-      total += part.length;
-    }
-    throwIfCancelled(signal);
-    if (sizeBytes !== undefined && sizeBytes !== total) {
-      throw new HeadpondError("invalid", `${key}: the body has ${total} bytes, not ${sizeBytes}`);
-    }
-    if (ifAbsent && this.#objects.has(key)) {
+  async write(key: string, options: WriteOptions): Promise<ObjectInfo> {
+    const bytes = await collect(key, options);
+    if (options.ifAbsent === true && this.#objects.has(key)) {
       throw new HeadpondError("already-exists", `${key} is already in ${this.uri}`);
     }
-    return this.put(key, Buffer.concat(parts));
+    return this.put(key, bytes);
   }
 
   async makeDirectory(key: string): Promise<void> {
@@ -250,6 +271,19 @@ export class MemoryUnderStore implements UnderStore {
     this.#sorted = { key, entries };
     return entries;
   }
+}
+
+async function collect(key: string, { body, sizeBytes, signal }: WriteOptions): Promise<Uint8Array> {
+  checkFileKey(key);
+  const parts: Uint8Array[] = [];
+  for await (const part of body) {
+    throwIfCancelled(signal);
+    parts.push(Uint8Array.from(part));
+  }
+  throwIfCancelled(signal);
+  const bytes = Buffer.concat(parts);
+  if (sizeBytes === undefined || sizeBytes === bytes.length) return bytes;
+  throw new HeadpondError("invalid", `${key}: the body has ${bytes.length} bytes, not ${sizeBytes}`);
 }
 
 function parentKey(key: string): string {

@@ -2,11 +2,14 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
+import { copyStaging } from "../object/copy-staging.ts";
 import type { ListedKey } from "../object/key-listing.ts";
 import type {
+  CopyCondition,
   ObjectListOptions,
   ObjectPage,
   ObjectProtocol,
+  ProtocolStaging,
   RangeResponse,
   StoredObject,
 } from "../object/object-store.ts";
@@ -17,7 +20,7 @@ import type { WriteOptions } from "../under-store.ts";
 import { type AzureAccess, type AzureCredentials, authenticateToAzure } from "./credentials.ts";
 import { azureError } from "./errors.ts";
 import { azureEtag, listInOrder, parseBlobPage } from "./listing.ts";
-import { AzureUpload } from "./upload.ts";
+import { AzureUpload, markHeader } from "./upload.ts";
 import { checkAzureName } from "./uri.ts";
 
 export type AzureSettings = {
@@ -88,6 +91,7 @@ export class AzureBlobs implements ObjectProtocol {
       sizeBytes: Number(headers["content-length"]),
       etag: azureEtag(headers["etag"], objectKey),
       modifiedMs: httpDateMs(headers["last-modified"]),
+      mark: headers[markHeader],
     };
   }
 
@@ -114,11 +118,21 @@ export class AzureBlobs implements ObjectProtocol {
   }
 
   /** Server-side copy within the account, which may complete asynchronously ("Copy Blob"). */
-  async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+  async copy(
+    source: ListedKey,
+    targetKey: string,
+    signal: AbortSignal | undefined,
+    { ifAbsent, ifEtag }: CopyCondition = {},
+  ): Promise<void> {
     checkAzureName(targetKey);
     const credentials = await this.#settings.access();
     const from = `${this.#urlOf(source.objectKey)}${credentials.kind === "sas" ? `?${credentials.query}` : ""}`;
-    const headers = { "x-ms-copy-source": from, "x-ms-source-if-match": source.etag ?? "" };
+    const headers = {
+      "x-ms-copy-source": from,
+      "x-ms-source-if-match": source.etag ?? "",
+      ...(ifAbsent === true ? { "if-none-match": "*" } : {}),
+      ...(ifEtag === undefined ? {} : { "if-match": ifEtag }),
+    };
     const request = { method: "PUT", url: this.#urlOf(targetKey), headers };
     let answer: ObjectResponse | undefined = await this.#requests.call(
       "copy",
@@ -137,6 +151,15 @@ export class AzureBlobs implements ObjectProtocol {
       "under-store",
       `copying ${source.objectKey} to ${targetKey} ended as ${status ?? "nothing"}`,
     );
+  }
+
+  staging(rootKey: (name: string) => string): ProtocolStaging {
+    const staging = copyStaging(this, rootKey);
+    const begin: ProtocolStaging["begin"] = (objectKey, signal) => {
+      checkAzureName(objectKey);
+      return staging.begin(objectKey, signal);
+    };
+    return { ...staging, begin };
   }
 
   async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {

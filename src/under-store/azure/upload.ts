@@ -36,7 +36,7 @@ type Commit = {
 const blocksMax = 50_000;
 const blocksActiveMax = 4;
 /** Metadata that stores the write marker. Azure allows no hyphen in the name. */
-const markHeader = "x-ms-meta-headpondwrite";
+export const markHeader = "x-ms-meta-headpondwrite";
 
 export class AzureUpload {
   readonly #requests: ObjectRequests;
@@ -110,6 +110,7 @@ export class AzureUpload {
     const written = (answer: Pick<ObjectResponse, "headers">): StoredObject => ({
       objectKey,
       sizeBytes,
+      mark,
       etag: azureEtag(answer.headers["etag"], objectKey),
       modifiedMs: httpDateMs(answer.headers["last-modified"]),
     });

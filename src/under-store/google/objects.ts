@@ -7,7 +7,9 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { AccessTokens } from "../object/access-tokens.ts";
+import { copyStaging } from "../object/copy-staging.ts";
 import type { ListedKey } from "../object/key-listing.ts";
+import type { CopyCondition, ProtocolStaging } from "../object/object-store.ts";
 import {
   type ObjectListOptions,
   type ObjectPage,
@@ -21,7 +23,7 @@ import { contentCoding } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { googleError, googleFailure } from "./errors.ts";
-import { type GoogleResource, GoogleUpload, listedFields, objectFields } from "./upload.ts";
+import { type GoogleResource, GoogleUpload, listedFields, markName, objectFields } from "./upload.ts";
 
 export type GoogleSettings = {
   readonly bucket: string;
@@ -101,11 +103,18 @@ export class GoogleObjects implements ObjectProtocol {
   }
 
   /** A long copy takes several requests ("Objects: rewrite"). */
-  async copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+  async copy(
+    source: ListedKey,
+    targetKey: string,
+    signal: AbortSignal | undefined,
+    { ifAbsent, ifEtag }: CopyCondition = {},
+  ): Promise<void> {
+    const generation = ifAbsent === true ? "0" : ifEtag;
     const target = `rewriteTo/b/${this.#settings.bucket}/o/${encodeURIComponent(targetKey)}`;
     for (let token = ""; ; ) {
       const query = new URLSearchParams({
         ifSourceGenerationMatch: source.etag ?? "",
+        ...(generation === undefined ? {} : { ifGenerationMatch: generation }),
         fields: "done,rewriteToken",
         ...(token === "" ? {} : { rewriteToken: token }),
       });
@@ -115,6 +124,10 @@ export class GoogleObjects implements ObjectProtocol {
       if (done) return;
       token = rewriteToken ?? "";
     }
+  }
+
+  staging(rootKey: (name: string) => string): ProtocolStaging {
+    return copyStaging(this, rootKey);
   }
 
   async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
@@ -200,7 +213,7 @@ function isAbsence(error: unknown): boolean {
   return isHeadpondError(error, "not-found") && error.details?.["isAbsentObject"] === true;
 }
 
-function storedObject({ name, size, generation, timeCreated, crc32c }: GoogleResource): StoredObject {
+function storedObject({ name, size, generation, timeCreated, crc32c, metadata }: GoogleResource): StoredObject {
   if (generation === undefined) {
     const message = `the store gives no generation of ${name}, so changes cannot be detected`;
     throw new HeadpondError("under-store", message, { retryable: false });
@@ -209,5 +222,13 @@ function storedObject({ name, size, generation, timeCreated, crc32c }: GoogleRes
     ? { algorithm: "crc32c", value: Buffer.from(crc32c, "base64").toString("hex") }
     : undefined;
   const modifiedMs = Date.parse(timeCreated ?? "") || 0;
-  return { objectKey: name, sizeBytes: Number(size ?? 0), etag: generation, modifiedMs, ...(digest && { digest }) };
+  const mark = metadata?.[markName];
+  return {
+    objectKey: name,
+    sizeBytes: Number(size ?? 0),
+    etag: generation,
+    modifiedMs,
+    mark,
+    ...(digest && { digest }),
+  };
 }

@@ -40,7 +40,7 @@ export type GoogleUploadDependencies = {
 /** All chunks of a session but the last must be multiples of this. */
 const pieceStepBytes = 256 * KiB;
 /** Metadata key that stores the write marker. */
-const markName = "headpond-write";
+export const markName = "headpond-write";
 
 type Session = {
   /** A secret: the URL alone authorizes requests. */

@@ -12,8 +12,19 @@
 import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import type { Disk, DiskFile, FileStat, SmallRead } from "../../io/disk/disk.ts";
+import { type Disk, type DiskFile, type FileStat, type SmallRead, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
+import {
+  checkStagedName,
+  isStagedName,
+  maybePublished,
+  type ObjectStaging,
+  type PublishOptions,
+  type StagedObject,
+  type StageOptions,
+  stagedName,
+  stagedObjectGone,
+} from "../staging.ts";
 import {
   bodyChunks,
   CallerError,
@@ -61,6 +72,18 @@ export class LocalUnderStore implements UnderStore {
     digestsByHead: false,
     listPageMax,
     readBytesPreferred: 4 * MiB,
+  };
+  /** A staged object is a hidden file in the deepest directory of its key that exists. */
+  readonly staging: ObjectStaging = {
+    begin: async () => stagedName(Array.from({ length: 3 }, () => this.#random.uint32().toString(36)).join("-")),
+    stage: (key, handle, options) => this.#translated(key, () => this.#stage(key, checkStagedName(handle), options)),
+    publish: (key, handle, options) =>
+      this.#translated(key, () => this.#publish(key, checkStagedName(handle), options)),
+    discard: (key, handle) =>
+      this.#translated(key, async () => {
+        const staged = await this.#findStaged(key, checkStagedName(handle));
+        if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
+      }),
   };
   readonly #disk: Disk;
   readonly #random: Random;
@@ -248,17 +271,7 @@ export class LocalUnderStore implements UnderStore {
       const temporary = await this.#createTemporary(directory);
       let stat: FileStat;
       try {
-        try {
-          let written = 0;
-          for await (const chunk of bodyChunks(key, options)) {
-            await temporary.write(chunk, written);
-            written += chunk.length;
-          }
-          await temporary.datasync();
-          stat = await temporary.stat();
-        } finally {
-          await temporary.close();
-        }
+        stat = await fill(temporary, key, options);
         throwIfCancelled(signal);
         if (ifAbsent) await this.#disk.link(temporary.path, path);
         else await this.#disk.rename(temporary.path, path);
@@ -309,7 +322,14 @@ export class LocalUnderStore implements UnderStore {
       const kind = await this.#kindOf(path);
       if (kind === "absent") return;
       if (kind !== "directory") throw new HeadpondError("not-a-directory", `${key} is a file`);
-      await this.#disk.removeDirectory(path);
+      await this.#disk.removeDirectory(path).catch(async (error: unknown) => {
+        // Staged files do not keep a directory: they move up, where `publish` also finds them.
+        const names = errnoOf(error) === "ENOTEMPTY" ? await this.#disk.list(path) : undefined;
+        if (names?.every(isStagedName) !== true) throw error;
+        for (const name of names)
+          await this.#disk.rename(`${path}/${name}`, `${directory}/${name}`).catch(ignoreAbsence);
+        await this.#disk.removeDirectory(path);
+      });
       await this.#disk.syncDirectory(directory);
     } catch (error) {
       if (!isAbsence(error)) throw this.#failure(error, key);
@@ -338,6 +358,82 @@ export class LocalUnderStore implements UnderStore {
   async close(): Promise<void> {
     this.#listings.clear();
     this.#spareBuffers.length = 0;
+  }
+
+  async #stage(key: string, name: string, options: StageOptions): Promise<StagedObject> {
+    let file: DiskFile | undefined;
+    for (const directory of await this.#existingParents(key)) {
+      // A directory may have been removed meanwhile.
+      file ??= await this.#disk.open(`${directory}/${name}`, "create").catch(ignoreAbsence);
+    }
+    if (file === undefined) throw new HeadpondError("under-store", `${this.uri} is gone: is its file system mounted?`);
+    try {
+      const stat = await fill(file, key, options);
+      await this.#disk.syncDirectory(file.path.slice(0, -name.length - 1) || "/").catch(ignoreAbsence);
+      throwIfCancelled(options.signal);
+      return { sizeBytes: stat.sizeBytes, receipt: etagOf(stat) };
+    } catch (error) {
+      await this.staging.discard(key, name).catch(() => {});
+      throw error;
+    }
+  }
+
+  /** A rename or link keeps the etag, so the receipt identifies the file under either name. */
+  async #publish(key: string, name: string, { receipt, ifAbsent, ifEtag }: PublishOptions): Promise<ObjectInfo> {
+    const staged = await this.#findStaged(key, name);
+    const current = await this.head(key);
+    const etag = current?.kind === "file" ? current.info.etag : undefined;
+    const stat = staged === undefined ? undefined : await this.#disk.stat(staged);
+    const info = current?.kind === "file" && etag === receipt ? current.info : stat && infoOf(key, stat);
+    if (info?.etag !== receipt) throw stagedObjectGone(key);
+    if (etag !== receipt && ifEtag !== undefined && etag !== ifEtag) {
+      throw new HeadpondError("version-mismatch", `${key} is ${etag ?? "absent"} in ${this.uri}, not ${ifEtag}`);
+    }
+    const directory = await this.#resolveParent(key, true);
+    const path = `${directory}/${lastName(key)}`;
+    try {
+      if (staged !== undefined && etag !== receipt)
+        await this.#disk[ifAbsent === true ? "link" : "rename"](staged, path);
+    } catch (error) {
+      // A network file system can report an error for a repeated request that succeeded the first time.
+      const now = await this.head(key).catch((thrown: unknown) => Promise.reject(maybePublished(key, thrown)));
+      if (now?.kind !== "file" || now.info.etag !== receipt) throw error;
+    }
+    try {
+      if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
+      await this.#disk.syncDirectory(directory);
+    } catch (error) {
+      throw maybePublished(key, error);
+    }
+    return info;
+  }
+
+  async #findStaged(key: string, name: string): Promise<string | undefined> {
+    for (const directory of await this.#existingParents(key)) {
+      if ((await this.#kindOf(`${directory}/${name}`)) === "file") return `${directory}/${name}`;
+    }
+    return undefined;
+  }
+
+  /** The real paths of the directories above `key` that exist, deepest first. */
+  async #existingParents(key: string): Promise<string[]> {
+    const parents = [this.#root];
+    for (const name of key.split("/").slice(0, -1)) {
+      const directory = await this.#disk.realPath(`${parents[0]}/${name}`).catch(ignoreAbsence);
+      if (directory === undefined || (await this.#kindOf(directory)) !== "directory") break;
+      this.#checkAllowed(key, directory);
+      parents.unshift(directory);
+    }
+    return parents;
+  }
+
+  async #translated<T>(key: string, work: () => Promise<T>): Promise<T> {
+    checkFileKey(key);
+    try {
+      return await work();
+    } catch (error) {
+      throw this.#failure(error, key);
+    }
   }
 
   /** Stats one name of a listing. Skips and logs links that leave the mount or loop, and special files. */
@@ -442,6 +538,26 @@ export class LocalUnderStore implements UnderStore {
     if (error instanceof CallerError) return unwrapCaller(error);
     return translate(error, `${key === "" ? "/" : key} in ${this.uri}`);
   }
+}
+
+/** Writes the body, makes it durable, and closes the file. */
+async function fill(file: DiskFile, key: string, options: WriteOptions): Promise<FileStat> {
+  try {
+    let position = 0;
+    for await (const chunk of bodyChunks(key, options)) {
+      await file.write(chunk, position);
+      position += chunk.length;
+    }
+    await file.datasync();
+    return await file.stat();
+  } finally {
+    await file.close();
+  }
+}
+
+function ignoreAbsence(error: unknown): undefined {
+  if (!isAbsence(error)) throw error;
+  return undefined;
 }
 
 async function checkUnchanged(file: DiskFile, key: string, etag: string): Promise<FileStat> {

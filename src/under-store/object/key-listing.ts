@@ -7,6 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
+import { isStagedName } from "../staging.ts";
 import { compareEntries, isValidName, type ListEntry, type ListPage } from "../under-store.ts";
 
 export type ListedKey = {
@@ -75,7 +76,7 @@ export class KeyListing<From> {
     for (const { objectKey, sizeBytes, etag, modifiedMs, digest } of listed.files) {
       const name = objectKey.slice(prefix.length);
       // The marker object of the directory itself.
-      if (name === "") continue;
+      if (name === "" || isStagedName(name)) continue;
       if (!isValidName(name)) {
         skip(objectKey, "not a valid name");
         continue;

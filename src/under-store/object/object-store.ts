@@ -14,12 +14,20 @@ import type { UnderStoreMetrics } from "../metrics.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, readRange } from "../requests/range-reader.ts";
 import {
+  isStagedName,
+  type ObjectStaging,
+  type PublishOptions,
+  type StagedObject,
+  type StageOptions,
+} from "../staging.ts";
+import {
   type CallOptions,
   checkFileKey,
   checkKey,
   type ListEntry,
   type ListOptions,
   type ListPage,
+  lastName,
   type ObjectInfo,
   type ReadOptions,
   type UnderStore,
@@ -29,7 +37,19 @@ import {
 } from "../under-store.ts";
 import { KeyListing, type ListedKey } from "./key-listing.ts";
 
-export type StoredObject = ListedKey & { readonly etag: string };
+/** `mark` identifies the write that made the object; it is stored in the object's metadata. */
+export type StoredObject = ListedKey & { readonly etag: string; readonly mark?: string | undefined };
+
+/** `ObjectStaging` in terms of whole object keys. */
+export type ProtocolStaging = {
+  begin(objectKey: string, signal: AbortSignal | undefined): Promise<string>;
+  stage(objectKey: string, handle: string, options: StageOptions): Promise<StagedObject>;
+  publish(objectKey: string, handle: string, options: PublishOptions): Promise<StoredObject>;
+  discard(objectKey: string, handle: string, signal: AbortSignal | undefined): Promise<void>;
+};
+
+/** Conditions on the target of a copy. */
+export type CopyCondition = Pick<PublishOptions, "ifAbsent" | "ifEtag">;
 
 /** One page of the keys in a directory, or in its whole subtree. */
 export type ObjectPage = {
@@ -72,7 +92,9 @@ export interface ObjectProtocol {
   isStoredSo(headers: HttpHeaders): boolean;
   write(objectKey: string, options: WriteOptions): Promise<StoredObject>;
   /** Copies exactly this version of the source, replacing the target. */
-  copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void>;
+  copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined, condition?: CopyCondition): Promise<void>;
+  /** `rootKey` turns a name at the root of the mount into an object key. */
+  staging(rootKey: (name: string) => string): ProtocolStaging;
   /** Succeeds if the object is absent. */
   remove(objectKey: string, signal: AbortSignal | undefined): Promise<void>;
   makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void>;
@@ -99,6 +121,7 @@ const movesActiveMax = 16;
 export class ObjectUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
+  readonly staging: ObjectStaging;
   readonly #prefix: string;
   readonly #protocol: ObjectProtocol;
   readonly #gate: RequestGate;
@@ -112,6 +135,7 @@ export class ObjectUnderStore implements UnderStore {
     this.#gate = gate;
     this.#metrics = metrics;
     this.#listing = new KeyListing({ uri, logger, metrics });
+    this.staging = this.#makeStaging();
     this.traits = {
       writable: true,
       exclusiveWrites: true,
@@ -135,6 +159,7 @@ export class ObjectUnderStore implements UnderStore {
 
   async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {
     checkKey(key);
+    if (isStagedName(lastName(key))) return undefined;
     if (key !== "") {
       const found = await this.#protocol.head(this.#objectKey(key), signal);
       if (found === "directory") return { kind: "directory", key };
@@ -199,6 +224,21 @@ export class ObjectUnderStore implements UnderStore {
   async close(): Promise<void> {
     this.#gate.close();
     await this.#protocol.close();
+  }
+
+  #makeStaging(): ObjectStaging {
+    const staging = this.#protocol.staging((name) => this.#objectKey(name));
+    const objectKey = (key: string): string => {
+      checkFileKey(key);
+      return this.#objectKey(key);
+    };
+    return {
+      begin: async (key, options) => staging.begin(objectKey(key), options?.signal),
+      stage: async (key, handle, options) =>
+        staging.stage(objectKey(key), handle, options).catch((error: unknown) => Promise.reject(unwrapCaller(error))),
+      publish: async (key, handle, options) => staging.publish(objectKey(key), handle, options),
+      discard: async (key, handle, options) => staging.discard(objectKey(key), handle, options?.signal),
+    };
   }
 
   async #read(key: string, options: ReadOptions): Promise<void> {

@@ -21,18 +21,20 @@ import {
   type ObjectPage,
   type ObjectProtocol,
   ObjectUnderStore,
+  type ProtocolStaging,
   type RangeResponse,
   type StoredObject,
 } from "../object/object-store.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { contentCoding, httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
+import { maybePublished } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { S3Connection } from "./connection.ts";
 import { failureOfBody } from "./errors.ts";
 import { contentIdentity, type ListPosition, s3Page } from "./listing.ts";
 import { partSizeBytesDefault, type S3Settings, s3Uri } from "./settings.ts";
-import { S3Upload } from "./upload.ts";
+import { S3Upload, type Written } from "./upload.ts";
 
 export type S3UnderStoreDependencies = {
   readonly settings: S3Settings;
@@ -162,8 +164,28 @@ class S3Objects implements ObjectProtocol {
 
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
     throwIfCancelled(options.signal);
-    const written = await this.#upload.write(objectKey, options);
-    const found = await this.head(objectKey, options.signal);
+    return this.#describe(objectKey, await this.#upload.write(objectKey, options), options.signal);
+  }
+
+  /** A staged object is a multipart upload that is not completed yet. */
+  staging(): ProtocolStaging {
+    const upload = this.#upload;
+    return {
+      begin: (objectKey, signal) => upload.begin(objectKey, signal),
+      stage: (objectKey, handle, options) => upload.stage(objectKey, handle, options),
+      publish: async (objectKey, handle, { ifEtag, ...options }) => {
+        const condition = ifEtag !== undefined && isOfS3(ifEtag) ? { ifEtag } : {};
+        const written = await upload.publish(objectKey, handle, { ...options, ...condition });
+        return this.#describe(objectKey, written, options.signal).catch((error: unknown) => {
+          throw maybePublished(objectKey, error);
+        });
+      },
+      discard: (objectKey, handle, signal) => upload.discard(objectKey, handle, signal),
+    };
+  }
+
+  async #describe(objectKey: string, written: Written, signal: AbortSignal | undefined): Promise<StoredObject> {
+    const found = await this.head(objectKey, signal);
     const etag = written.etag ?? found?.etag;
     if (found !== undefined && found.etag === etag) return found;
     if (etag === undefined) throw noIdentity(objectKey);

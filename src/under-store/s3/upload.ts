@@ -18,6 +18,7 @@ import { MiB } from "../../base/units.ts";
 import type { Logger } from "../../io/logger.ts";
 import { inParts, sendPieces, smallOrParts } from "../object/body-parts.ts";
 import type { RequestGate } from "../requests/gate.ts";
+import { maybePublished, type PublishOptions, type StagedObject, type StageOptions } from "../staging.ts";
 import { bodyChunks, type WriteOptions } from "../under-store.ts";
 import { encodeKey, type S3Connection } from "./connection.ts";
 import { errorOfWrite, failureOfSdk } from "./errors.ts";
@@ -49,6 +50,10 @@ type Commit = {
 };
 
 type ObjectTarget = { readonly Bucket: string; readonly Key: string };
+/** The handle of a staged object is the JSON of its `Upload`, and the receipt that of its size and its parts' ETags. */
+type Upload = { readonly UploadId: string | undefined; readonly mark: WriteMark };
+type Receipt = { readonly sizeBytes: number; readonly etags: readonly string[] };
+type SendPart<Piece> = (piece: Piece, part: UploadPart, partSignal: AbortSignal) => Promise<string | undefined>;
 type UploadPart = { readonly UploadId: string | undefined; readonly PartNumber: number };
 
 export class S3Upload {
@@ -72,9 +77,73 @@ export class S3Upload {
     const count = (bytes: number): void => {
       sizeBytes += bytes;
     };
-    const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / partsMax));
-    const etag = await this.#writeParts(key, inParts(bodyChunks(key, options), partSizeBytes, count), options);
+    const etag = await this.#writeParts(key, this.#partsOf(key, options, count), options);
     return { etag, sizeBytes };
+  }
+
+  async begin(key: string, signal: AbortSignal | undefined): Promise<string> {
+    return JSON.stringify(await this.#create(key, signal));
+  }
+
+  async stage(key: string, handle: string, options: StageOptions): Promise<StagedObject> {
+    const upload = parse<Upload>(handle);
+    let sizeBytes = 0;
+    const parts = this.#partsOf(key, options, (bytes) => {
+      sizeBytes += bytes;
+    });
+    // An upload needs at least one part.
+    const pieces = async function* (): AsyncGenerator<Uint8Array> {
+      yield* parts;
+      if (sizeBytes === 0) yield new Uint8Array();
+    };
+    const etags = await this.#sendParts(key, upload, pieces(), options.signal, this.#partSender(key));
+    return { sizeBytes, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
+  }
+
+  async publish(key: string, handle: string, options: PublishOptions): Promise<Written> {
+    const upload = parse<Upload>(handle);
+    const { sizeBytes, etags } = parse<Receipt>(options.receipt);
+    try {
+      return { sizeBytes, etag: await this.#complete(key, upload, etags, options) };
+    } catch (error) {
+      if (isHeadpondError(error, "unsupported") && options.ifEtag !== undefined) {
+        // This store has no If-Match for writes. The leader has compared the etag a moment ago.
+        return this.publish(key, handle, { ...options, ifEtag: undefined });
+      }
+      if (!isHeadpondError(error, "not-found", "already-exists", "version-mismatch")) throw error;
+      // An earlier call may have completed the upload.
+      const { signal } = options;
+      const command = new HeadObjectCommand(this.#target(key));
+      const found = await this.#call("head", key, signal, () =>
+        this.#connection.client.send(command, sending(signal)),
+      ).catch((thrown: unknown) =>
+        isHeadpondError(thrown, "not-found") ? undefined : Promise.reject(maybePublished(key, thrown)),
+      );
+      if (found?.Metadata?.[markName] === upload.mark) return { sizeBytes, etag: s3Etag(found.ETag) };
+      throw error;
+    }
+  }
+
+  async discard(key: string, handle: string, signal: AbortSignal | undefined): Promise<void> {
+    await this.#abort(key, parse<Upload>(handle), signal);
+  }
+
+  #partsOf(key: string, options: WriteOptions, count: (bytes: number) => void): AsyncGenerator<Uint8Array> {
+    const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / partsMax));
+    return inParts(bodyChunks(key, options), partSizeBytes, count);
+  }
+
+  #partSender(key: string): SendPart<Uint8Array> {
+    return async (piece, part, signal) => {
+      const command = new UploadPartCommand({
+        ...this.#target(key),
+        ...part,
+        Body: piece,
+        ContentLength: piece.length,
+      });
+      const { client } = this.#connection;
+      return (await this.#call("put-part", key, signal, () => client.send(command, sending(signal)))).ETag;
+    };
   }
 
   async #writeParts(
@@ -85,12 +154,7 @@ export class S3Upload {
     try {
       const body = await smallOrParts(parts);
       if ("whole" in body) return await this.#put(key, body.whole, options);
-      const target = this.#target(key);
-      return await this.#multipart(key, target, body.parts, options, async (piece, part, signal) => {
-        const command = new UploadPartCommand({ ...target, ...part, Body: piece, ContentLength: piece.length });
-        const { client } = this.#connection;
-        return (await this.#call("put-part", key, signal, () => client.send(command, sending(signal)))).ETag;
-      });
+      return await this.#multipart(key, body.parts, options, this.#partSender(key));
     } finally {
       await parts.return(undefined);
     }
@@ -131,7 +195,7 @@ export class S3Upload {
         yield `bytes=${first}-${Math.min(first + pieceBytes, source.sizeBytes) - 1}`;
       }
     };
-    await this.#multipart(key, target, pieces(), { signal }, async (piece, part, partSignal) => {
+    await this.#multipart(targetKey, pieces(), { signal }, async (piece, part, partSignal) => {
       const command = new UploadPartCopyCommand({ ...target, ...from, ...part, CopySourceRange: piece });
       const answer = await this.#call("copy-part", key, partSignal, () => client.send(command, sending(partSignal)));
       return answer.CopyPartResult?.ETag;
@@ -141,53 +205,80 @@ export class S3Upload {
   /** A multipart upload whose parts `send` uploads concurrently. Returns the object's etag. */
   async #multipart<Piece>(
     key: string,
-    target: ObjectTarget,
     pieces: AsyncGenerator<Piece>,
-    { ifAbsent = false, signal }: Pick<WriteOptions, "ifAbsent" | "signal">,
-    send: (piece: Piece, part: UploadPart, partSignal: AbortSignal) => Promise<string | undefined>,
+    options: Pick<WriteOptions, "ifAbsent" | "signal">,
+    send: SendPart<Piece>,
   ): Promise<string | undefined> {
-    const { client } = this.#connection;
-    const mark = newMark();
-    const creation = new CreateMultipartUploadCommand({ ...target, Metadata: { [markName]: mark } });
-    const { UploadId } = await this.#call("create-upload", key, signal, () => client.send(creation, sending(signal)));
+    const upload = await this.#create(key, options.signal);
     try {
-      const Parts = await sendPieces(pieces, partsActiveMax, signal, async (piece, PartNumber, partSignal) => {
-        if (PartNumber > partsMax) {
-          throw new HeadpondError(
-            "invalid",
-            `${key} is longer than ${partsMax} parts: announce its size or raise partSize`,
-          );
-        }
-        const ETag = await send(piece, { UploadId, PartNumber }, partSignal);
-        if (ETag) return { PartNumber, ETag };
-        throw new HeadpondError("unsupported", `the store gave no ETag for a part of ${key}: it cannot be completed`);
-      });
-      const command = new CompleteMultipartUploadCommand({
-        ...target,
-        UploadId,
-        MultipartUpload: { Parts: [...Parts] },
-        ...(ifAbsent ? { IfNoneMatch: "*" } : {}),
-      });
-      const complete = (): Promise<Committed> => client.send(command, sending(signal));
-      return await this.#commit(key, mark, ifAbsent, { operation: "complete-upload", signal, send: complete });
+      return await this.#complete(
+        key,
+        upload,
+        await this.#sendParts(key, upload, pieces, options.signal, send),
+        options,
+      );
     } catch (error) {
-      // Safe after an unknown outcome: aborting a completed upload does not affect the object.
-      await this.#abort(key, target, UploadId);
+      // After an unknown outcome this either cleans up or finds the upload completed; it cannot harm the object.
+      await this.#abort(key, upload, undefined).catch((thrown: unknown) => {
+        const fields = { key, uploadId: upload.UploadId, error: thrown };
+        this.#logger.warn("under store: parts of a failed upload could not be deleted", fields);
+      });
       throw error;
     }
   }
 
-  async #abort(key: string, target: ObjectTarget, UploadId: string | undefined): Promise<void> {
+  async #create(key: string, signal: AbortSignal | undefined): Promise<Upload> {
+    const { client } = this.#connection;
+    const mark = newMark();
+    const command = new CreateMultipartUploadCommand({ ...this.#target(key), Metadata: { [markName]: mark } });
+    const { UploadId } = await this.#call("create-upload", key, signal, () => client.send(command, sending(signal)));
+    return { UploadId, mark };
+  }
+
+  /** Returns the ETags of the parts. */
+  #sendParts<Piece>(
+    key: string,
+    { UploadId }: Upload,
+    pieces: AsyncGenerator<Piece>,
+    signal: AbortSignal | undefined,
+    send: SendPart<Piece>,
+  ): Promise<readonly string[]> {
+    return sendPieces(pieces, partsActiveMax, signal, async (piece, PartNumber, partSignal) => {
+      if (PartNumber > partsMax) {
+        throw new HeadpondError(
+          "invalid",
+          `${key} is longer than ${partsMax} parts: announce its size or raise partSize`,
+        );
+      }
+      const etag = await send(piece, { UploadId, PartNumber }, partSignal);
+      if (etag) return etag;
+      throw new HeadpondError("unsupported", `the store gave no ETag for a part of ${key}: it cannot be completed`);
+    });
+  }
+
+  #complete(
+    key: string,
+    { UploadId, mark }: Upload,
+    etags: readonly string[],
+    { ifAbsent = false, ifEtag, signal }: Omit<PublishOptions, "receipt">,
+  ): Promise<string | undefined> {
+    const command = new CompleteMultipartUploadCommand({
+      ...this.#target(key),
+      UploadId,
+      MultipartUpload: { Parts: etags.map((ETag, i) => ({ PartNumber: i + 1, ETag })) },
+      ...(ifAbsent ? { IfNoneMatch: "*" } : {}),
+      ...(ifEtag === undefined ? {} : { IfMatch: ifEtag }),
+    });
+    const send = (): Promise<Committed> => this.#connection.client.send(command, sending(signal));
+    return this.#commit(key, mark, ifAbsent, { operation: "complete-upload", signal, send });
+  }
+
+  async #abort(key: string, { UploadId }: Upload, signal: AbortSignal | undefined): Promise<void> {
+    const command = new AbortMultipartUploadCommand({ ...this.#target(key), UploadId });
     try {
-      await this.#call("abort-upload", key, undefined, () =>
-        this.#connection.client.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
-      );
+      await this.#call("abort-upload", key, signal, () => this.#connection.client.send(command, sending(signal)));
     } catch (error) {
-      this.#logger.warn("under store: parts of a failed upload could not be deleted", {
-        key,
-        uploadId: UploadId,
-        error,
-      });
+      if (!isHeadpondError(error, "not-found")) throw error;
     }
   }
 
@@ -229,7 +320,7 @@ export class S3Upload {
         });
       }
       if (!isHeadpondError(error) || error.code === "already-exists") throw error;
-      if (mayHaveHappened) throw unknownOutcome(key, error);
+      if (mayHaveHappened) throw maybePublished(key, error);
       // The store has discarded the parts. The CompleteMultipartUpload reference says to start the upload again.
       if (wasConflict && error.code === "not-found") {
         const message = `another write of ${key} was under way, and won or was removed: write it again`;
@@ -292,14 +383,18 @@ function isConflict(sdkError: unknown): boolean {
 
 type SdkError = { readonly code?: string; readonly $metadata?: { readonly httpStatusCode?: number } };
 
-function newMark(): WriteMark {
-  return crypto.randomUUID();
+function parse<T extends Upload | Receipt>(text: string): T {
+  try {
+    const value = JSON.parse(text) as T;
+    if ("mark" in value || Array.isArray(value.etags)) return value;
+  } catch {
+    // Refused below.
+  }
+  throw new HeadpondError("invalid", "this is not the handle or the receipt of a staged S3 object");
 }
 
-function unknownOutcome(key: string, cause: HeadpondError): HeadpondError {
-  return new HeadpondError("unknown-outcome", `it is not known whether ${key} was written: ${cause.message}`, {
-    cause,
-  });
+function newMark(): WriteMark {
+  return crypto.randomUUID();
 }
 
 function sending(signal: AbortSignal | undefined): { readonly abortSignal?: AbortSignal } {

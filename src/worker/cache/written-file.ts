@@ -20,7 +20,7 @@ import { checksumBytes, emptyIndexState, type IndexState } from "./block-index.t
 import type { CacheDirectory } from "./cache-directory.ts";
 import { equalBytes } from "./cached-file.ts";
 
-/** The written object, as the under store reported it. */
+/** The written object, as the under store reported it. A staged object has no `etag` yet, and is matched by its digest. */
 export type WrittenContent = Pick<FileDescriptor, "mountId" | "key" | "etag"> & { readonly sha256: string };
 
 export type WrittenFileOptions = {
@@ -164,7 +164,8 @@ export class WrittenFile {
     const { sizeBytes, blockSizeBytes, mountId, key, etag, digest } = descriptor;
     const content = this.#content;
     if (content === undefined || this.#isAbandoned || this.directory.state === "failed") return undefined;
-    if (mountId !== content.mountId || key !== content.key || etag !== content.etag) return undefined;
+    if (mountId !== content.mountId || key !== content.key) return undefined;
+    if (content.etag === "" ? digest?.algorithm !== "sha256" : etag !== content.etag) return undefined;
     if (sizeBytes !== this.sizeBytes || blockSizeBytes !== this.blockSizeBytes) return undefined;
     const isSame = digest?.algorithm === "sha256" && digest.value === content.sha256;
     if (digest?.algorithm === "sha256" && !isSame) return undefined;

@@ -117,8 +117,8 @@ export class DataServer {
         if (method === "GET") return copies.give(request, response, first);
         if (method === "POST") return copies.take(request, response, first);
       }
-      if (kind === "objects" && method === "PUT" && first !== undefined && second === undefined) {
-        return objects.serve(request, response, first);
+      if (kind === "objects" && method === "PUT" && first !== undefined && (second ?? "staged") === "staged") {
+        return objects.serve(request, response, first, second !== undefined);
       }
     }
     throw new HeadpondError("not-found", `${method} ${request.path.slice(0, 200)}: there is nothing here`);

@@ -1,8 +1,8 @@
 /**
- * `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>&file=<fileVersionId>`: writes a body through to the under store,
- * atomically. `content-length` and the optional `x-headpond-sha256` are checked before the object becomes visible. With
- * a length and a `file`, the bytes are cached as that version (`masters/written-versions.ts`). In a `workers://` mount
- * they are stored and replicated before the response (`writes/worker-storage-writes.ts`).
+ * `PUT /v1/objects/<mountId>/staged` stages a body in the under store, and `PUT /v1/objects/<mountId>` writes it to its
+ * key directly (rpc/worker-service.ts). With a length and a `file`, the bytes are also cached as that version
+ * (`masters/written-versions.ts`). In a `workers://` mount, the second route stores and replicates them, and they stay
+ * invisible until the commit (`writes/worker-storage-writes.ts`).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -12,13 +12,24 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import { checkFileKey } from "../../under-store/under-store.ts";
+import type { StageOptions } from "../../under-store/staging.ts";
+import { checkFileKey, type ObjectInfo, type UnderStore } from "../../under-store/under-store.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { WrittenVersions } from "../masters/written-versions.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
 import type { WorkerStorageWrites } from "../writes/worker-storage-writes.ts";
 
 const objectBytesMax = 5 * 1024 ** 4;
+
+async function stage(
+  { staging, uri }: UnderStore,
+  key: string,
+  handle: string,
+  options: StageOptions,
+): Promise<ObjectInfo & { readonly receipt: string }> {
+  if (staging === undefined) throw new HeadpondError("unsupported", `${uri} does not support staged writes`);
+  return { key, etag: "", modifiedMs: 0, ...(await staging.stage(key, handle, options)) };
+}
 
 export class ObjectRoutes {
   readonly #stores: UnderStores;
@@ -42,7 +53,7 @@ export class ObjectRoutes {
     this.#writesMax = options.writesMax;
   }
 
-  async serve(request: HttpRequest, response: HttpResponse, mountText: string): Promise<void> {
+  async serve(request: HttpRequest, response: HttpResponse, mountText: string, isStaged: boolean): Promise<void> {
     if (!/^[0-9]{1,16}$/.test(mountText)) throw new HeadpondError("invalid", "not a mount id");
     const key = request.query.get("key");
     if (key === null) throw new HeadpondError("invalid", "the query has no key");
@@ -91,18 +102,17 @@ export class ObjectRoutes {
           if (expected === undefined || expected === sha256) return;
           throw new HeadpondError("invalid", `${key}: the body has the SHA-256 ${sha256}, not ${expected}`);
         };
-        const info = await store.write(key, {
-          body: body(),
-          ifAbsent,
-          signal: request.signal,
-          ...(sizeBytes === undefined ? {} : { sizeBytes }),
-        });
+        const options = { body: body(), signal: request.signal, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
+        const info = isStaged
+          ? await stage(store, key, request.query.get("handle") ?? "", options)
+          : await store.write(key, { ...options, ifAbsent });
         if (kept !== undefined) await this.#written.end(kept, { mountId, key, etag: info.etag, sha256 });
         response.json(200, {
           sizeBytes: info.sizeBytes,
           etag: info.etag,
           modifiedMs: info.modifiedMs,
           digest: { algorithm: "sha256", value: sha256 },
+          ...("receipt" in info ? { receipt: info.receipt } : {}),
         });
       } catch (error) {
         if (kept !== undefined) await this.#written.fail(kept);

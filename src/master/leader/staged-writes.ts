@@ -1,0 +1,231 @@
+/**
+ * The leader's part of the write protocol (docs/internals/writes.md): begins, commits and aborts staged writes, expires
+ * those whose client stopped renewing its lease, and frees what aborted writes left on workers and in under stores.
+ * Leases live in the leader's memory, and a new leader starts them again. Safety does not depend on them: only the
+ * journal decides whether a write is committed or aborted.
+ */
+
+import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
+import { Mutex } from "../../base/mutex.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { CommittedFile, CommitWrite } from "../../namespace/command.ts";
+import { stagedWritesLevel } from "../../namespace/feature-level.ts";
+import { keyOf, type MountRow } from "../../namespace/registry.ts";
+import type { StagedWrite } from "../../namespace/staged-writes.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { ObjectStaging } from "../../under-store/staging.ts";
+import type { UnderStores } from "../state/under-stores.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import { type Leadership, stampOf } from "./leadership.ts";
+import type { WorkerOrders } from "./worker-orders.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+export type StagedWriteLimits = {
+  /** A write that is not renewed for this long is aborted. */
+  readonly leaseMs: number;
+  /** Between attempts to discard a staged object. */
+  readonly discardRetryMs: number;
+  readonly discardsAtOnce: number;
+};
+
+const stagedWriteLimits: StagedWriteLimits = { leaseMs: 20_000, discardRetryMs: 30_000, discardsAtOnce: 32 };
+
+export type StagedWritesDependencies = {
+  readonly leadership: Leadership;
+  readonly stores: Pick<UnderStores, "of">;
+  readonly blockMap: Pick<BlockMap, "holders">;
+  readonly orders: Pick<WorkerOrders, "letGo" | "free">;
+  /** The workers that have space for a file, if others do not. */
+  readonly workersWithSpace: (sizeBytes: number) => Reply<"beginWrite">["workersWithSpace"];
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits?: Partial<StagedWriteLimits> | undefined;
+};
+
+export class StagedWriteService {
+  readonly #deps: StagedWritesDependencies;
+  readonly #limits: StagedWriteLimits;
+  /** Monotonic times: for an open write, the end of its lease; for an aborted one, of the next discard. */
+  readonly #dueMs = new Map<FileVersionId, number>();
+  /** Commits of one path queue here, so that they do not fail on each other's intent. */
+  readonly #commits = new Map<Path, Mutex>();
+  readonly #discarding = new Set<FileVersionId>();
+
+  constructor(dependencies: StagedWritesDependencies) {
+    this.#deps = dependencies;
+    this.#limits = { ...stagedWriteLimits, ...dependencies.limits };
+  }
+
+  /** Throws `unsupported` if the client must write directly: below the feature level, or for a store without staging. */
+  async begin(request: Request<"beginWrite">, { signal }: RequestContext): Promise<Reply<"beginWrite">> {
+    const { leadership, workersWithSpace } = this.#deps;
+    const { namespace, proposer } = leadership;
+    const path = parsePath(request.path);
+    if (namespace.featureLevel < stagedWritesLevel) {
+      throw new HeadpondError("unsupported", `staged writes need feature level ${stagedWritesLevel}`);
+    }
+    await (leadership.beforeChange(path) ?? leadership.backPressure());
+    const mount = leadership.mountOf(path);
+    if (mount === undefined) {
+      await leadership.barrier({});
+      throw new HeadpondError("no-mount", `${path} is under no mount: mount an under store above it to store content`);
+    }
+    const hasNoStore = isWorkerStorage(mount);
+    const { recursive = true, sizeBytes } = request;
+    const isRefused = mount.readOnly || path === mount.path;
+    const staging = hasNoStore || isRefused ? undefined : await this.#stagingOf(mount);
+    const handle = await staging?.begin(keyOf(mount, path), { signal });
+    const named = handle === undefined ? {} : { handle };
+    const command = { path, recursive, mountId: mount.id, ...named, ...conditionOf(request) };
+    const { id, key } = await proposer
+      .propose({ kind: "begin-write", ...command, timeMs: proposer.nowMs() })
+      .catch((error: unknown) => {
+        // No client learns the handle, so the staged object is empty whether or not this works.
+        if (handle !== undefined) staging?.discard(keyOf(mount, path), handle).catch(() => {});
+        throw error;
+      });
+    const preferred = hasNoStore && sizeBytes !== undefined ? workersWithSpace(sizeBytes) : undefined;
+    const reply = { id, mountId: mount.id, key, leaseMs: this.#limits.leaseMs, ...named };
+    return preferred === undefined ? reply : { ...reply, workersWithSpace: preferred };
+  }
+
+  renew({ id, path }: Request<"renewWrite">): Reply<"renewWrite"> {
+    const write = this.#find(id, path);
+    if (write?.state === "open") this.#dueMs.set(id, this.#deps.clock.monotonicMs() + this.#limits.leaseMs);
+    return { isOpen: write !== undefined && write.state !== "aborted" };
+  }
+
+  async commit(request: Request<"commitWrite">, context: RequestContext): Promise<Reply<"commitWrite">> {
+    const { id, sha256, sizeBytes, etag, modifiedMs, receipt, metadata = {}, recursive = true } = request;
+    const path = parsePath(request.path);
+    const command = {
+      kind: "commit-write",
+      ...{ id, path, recursive, content: { sha256, metadata }, stored: { sizeBytes, etag, modifiedMs } },
+      ...(receipt === undefined ? {} : { receipt }),
+      ...conditionOf(request),
+      ...stampOf(request, 0),
+    } as const;
+    const queue = this.#commits.get(path) ?? new Mutex();
+    const isPublished = this.#find(id, path)?.handle !== undefined;
+    if (isPublished) this.#commits.set(path, queue);
+    try {
+      const commit = (): Promise<CommittedFile> => this.#commit(command, context);
+      return await (isPublished ? queue.run(commit) : commit());
+    } finally {
+      if (queue.isIdle && this.#commits.get(path) === queue) this.#commits.delete(path);
+      this.#freeIfAborted(id);
+    }
+  }
+
+  async abort({ id, path }: Request<"abortWrite">): Promise<Reply<"abortWrite">> {
+    if (this.#find(id, path)?.state === "open") await this.#abort(id);
+    return {};
+  }
+
+  /** Call when this master becomes the leader: clients could not renew their leases with it before. */
+  reset(): void {
+    this.#dueMs.clear();
+  }
+
+  /** Aborts writes whose lease has expired, and retries failed discards. Call periodically. */
+  async sweep(): Promise<void> {
+    const { leadership, clock, logger } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    for (const id of this.#dueMs.keys()) if (leadership.namespace.stagedWrite(id) === undefined) this.#dueMs.delete(id);
+    const expired: Promise<void>[] = [];
+    for (const { id, path, state } of leadership.namespace.stagedWrites()) {
+      const dueMs = this.#dueMs.get(id) ?? (state === "open" ? nowMs + this.#limits.leaseMs : nowMs);
+      this.#dueMs.set(id, dueMs);
+      if (dueMs > nowMs) continue;
+      if (state === "aborted") this.#freeIfAborted(id);
+      if (state !== "open") continue;
+      logger.info("aborting a write whose lease has expired", { id, path });
+      expired.push(this.#abort(id));
+    }
+    await Promise.all(expired);
+  }
+
+  async #commit(command: CommitWrite, context: RequestContext): Promise<CommittedFile> {
+    const { leadership } = this.#deps;
+    const { proposer, intents, sync } = leadership;
+    const { path, exclusive, ifEtag } = command;
+    const mount = leadership.mountOf(path);
+    await intents.idle(path, context.remainingMs());
+    // Conditions also hold against programs that write to the store directly, and not every store checks them.
+    if (mount !== undefined && (exclusive === true || ifEtag !== undefined)) await sync.lookAgain(path, mount);
+    const done = await proposer.propose({ ...command, timeMs: proposer.nowMs() });
+    if ("file" in done) return done.file;
+    const published = await intents.settle(done.intentId, context.remainingMs());
+    sync.nameMade(path);
+    if (published?.ok === false) throw errorFromDocument(published.error);
+    if (published !== undefined && "file" in published) return published.file;
+    // The intent ended before this request could wait for it. A retry gets the result from its session.
+    throw new HeadpondError("unknown-outcome", `the commit of ${path} has ended: repeat the request for its result`);
+  }
+
+  async #abort(id: FileVersionId): Promise<void> {
+    const { proposer } = this.#deps.leadership;
+    await proposer.propose({ kind: "abort-write", id, timeMs: proposer.nowMs() });
+    this.#freeIfAborted(id);
+  }
+
+  #freeIfAborted(id: FileVersionId): void {
+    const { leadership, blockMap, orders } = this.#deps;
+    const write = leadership.namespace.stagedWrite(id);
+    if (write?.state !== "aborted" || !leadership.leads) return;
+    // Copies that are reported later are found as dead versions.
+    const { inodeId, contentVersion } = parseFileVersionId(id);
+    const holders = new Map(blockMap.holders(inodeId, contentVersion).map((worker) => [worker, [id]]));
+    orders.letGo(holders);
+    orders.free(holders);
+    void this.#discard(write);
+  }
+
+  /** Never rejects. */
+  async #discard({ id, mountId, key, handle }: StagedWrite): Promise<void> {
+    const { leadership, clock, logger } = this.#deps;
+    const { proposer } = leadership;
+    const mount = leadership.mountById(mountId);
+    this.#dueMs.delete(id);
+    if (mount === undefined || this.#discarding.has(id) || this.#discarding.size >= this.#limits.discardsAtOnce) return;
+    this.#discarding.add(id);
+    try {
+      if (handle !== undefined) {
+        await (await this.#stagingOf(mount)).discard(key, handle).catch((error: unknown) => {
+          if (toHeadpondError(error).retryable) throw error;
+          logger.warn("cannot delete the staged object of an aborted write: delete it by hand", { key, handle, error });
+        });
+      }
+      await proposer.propose({ kind: "abort-write", id, isDiscarded: true, timeMs: proposer.nowMs() });
+    } catch (error) {
+      this.#dueMs.set(id, clock.monotonicMs() + this.#limits.discardRetryMs);
+      if (!isHeadpondError(error, "not-leader")) logger.warn("failed to discard a staged object", { key, error });
+    } finally {
+      this.#discarding.delete(id);
+    }
+  }
+
+  /** Access control checks the path of a request, so the id must belong to that path. */
+  #find(id: FileVersionId, path: string): StagedWrite | undefined {
+    const write = this.#deps.leadership.namespace.stagedWrite(id);
+    return write?.path === parsePath(path) ? write : undefined;
+  }
+
+  async #stagingOf(mount: MountRow): Promise<ObjectStaging> {
+    const { staging, uri } = await this.#deps.stores.of(mount);
+    if (staging === undefined) throw new HeadpondError("unsupported", `${uri} does not support staged writes`);
+    return staging;
+  }
+}
+
+function conditionOf({ exclusive, ifEtag }: Pick<CommitWrite, "exclusive" | "ifEtag">) {
+  return { ...(exclusive === true ? { exclusive } : {}), ...(ifEtag === undefined ? {} : { ifEtag }) };
+}

@@ -1,0 +1,56 @@
+/**
+ * Staging for object stores whose uploads cannot wait for another process to complete them (Google Cloud Storage,
+ * Azure). The worker writes a hidden object at the root of the mount. The leader copies it to its key inside the store,
+ * with the write's conditions, and then deletes it. The write's mark in the metadata identifies the copy.
+ */
+
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { checkStagedName, maybePublished, type PublishOptions, stagedName, stagedObjectGone } from "../staging.ts";
+import { alreadyExists } from "./commit.ts";
+import type { ObjectProtocol, ProtocolStaging, StoredObject } from "./object-store.ts";
+
+/** `rootKey` turns a name at the root of the mount into an object key. */
+export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) => string): ProtocolStaging {
+  const stagedKey = (handle: string): string => rootKey(checkStagedName(handle));
+  const head = async (objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | undefined> => {
+    const found = await protocol.head(objectKey, signal);
+    return found === "directory" ? undefined : found;
+  };
+  /** Returns the reason if the store refused the copy. */
+  const copy = async (source: StoredObject, objectKey: string, options: PublishOptions): Promise<HeadpondError | undefined> => {
+    try {
+      await protocol.copy(source, objectKey, options.signal, options);
+      return undefined;
+    } catch (error) {
+      const isConditionFailed = isHeadpondError(error, "version-mismatch", "already-exists");
+      if (isConditionFailed && options.ifAbsent === true) return alreadyExists(objectKey);
+      if (toHeadpondError(error).retryable || options.signal?.aborted) throw maybePublished(objectKey, error);
+      return toHeadpondError(error);
+    }
+  };
+  return {
+    begin: async () => stagedName(crypto.randomUUID()),
+    stage: async (_objectKey, handle, options) => {
+      const { sizeBytes, mark } = await protocol.write(stagedKey(handle), options);
+      if (mark !== undefined) return { sizeBytes, receipt: mark };
+      throw new HeadpondError("unsupported", "the store drops the metadata of objects, which writes depend on");
+    },
+    publish: async (objectKey, handle, options) => {
+      const { receipt, signal } = options;
+      const source = await head(stagedKey(handle), signal);
+      const refusal = source?.mark === receipt ? await copy(source, objectKey, options) : stagedObjectGone(objectKey);
+      try {
+        // Also after a refusal: an earlier attempt may have made the copy.
+        const found = await head(objectKey, signal);
+        if (found?.mark === receipt) {
+          await protocol.remove(stagedKey(handle), signal);
+          return found;
+        }
+      } catch (error) {
+        throw maybePublished(objectKey, error);
+      }
+      throw refusal ?? maybePublished(objectKey, "another program has replaced the object");
+    },
+    discard: (_objectKey, handle, signal) => protocol.remove(stagedKey(handle), signal),
+  };
+}

@@ -1,0 +1,67 @@
+/**
+ * Two-phase writes of an under store (docs/internals/writes.md). The leader begins a write, a worker stages the bytes
+ * where no listing or read finds them, and the leader publishes or discards them. A staged object can be published at
+ * most once, so a late request of a former leader cannot overwrite a newer object.
+ */
+
+import { HeadpondError } from "../base/errors.ts";
+
+type CallOptions = { readonly signal?: AbortSignal | undefined };
+
+/** A body of another length than `sizeBytes` fails with `invalid`. */
+export type StageOptions = CallOptions & { readonly body: AsyncIterable<Uint8Array>; readonly sizeBytes?: number };
+
+export type PublishedObject = { readonly sizeBytes: number; readonly etag: string; readonly modifiedMs: number };
+
+/** `receipt` is opaque text for `publish`. */
+export type StagedObject = { readonly sizeBytes: number; readonly receipt: string };
+
+export type PublishOptions = CallOptions & {
+  readonly receipt: string;
+  /** Throws `already-exists` if the key exists. */
+  readonly ifAbsent?: boolean | undefined;
+  /** Throws `version-mismatch` unless the key has this etag. */
+  readonly ifEtag?: string | undefined;
+};
+
+export interface ObjectStaging {
+  /** Returns the handle that names the staged object in the other calls. */
+  begin(key: string, options?: CallOptions): Promise<string>;
+  /** Changes nothing that `list`, `head` or `read` can observe. */
+  stage(key: string, handle: string, options: StageOptions): Promise<StagedObject>;
+  /**
+   * Atomically replaces the key's content; creates parent directories. Can be repeated: it succeeds if the key has this
+   * write's object. Throws `not-found` if the staged object is gone and the key has another one. An error whose
+   * `outcome` is `none` means that this call did not publish it.
+   */
+  publish(key: string, handle: string, options: PublishOptions): Promise<PublishedObject>;
+  /** Frees the staged object. No error if it is absent or was published. */
+  discard(key: string, handle: string, options?: CallOptions): Promise<void>;
+}
+
+const stagedNamePattern = /^\.headpond-staged-[0-9a-z-]{8,64}\.tmp$/;
+
+/** The name of a staged file or object. Listings hide such names. */
+export function stagedName(token: string): string {
+  return `.headpond-staged-${token}.tmp`;
+}
+
+export function isStagedName(name: string): boolean {
+  return stagedNamePattern.test(name);
+}
+
+/** A worker gets the handle from a client, so the handle must not be able to name any other file. */
+export function checkStagedName(handle: string): string {
+  if (isStagedName(handle)) return handle;
+  throw new HeadpondError("invalid", `${JSON.stringify(handle.slice(0, 80))} is not the name of a staged object`);
+}
+
+export function stagedObjectGone(key: string): HeadpondError {
+  return new HeadpondError("not-found", `the staged content of ${key} is no longer in the under store`);
+}
+
+/** For a failure during or after the request that publishes an object. */
+export function maybePublished(key: string, cause: unknown): HeadpondError {
+  const reason = cause instanceof Error ? cause.message : String(cause);
+  return new HeadpondError("unknown-outcome", `it is not known whether ${key} was written: ${reason}`, { cause });
+}
