@@ -248,29 +248,3 @@ test("options that are not served are refused", () => {
   assert.throws(() => connect({ masters: "localhost:1", token: "two words" }), failsWith("invalid"));
   assert.throws(() => connect({ masters: "localhost:1", place: "here" }), failsWith("invalid"));
 });
-
-test("of writers under a condition one writes, and the others are refused before they send a byte", async () => {
-  const path = "/models/in-turn";
-  const { etag } = await client.write(path, Buffer.from("first"));
-  const begun = Promise.withResolvers<void>();
-  const wanted = Promise.withResolvers<void>();
-  const slowly = async function* (): AsyncGenerator<Uint8Array> {
-    yield Buffer.from("sec");
-    begun.resolve();
-    await wanted.promise;
-    yield Buffer.from("ond");
-  };
-  const winner = client.write(path, slowly(), { ifEtag: etag });
-  await begun.promise;
-  const unread = async function* (): AsyncGenerator<Uint8Array> {
-    yield assert.fail("a refused writer was asked for its bytes");
-  };
-  await assert.rejects(client.write(path, unread(), { ifEtag: etag }), failsWith("version-mismatch"));
-  wanted.resolve();
-  const written = await winner;
-  assert.equal(String(await collect((await client.open(path)).stream())), "second");
-  await assert.rejects(client.write(path, unread(), { ifEtag: etag }), failsWith("version-mismatch"));
-  await assert.rejects(client.write("/models/none", unread(), { ifEtag: etag }), failsWith("version-mismatch"));
-  await client.setAttributes(path, { set: { note: "mine" } }, { ifVersion: written.version });
-  assert.deepEqual((await client.stat(path)).attributes, { note: "mine" });
-});

@@ -210,8 +210,21 @@ test("PUT writes through, and with If-None-Match: * only if there is nothing", a
   assert.equal(String((await send("GET", "/models/put/x.bin")).body), "other");
 });
 
+test("a PUT with if-match replaces only the content that it names", async () => {
+  const put = (ifMatch: string, body: string) => send("PUT", "/models/put/matched", { "if-match": ifMatch }, body);
+  assert.equal((await put("*", "none")).status, 412);
+  const etag = String((await send("PUT", "/models/put/matched", {}, "first")).headers["etag"]);
+  assert.equal((await put(`"other", ${etag}`, "second")).status, 201);
+  assert.equal((await put(etag, "third")).status, 412);
+  assert.equal(String((await send("GET", "/models/put/matched")).body), "second");
+  assert.equal((await put("*", "fourth")).status, 201);
+});
+
 test("a PUT that cannot be done as asked is refused whole", async () => {
-  assert.equal((await send("PUT", "/models/put/y", { "if-match": '"x"' }, "a")).status, 501);
+  assert.equal(
+    (await send("PUT", "/models/put/y", { "if-unmodified-since": new Date().toUTCString() }, "a")).status,
+    501,
+  );
   assert.equal((await send("PUT", "/models/put/y", { "content-range": "bytes 0-0/2" }, "a")).status, 501);
   assert.equal((await send("PUT", "/models/put/y", { "content-encoding": "gzip" }, "a")).status, 501);
   assert.equal((await send("PUT", "/models/put/", {}, "a")).status, 400);

@@ -5,7 +5,7 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import { contentKeyOf, type FileDescriptor, type FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -47,15 +47,9 @@ export async function readObject(
   const tryNow = async (): Promise<void> => {
     const opening = parts.opener.open(path, ifMatch);
     const [file, notes] = await Promise.all([opening, notesFor(parts, path, request)]);
-    const { contentVersion } = file.descriptor;
-    await respond(
-      parts,
-      file,
-      notes?.contentVersion === contentVersion ? headersOf(notes) : {},
-      part,
-      request,
-      response,
-    );
+    const key = notes === undefined ? undefined : contentKeyOf(notes);
+    const isSame = key?.inodeId === file.descriptor.inodeId && key.contentVersion === file.descriptor.contentVersion;
+    await respond(parts, file, notes !== undefined && isSame ? headersOf(notes) : {}, part, request, response);
   };
   try {
     await tryNow();

@@ -27,7 +27,9 @@ export function applyBeginWrite(tree: Tree, command: CommandOf<"begin-write">): 
   if (tree.writes.size >= stagedWritesMax) {
     return fail("overloaded", `${stagedWritesMax} writes are in progress already: try again later`);
   }
-  const [id, key] = [fileVersionId(tree.state.newInodeId(), 1), keyOf(mount, path)];
+  // Released gateways return metadata only if the id has the file's content version. This is the one it will likely get.
+  const contentVersion = (tree.resolve(path)?.contentVersionIssued ?? 0) + 1;
+  const [id, key] = [fileVersionId(tree.state.newInodeId(), contentVersion), keyOf(mount, path)];
   tree.writes.set({ id, path, mountId, key, ...(handle === undefined ? {} : { handle }), state: "open" });
   return { ok: true, id, key };
 }

@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import type { PublishOptions } from "../../under-store/staging.ts";
 import {
   compareEntries,
   entryOrderKey,
@@ -28,6 +29,8 @@ export type StoreHarness = {
   readonly name: string;
   readonly open: () => Promise<OpenedStore>;
   readonly writable: boolean;
+  /** Default: true for a writable store. */
+  readonly hasStaging?: boolean;
   /** Sizes at which the store changes how it writes. */
   readonly writeSizes?: readonly number[];
   /** Names that this store cannot hold, of those that the contract tries. */
@@ -334,6 +337,8 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     }
   });
 
+  holdsStagingContract(harness, holds);
+
   holds("directories are made, seen, and removed only when empty", async ({ store }) => {
     await store.makeDirectory("a/b");
     await store.makeDirectory("a/b");
@@ -377,6 +382,74 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     const range = { position: 0, length: 14, etag };
     assert.equal(String(await readBytes(store, "new/place/sub/deep/3", range)), "old/sub/deep/3");
     await rejectsWith("invalid", store.rename("new", "new/place/below"));
+  });
+}
+
+type Holds = (claim: string, body: (opened: OpenedStore) => Promise<void>) => void;
+
+function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
+  const stage = async (
+    { staging = assert.fail("no staging") }: UnderStore,
+    key: string,
+    content: string | Uint8Array,
+  ) => {
+    const handle = await staging.begin(key);
+    const { receipt, sizeBytes } = await staging.stage(key, handle, { body: bodyOf(content, 100_000) });
+    assert.equal(sizeBytes, content.length);
+    return {
+      publish: (condition: Omit<PublishOptions, "receipt"> = {}) =>
+        staging.publish(key, handle, { receipt, ...condition }),
+      discard: () => staging.discard(key, handle),
+    };
+  };
+  const contentOf = async (store: UnderStore, key: string): Promise<Buffer> => {
+    const { etag, sizeBytes: length } = await fileAt(store, key);
+    return readBytes(store, key, { position: 0, length, etag });
+  };
+  if (harness.hasStaging === false) return;
+
+  holds("a staged object is invisible until it is published, at every size", async ({ store }) => {
+    for (const size of [0, 1, ...(harness.writeSizes ?? []).slice(-1)]) {
+      const bytes = new Random(size).bytes(size);
+      const staged = await stage(store, `d${size}/a`, bytes);
+      assert.equal(await store.head(`d${size}`), undefined);
+      const { entries, skipped } = await store.list("");
+      assert.deepEqual([entries.filter(({ kind }) => kind === "file"), skipped], [[], 0]);
+      const { etag } = await staged.publish();
+      assert.equal((await fileAt(store, `d${size}/a`)).etag, etag);
+      assert.ok((await contentOf(store, `d${size}/a`)).equals(bytes));
+    }
+  });
+
+  holds("the last publish wins, and a repeated one never replaces a newer object", async ({ store }) => {
+    const [first, second] = [await stage(store, "a", "first"), await stage(store, "a", "second")];
+    const { etag } = await second.publish({ ifAbsent: true });
+    assert.equal((await second.publish({ ifAbsent: true })).etag, etag);
+    await first.publish({ ifEtag: etag });
+    await first.discard();
+    await second.publish().catch((error: unknown) => assert.ok(isHeadpondError(error, "not-found"), String(error)));
+    assert.equal(String(await contentOf(store, "a")), "first");
+  });
+
+  holds("a publish fails after a discard, and when its condition does not hold", async ({ store }) => {
+    const { etag } = await store.write("a", { body: bodyOf("old") });
+    await store.write("a", { body: bodyOf("newer") });
+    const staged = await stage(store, "a", "refused");
+    await rejectsWith("already-exists", staged.publish({ ifAbsent: true }));
+    await rejectsWith("version-mismatch", staged.publish({ ifEtag: etag }));
+    await staged.discard();
+    await staged.discard();
+    await rejectsWith("not-found", staged.publish());
+    assert.equal(String(await contentOf(store, "a")), "newer");
+  });
+
+  holds("a staged object does not keep its directory from being removed", async ({ store }) => {
+    await store.makeDirectory("d/e");
+    const staged = await stage(store, "d/e/a", "survives");
+    await store.removeDirectory("d/e");
+    await store.removeDirectory("d");
+    await staged.publish();
+    assert.equal(String(await contentOf(store, "d/e/a")), "survives");
   });
 }
 

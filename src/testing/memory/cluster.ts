@@ -28,7 +28,11 @@ import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";
 import { Wire } from "./wire.ts";
 
-export type MemoryWorkerOptions = { readonly place?: string; readonly limits?: Partial<WorkerLimits> };
+export type MemoryWorkerOptions = {
+  readonly place?: string;
+  readonly capacityBytes?: number;
+  readonly limits?: Partial<WorkerLimits>;
+};
 
 export type MemoryClusterOptions = {
   /** Default: one. */
@@ -95,14 +99,14 @@ export class MemoryCluster {
   }
 
   /** Resolves when all workers know each other. */
-  async addWorker({ place, limits }: MemoryWorkerOptions = {}): Promise<MemoryWorker> {
+  async addWorker({ place, limits, capacityBytes = cacheBytes }: MemoryWorkerOptions = {}): Promise<MemoryWorker> {
     const number = this.workers.length + 1;
     const wire = await Wire.listen();
     const worker = await Worker.start({
       id: `w${number}` as WorkerId,
       incarnation: crypto.randomUUID(),
       place: (place ?? `test/region/zone/host${number}`) as Place,
-      directories: [{ path: "/cache", capacityBytes: cacheBytes }],
+      directories: [{ path: "/cache", capacityBytes }],
       disk: new MemoryDisk(),
       clock,
       random: new Random(number),
@@ -128,6 +132,11 @@ export class MemoryCluster {
   /** The store that shows below the first name of `path`. */
   store(path: string): FaultyUnderStore {
     return this.#mounted(path).store;
+  }
+
+  /** The same store without faults. */
+  memory(path: string): MemoryUnderStore {
+    return this.#mounted(path).memory;
   }
 
   /** The outside world puts a new content into the store. `sha256`: the store vouches for the digest. */

@@ -26,6 +26,7 @@ function openOver(cluster: MemoryCluster, path: string): Promise<UnderStore> {
 holdsUnderStoreContract({
   name: "headpond",
   writable: true,
+  hasStaging: false,
   writeSizes: [5_000_000],
   open: async () => {
     const cluster = await MemoryCluster.start();

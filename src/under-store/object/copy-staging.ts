@@ -17,7 +17,11 @@ export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) =>
     return found === "directory" ? undefined : found;
   };
   /** Returns the reason if the store refused the copy. */
-  const copy = async (source: StoredObject, objectKey: string, options: PublishOptions): Promise<HeadpondError | undefined> => {
+  const copy = async (
+    source: StoredObject,
+    objectKey: string,
+    options: PublishOptions,
+  ): Promise<HeadpondError | undefined> => {
     try {
       await protocol.copy(source, objectKey, options.signal, options);
       return undefined;
