@@ -122,6 +122,8 @@ export const MountInfo = withHeldPosition(
     spot: Type.Optional(Type.String()),
     /** The currently mounted directory, for stores whose root is switched atomically. */
     root: Type.Optional(Type.String()),
+    /** Only in the reply to `mount`: the mount works, but probably not as intended. */
+    warning: Type.Optional(Type.String()),
   }),
   4,
   { object: "options", string: "root" },

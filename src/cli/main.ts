@@ -2,6 +2,7 @@
 
 import { CommanderError } from "commander";
 import { HeadpondError } from "../base/errors.ts";
+import { explainSystemError } from "../base/system-errors.ts";
 import { hideSecretsOfProcess } from "./core/shown-arguments.ts";
 import { buildProgram } from "./program.ts";
 
@@ -17,8 +18,7 @@ async function main(argv: readonly string[]): Promise<void> {
   };
   process.on("SIGINT", onSignal);
   process.on("SIGTERM", onSignal);
-  // A closed pipe (`headpond fs ls | head`) is not an error.
-  process.stdout.on("error", (error: NodeJS.ErrnoException) => process.exit(error.code === "EPIPE" ? 0 : 1));
+  process.stdout.on("error", exitOnOutputError);
   try {
     const program = await buildProgram(abort.signal, argv[2]);
     await program.parseAsync(argv.map((word) => likeFind(argv, word)));
@@ -32,6 +32,18 @@ async function main(argv: readonly string[]): Promise<void> {
   }
   process.off("SIGINT", onSignal);
   process.off("SIGTERM", onSignal);
+}
+
+function exitOnOutputError(error: NodeJS.ErrnoException): never {
+  // A closed pipe (`headpond fs ls | head`) is not an error.
+  if (error.code === "EPIPE") process.exit(0);
+  const what = "cannot write to standard output";
+  const { code, message } = explainSystemError(error, what) ?? {
+    code: "internal",
+    message: `${what}: ${error.message}`,
+  };
+  process.stderr.write(`headpond: ${message} (${code})\n`);
+  process.exit(1);
 }
 
 /** Accepts the single-dash options of Unix `find`: `fs find /models -name '*.json'`. */

@@ -69,6 +69,7 @@ export function addMount({ program, signal }: Commands): void {
           signal,
         });
         context.output.result(mount, () => context.output.line(`${mount.path} shows ${mount.uri}`));
+        if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);
         return 0;
       }),
     );

@@ -2,8 +2,9 @@
 
 import { masterPortDefault } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
-import { type ErrorCode, HeadpondError } from "../base/errors.ts";
+import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
+import { explainSystemError } from "../base/system-errors.ts";
 import { action, type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import type { JoinOptions } from "./roles/joining.ts";
@@ -115,26 +116,8 @@ async function serveRole(
 
 /** Converts Node's system errors at startup to a `HeadpondError` with advice. */
 export function startError(error: unknown): unknown {
-  if (!(error instanceof Error) || error instanceof HeadpondError) return error;
-  const [code, advice] = systemErrors[String((error as NodeJS.ErrnoException).code)] ?? [];
-  return code === undefined
-    ? error
-    : new HeadpondError(code, `cannot start: ${error.message}: ${advice}`, { cause: error });
+  return explainSystemError(error, "cannot start") ?? error;
 }
-
-const systemErrors: Readonly<Record<string, readonly [ErrorCode, string]>> = {
-  EADDRINUSE: ["unavailable", "another process listens there: stop it, or choose another address"],
-  EADDRNOTAVAIL: ["invalid", "this machine does not have that address"],
-  EACCES: ["denied", "give this user permission, or choose another"],
-  EPERM: ["denied", "give this user permission, or choose another"],
-  EROFS: ["read-only", "choose a directory that can be written"],
-  ENOSPC: ["no-space", "free some disk space, then start again"],
-  EDQUOT: ["no-space", "raise the quota, then start again"],
-  ENOENT: ["not-found", "choose a path where a directory can be created"],
-  ENOTDIR: ["not-a-directory", "choose a directory"],
-  EEXIST: ["not-a-directory", "choose a directory"],
-  EMFILE: ["overloaded", "raise the limit of open files (ulimit -n)"],
-};
 
 /** Prints the ready line, the first on stdout, with all listen addresses. With `--json` it is a `ReadyLine`. */
 export function announce(context: Context, served: Served): void {

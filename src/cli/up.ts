@@ -84,8 +84,8 @@ export function addUp({ program, signal }: Commands): void {
           throw startError(error);
         });
         try {
-          await mountAll({ masters: served.masters, token: partToken }, options.mounts);
-          announce(context, served);
+          const warnings = await mountAll({ masters: served.masters, token: partToken }, options.mounts);
+          announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
           await whenStopped(signal);
         } finally {
           await served.close();
@@ -215,17 +215,22 @@ function pickEnvironment(): Record<string, string | undefined> {
   return { ...Object.fromEntries(ofHub), HEADPOND_LOG_LEVEL: process.env["HEADPOND_LOG_LEVEL"] ?? "warn" };
 }
 
-async function mountAll(options: ConnectOptions, mounts: Readonly<Record<string, string>>): Promise<void> {
+/** Returns the warnings of new mounts. */
+async function mountAll(options: ConnectOptions, mounts: Readonly<Record<string, string>>): Promise<string[]> {
+  const warnings: string[] = [];
   const client = connect(options);
   try {
     const present = new Map((await client.mounts()).map((mount) => [mount.path as string, mount.uri]));
     for (const [word, uri] of Object.entries(mounts)) {
       const path = parsePath(word);
-      if (!present.has(path)) await client.mount(path, uri);
-      else if (present.get(path) !== uri.replace(/\/$/, "") && present.get(path) !== uri) {
+      if (!present.has(path)) {
+        const { warning } = await client.mount(path, uri);
+        if (warning !== undefined) warnings.push(warning);
+      } else if (present.get(path) !== uri.replace(/\/$/, "") && present.get(path) !== uri) {
         throw new HeadpondError("already-exists", `${path} shows ${present.get(path)}, not ${uri}: unmount it first`);
       }
     }
+    return warnings;
   } finally {
     await client.close();
   }

@@ -14,6 +14,7 @@ import { FrameParser, frameHeadBytes, frameKinds } from "./frame.ts";
 import { type ClientHello, preface, readServerHello, type ServerHello, writeHello } from "./hello.ts";
 import { Reader } from "./message-reader.ts";
 import { Outbox } from "./outbox.ts";
+import { protocolOf } from "./protocols.ts";
 
 export type ClientConnectionLimits = {
   /** A larger reply breaks the connection. */
@@ -44,6 +45,7 @@ export type ClientConnectionEvents = {
 };
 
 const reader = new Reader();
+const otherPorts = { rpc: undefined, http: "this port speaks HTTP", journal: "this is a master's journal port" };
 const maxTimeoutMs = 0xffff_ffff;
 
 export class ClientConnection implements CallCarrier {
@@ -264,6 +266,12 @@ export class ClientConnection implements CallCarrier {
   #onData(chunk: Uint8Array): void {
     if (this.#broken) return;
     this.#received = true;
+    const otherPort = this.#hello === undefined ? otherPorts[protocolOf(chunk) ?? "rpc"] : undefined;
+    if (otherPort !== undefined) {
+      const remedy = "use the RPC port (master.rpc, 7070 by default)";
+      this.break(new HeadpondError("unavailable", `${otherPort}: ${remedy}`, { retryable: false }));
+      return;
+    }
     try {
       this.#parser.push(chunk);
     } catch (error) {

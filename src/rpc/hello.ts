@@ -12,9 +12,9 @@ import { codecOf } from "./codec.ts";
 import type { Reader } from "./message-reader.ts";
 import type { Writer } from "./message-writer.ts";
 import type { Service } from "./method.ts";
+import { rpcPreface } from "./protocols.ts";
 
-/** The first bytes of every connection. The first is neither text (HTTP) nor the start of a TLS record. */
-export const preface = Buffer.from([0x8f, 0x48, 0x50, 0x44]);
+export const preface = Buffer.from(rpcPreface);
 
 /** For a port shared with HTTP: whether a connection that begins with `bytes` (one is enough) speaks RPC. */
 export function firstBytesAreRpc(bytes: Uint8Array): boolean {

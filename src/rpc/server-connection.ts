@@ -12,6 +12,7 @@ import { FrameParser, frameKinds } from "./frame.ts";
 import { helloBytesMax, type PeerInfo, preface, readClientHello, writeHello } from "./hello.ts";
 import { Reader } from "./message-reader.ts";
 import { Outbox } from "./outbox.ts";
+import { protocolOf } from "./protocols.ts";
 import { ServerCall } from "./server-call.ts";
 import type { ServerHost, ServerMethod } from "./server-host.ts";
 import { ServerStream } from "./server-stream.ts";
@@ -70,6 +71,8 @@ export class ServerConnection {
   #onData(chunk: Uint8Array): void {
     if (this.#closed) return;
     this.#received = true;
+    // A master dialled this port for the journal. The preface tells it which port it has reached.
+    if (this.#prefaceBytes === 0 && protocolOf(chunk) === "journal") this.#connection.write(preface);
     try {
       let frames = chunk;
       while (this.#prefaceBytes < preface.length && frames.length > 0) {

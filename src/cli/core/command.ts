@@ -2,6 +2,7 @@
 
 import { type Command, Option } from "commander";
 import { errorTable, toHeadpondError } from "../../base/errors.ts";
+import { explainSystemError } from "../../base/system-errors.ts";
 import { Context, withCommonFlags } from "./context.ts";
 import { explainWrongVerbs } from "./unknown-command.ts";
 
@@ -25,9 +26,10 @@ export function action<Args extends readonly unknown[]>(
     const context = new Context(command.optsWithGlobals(), signal);
     try {
       process.exitCode = (await run(context, command.optsWithGlobals(), ...args)) ?? 0;
-    } catch (error) {
+    } catch (thrown) {
+      const error = explainSystemError(thrown) ?? thrown;
       context.output.error(error);
-      if (context.flags.verbose === true && error instanceof Error) context.output.note(String(error.stack));
+      if (context.flags.verbose === true && thrown instanceof Error) context.output.note(String(thrown.stack));
       process.exitCode = exitCodeOf(error);
     } finally {
       await context.close();

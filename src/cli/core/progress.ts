@@ -6,7 +6,8 @@ import type { Output } from "./output.ts";
 export type Progress = {
   readonly label: string;
   readonly bytesDone: number;
-  readonly bytesTotal: number;
+  /** Undefined if unknown, as for standard input. */
+  readonly bytesTotal: number | undefined;
   /** Bytes per second. */
   readonly rate: number;
   readonly etaSeconds?: number | undefined;
@@ -43,6 +44,9 @@ export class ProgressBar {
 
 /** `loading /m  [#########>     ]  62 %  1.2 GiB/2.0 GiB  540 MiB/s  ETA 1.4 s`, cut to `width`. */
 export function formatProgress(progress: Progress, width: number): string {
+  if (progress.bytesTotal === undefined) {
+    return `${progress.label}  ${formatBytes(progress.bytesDone)}  ${formatBytes(progress.rate)}/s`.slice(0, width);
+  }
   const share = progress.bytesTotal === 0 ? 1 : Math.min(1, progress.bytesDone / progress.bytesTotal);
   const facts = [
     `${String(Math.floor(share * 100)).padStart(3)} %`,

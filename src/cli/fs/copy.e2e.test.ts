@@ -51,7 +51,7 @@ test("a copy that does not fit on the local disk fails, and leaves nothing that 
         await writeFile(join(store, `f${index}`), new Random(index).bytes(MiB + surplus));
         const copied = await cluster.run("fs", "cp", `/m/f${index}`, `file:${disk}/copy`);
         assert.equal(copied.code, 1, `${surplus} bytes too many`);
-        assert.match(copied.stderr, /copy: not enough disk space: free some.*no-space/);
+        assert.match(copied.stderr, /copy: ENOSPC.*free some disk space.*no-space/);
         assert.deepEqual(await readdir(disk), []);
       }
     });

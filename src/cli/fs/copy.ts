@@ -10,7 +10,9 @@ import { homedir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { FileStatus } from "../../base/file.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
+import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { action, type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -42,7 +44,7 @@ export function addFsCopy({ fs, signal }: Commands): void {
         const target = parseLocation(to);
         const sources = await sourcesOf(context, reversed.toReversed());
         if (sources.length > 1) await copy.needDirectory(target, to);
-        for (const source of sources) await copy.run(source, target);
+        await copy.run(sources, target);
         return copy.finish();
       }),
     );
@@ -51,15 +53,18 @@ export function addFsCopy({ fs, signal }: Commands): void {
 /** Exit code for partial success. */
 const partlyDone = 5;
 
+/** Copies one file or creates one directory. The size is undefined for standard input. */
+type Step = { readonly sizeBytes: number | undefined; readonly run: () => Promise<unknown> };
+
 class Copy {
   readonly #context: Context;
   readonly #client: HeadpondClient;
   readonly #options: { readonly recursive: boolean; readonly exclusive: boolean };
   readonly #bar: ProgressBar;
-  readonly #beganMs: number;
+  #beganMs = 0;
   #files = 0;
   #bytes = 0;
-  #bytesTotal = 0;
+  #bytesTotal: number | undefined;
   readonly #leftOut: string[] = [];
 
   constructor(context: Context, options: { readonly recursive: boolean; readonly exclusive: boolean }) {
@@ -67,20 +72,36 @@ class Copy {
     this.#client = context.client();
     this.#options = options;
     this.#bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
-    this.#beganMs = context.clock.monotonicMs();
   }
 
-  async run(from: Location, to: Location): Promise<void> {
-    if (from.kind === "headpond" && to.kind === "local") return this.#download(parsePath(from.path), to.path);
-    if (from.kind === "headpond" && to.kind === "standard") return this.#toStandardOutput(parsePath(from.path));
-    if (from.kind === "local" && to.kind === "headpond") return this.#upload(from.path, parsePath(to.path));
-    if (from.kind === "standard" && to.kind === "headpond") {
-      await this.#client.write(parsePath(to.path), this.#counted(process.stdin), this.#writeOptions());
-      this.#files++;
-      return;
+  /** Lists all sources before it copies, so that the progress bar has the total from the start. */
+  async run(sources: readonly Location[], to: Location): Promise<void> {
+    const steps: Step[] = [];
+    try {
+      for (const source of sources) for await (const step of this.#plan(source, to)) steps.push(step);
+    } catch (error) {
+      // As with `cp`, the sources before a missing one are still copied.
+      steps.push({ sizeBytes: 0, run: () => Promise.reject(error as Error) });
     }
+    const isTotalKnown = steps.every(({ sizeBytes }) => sizeBytes !== undefined);
+    this.#bytesTotal = isTotalKnown ? steps.reduce((total, { sizeBytes = 0 }) => total + sizeBytes, 0) : undefined;
+    this.#beganMs = this.#context.clock.monotonicMs();
+    try {
+      for (const step of steps) await step.run();
+    } finally {
+      this.#bar.clear();
+    }
+  }
+
+  #plan(from: Location, to: Location): AsyncIterable<Step> | Iterable<Step> {
+    if (from.kind === "headpond" && to.kind === "local") return this.#download(parsePath(from.path), to.path);
+    if (from.kind === "local" && to.kind === "headpond") return this.#upload(from.path, parsePath(to.path));
     if (from.kind === "headpond" && to.kind === "headpond")
       return this.#within(parsePath(from.path), parsePath(to.path));
+    if (from.kind === "headpond" && to.kind === "standard")
+      return [{ sizeBytes: undefined, run: () => this.#toStandardOutput(parsePath(from.path)) }];
+    if (from.kind === "standard" && to.kind === "headpond")
+      return [{ sizeBytes: undefined, run: () => this.#fromStandardInput(parsePath(to.path)) }];
     throw new HeadpondError("invalid", "one side must be a Headpond path: /path is Headpond's, ./path is local");
   }
 
@@ -96,7 +117,6 @@ class Copy {
   /** Prints the summary and returns the exit code. */
   finish(): number {
     const { output, flags } = this.#context;
-    this.#bar.clear();
     const leftOut = this.#leftOut.length === 0 ? {} : { leftOut: this.#leftOut };
     output.result({ files: this.#files, bytes: this.#bytes, ...leftOut }, () => {
       if (flags.verbose === true) output.note(`${this.#files} files, ${this.#bytes} bytes`);
@@ -105,24 +125,28 @@ class Copy {
     return this.#leftOut.length === 0 ? 0 : partlyDone;
   }
 
-  async #download(from: Path, to: string): Promise<void> {
+  async *#download(from: Path, to: string): AsyncGenerator<Step> {
     const status = await this.#client.stat(from, { signal: this.#context.signal }).catch((error: unknown) => {
       throw localHint(from, error);
     });
     const target = (await isDirectory(to)) ? join(to, baseName(from)) : to;
-    if (status.kind === "file") return this.#downloadFile(from, target);
-    this.#needRecursive(from);
-    await mkdir(target, { recursive: true });
-    for await (const row of this.#client.list(from, { recursive: true, signal: this.#context.signal })) {
-      const local = join(target, relativePath(row.path, from));
-      if (row.kind === "directory") await mkdir(local, { recursive: true });
-      else await this.#downloadFile(row.path, local);
+    if (status.kind === "directory") this.#needRecursive(from);
+    for await (const { path, kind, sizeBytes } of this.#tree(status)) {
+      const local = path === status.path ? target : join(target, relativePath(path, from));
+      if (kind === "directory") yield { sizeBytes: 0, run: () => mkdir(local, { recursive: true }) };
+      else yield { sizeBytes, run: () => this.#downloadFile(path, local) };
     }
+  }
+
+  /** A file, or a directory followed by everything below it. */
+  async *#tree(root: FileStatus): AsyncGenerator<FileStatus> {
+    yield root;
+    if (root.kind === "directory")
+      yield* this.#client.list(root.path, { recursive: true, signal: this.#context.signal });
   }
 
   async #downloadFile(from: Path, to: string): Promise<void> {
     const file = await this.#client.open(from, { signal: this.#context.signal });
-    this.#bytesTotal += file.descriptor.sizeBytes;
     await mkdir(dirname(to), { recursive: true });
     if (this.#options.exclusive && existsSync(to)) throw new HeadpondError("already-exists", `${to} exists`);
     const temporary = `${to}.headpond-${process.pid}.tmp`;
@@ -136,11 +160,7 @@ class Copy {
     } catch (error) {
       await handle.close().catch(() => {});
       await unlink(temporary).catch(() => {});
-      const { code = "" } = error as NodeJS.ErrnoException;
-      if (code !== "ENOSPC" && code !== "EDQUOT") throw error;
-      throw new HeadpondError("no-space", `${to}: not enough disk space: free some, then copy again`, {
-        cause: error,
-      });
+      throw explainSystemError(error, to) ?? error;
     } finally {
       await file.close();
     }
@@ -149,6 +169,7 @@ class Copy {
 
   async #toStandardOutput(from: Path): Promise<void> {
     const file = await this.#client.open(from, { signal: this.#context.signal });
+    this.#bytesTotal = file.descriptor.sizeBytes;
     for await (const chunk of this.#counted(file.stream({ signal: this.#context.signal }))) {
       if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
     }
@@ -156,51 +177,65 @@ class Copy {
     this.#files++;
   }
 
-  async #upload(from: string, to: Path): Promise<void> {
+  async #fromStandardInput(to: Path): Promise<void> {
+    await this.#client.write(to, this.#counted(process.stdin), this.#writeOptions());
+    this.#files++;
+  }
+
+  async *#upload(from: string, to: Path): AsyncGenerator<Step> {
     const local = await stat(from).catch((error: Error) => {
       throw new HeadpondError("not-found", `${from}: ${error.message}`, { cause: error });
     });
     const target = (await this.#isHeadpondDirectory(to)) ? joinPath(to, from.split("/").at(-1) ?? "") : to;
-    if (!local.isDirectory()) return this.#uploadFile(from, target, local.size);
+    if (!local.isDirectory()) {
+      yield { sizeBytes: local.size, run: () => this.#uploadFile(from, target, local.size) };
+      return;
+    }
     this.#needRecursive(from);
-    await this.#client.mkdir(target, { recursive: true, signal: this.#context.signal });
+    yield this.#makeDirectory(target);
     for await (const entry of localTree(from)) {
       const remote = parsePath(`${target}/${entry.name}`);
-      if (entry.kind === "directory") {
-        await this.#client.mkdir(remote, { recursive: true, signal: this.#context.signal });
-      } else if (entry.kind === "file") await this.#uploadFile(entry.path, remote, entry.sizeBytes);
-      else this.#leftOut.push(`${entry.path}: ${entry.why}`);
+      if (entry.kind === "directory") yield this.#makeDirectory(remote);
+      else if (entry.kind === "left-out") this.#leftOut.push(`${entry.path}: ${entry.why}`);
+      else {
+        // The file may have changed since it was listed.
+        const run = async (): Promise<void> => this.#uploadFile(entry.path, remote, (await stat(entry.path)).size);
+        yield { sizeBytes: entry.sizeBytes, run };
+      }
     }
   }
 
+  #makeDirectory(path: Path): Step {
+    return { sizeBytes: 0, run: () => this.#client.mkdir(path, { recursive: true, signal: this.#context.signal }) };
+  }
+
   async #uploadFile(from: string, to: Path, sizeBytes: number): Promise<void> {
-    this.#bytesTotal += sizeBytes;
     const body = this.#counted(createReadStream(from, { highWaterMark: 1024 * 1024 }));
     await this.#client.write(to, body, { ...this.#writeOptions(), sizeBytes });
     this.#files++;
   }
 
-  async #within(from: Path, to: Path): Promise<void> {
+  async *#within(from: Path, to: Path): AsyncGenerator<Step> {
     const { signal } = this.#context;
     const status = await this.#client.stat(from, { signal }).catch((error: unknown) => {
       throw localHint(from, error);
     });
     const target = (await this.#isHeadpondDirectory(to)) ? joinPath(to, baseName(from)) : to;
-    if (status.kind === "file") return this.#copyFile(from, target);
-    this.#needRecursive(from);
-    if (isWithin(target, from)) throw new HeadpondError("invalid", `${target} is within ${from}: it would have no end`);
-    await this.#client.mkdir(target, { recursive: true, signal });
-    for await (const row of this.#client.list(from, { recursive: true, signal })) {
-      const copy = parsePath(`${target}/${relativePath(row.path, from)}`);
-      if (row.kind === "directory") await this.#client.mkdir(copy, { recursive: true, signal });
-      else await this.#copyFile(row.path, copy);
+    if (status.kind === "directory") {
+      this.#needRecursive(from);
+      if (isWithin(target, from))
+        throw new HeadpondError("invalid", `${target} is within ${from}: it would have no end`);
+    }
+    for await (const { path, kind, sizeBytes } of this.#tree(status)) {
+      const copy = path === status.path ? target : parsePath(`${target}/${relativePath(path, from)}`);
+      if (kind !== "directory") yield { sizeBytes, run: () => this.#copyFile(path, copy) };
+      else yield this.#makeDirectory(copy);
     }
   }
 
   async #copyFile(from: Path, to: Path): Promise<void> {
     const file = await this.#client.open(from, { signal: this.#context.signal });
     const { sizeBytes } = file.descriptor;
-    this.#bytesTotal += sizeBytes;
     const body = this.#counted(file.stream({ signal: this.#context.signal }));
     await this.#client.write(to, body, { ...this.#writeOptions(), sizeBytes }).catch((error: unknown) => {
       throw localHint(to, error);
@@ -213,12 +248,10 @@ class Copy {
     for await (const chunk of chunks) {
       this.#bytes += chunk.length;
       const seconds = Math.max(0.001, (this.#context.clock.monotonicMs() - this.#beganMs) / 1000);
-      this.#bar.update({
-        label: "copying",
-        bytesDone: this.#bytes,
-        bytesTotal: Math.max(this.#bytesTotal, this.#bytes),
-        rate: this.#bytes / seconds,
-      });
+      const rate = this.#bytes / seconds;
+      const bytesTotal = this.#bytesTotal === undefined ? undefined : Math.max(this.#bytesTotal, this.#bytes);
+      const etaSeconds = bytesTotal === undefined ? undefined : (bytesTotal - this.#bytes) / rate;
+      this.#bar.update({ label: "copying", bytesDone: this.#bytes, bytesTotal, rate, etaSeconds });
       yield chunk;
     }
   }
@@ -263,9 +296,10 @@ async function sourcesOf(context: Context, words: readonly string[]): Promise<re
 /** `/tmp/x` is a Headpond path. If it looks local, the error explains the `file:` prefix. */
 function localHint(path: Path, error: unknown): unknown {
   if (!isHeadpondError(error, "not-found", "no-mount")) return error;
-  const directory = dirname(path);
-  if (directory === "/" || !existsSync(directory)) return error;
-  return new HeadpondError(error.code, `${error.message}; ${path} on this machine is written file:${path}`, {
+  // The first name, such as /tmp or /home: deeper directories of a target may not exist yet.
+  const top = path.split("/", 2).join("/");
+  if (top === path || !existsSync(top)) return error;
+  return new HeadpondError(error.code, `${error.message}; ${path} on this machine is written file://${path}`, {
     cause: error,
   });
 }

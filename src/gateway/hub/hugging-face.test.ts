@@ -208,6 +208,12 @@ test("refs, datasets, bare names and listings are served", async () => {
   assert.equal(entries(await send("GET", "/api/spaces")).length, 0);
 });
 
+test("Content-Disposition encodes the characters that end an extended parameter", async () => {
+  world.cluster.put("/datasets/acme/odd/model's (1)*.bin", "x");
+  const { headers } = await send("HEAD", "/datasets/acme/odd/resolve/main/model's%20(1)*.bin");
+  assert.match(String(headers["content-disposition"]), /filename\*=UTF-8''model%27s%20%281%29%2A\.bin;/);
+});
+
 test("HEAD and GET of a file carry commit, etag and size", async () => {
   const sha = await head("acme/tiny");
   for (const route of [`resolve/${sha}`, "resolve/main", "raw/main"]) {

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { percentEncode } from "../../base/uri-encoding.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
@@ -126,6 +127,6 @@ function fileHeaders(entry: HubFile, commit: HubCommit): { readonly etag: string
     "x-repo-commit": commit.commit,
     "accept-ranges": "bytes",
     "last-modified": httpDate(entry.file.modifiedMs),
-    "content-disposition": `inline; filename*=UTF-8''${encodeURIComponent(name)}; filename="${plainName}";`,
+    "content-disposition": `inline; filename*=UTF-8''${percentEncode(name)}; filename="${plainName}";`,
   };
 }

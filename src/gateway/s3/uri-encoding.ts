@@ -3,23 +3,15 @@
  * everything except letters, digits and `-._~`. Clients may send a different encoding than they signed.
  */
 
+import { percentEncode } from "../../base/uri-encoding.ts";
 import { S3Error } from "./s3-error.ts";
 
 const plainPath = /^[A-Za-z0-9\-._~/]*$/;
 const plainText = /^[A-Za-z0-9\-._~]*$/;
 
-/** Encodes slashes too. */
-export function encodeUriText(text: string): string {
-  if (plainText.test(text)) return text;
-  return encodeURIComponent(text).replace(
-    /[!'()*]/g,
-    (character) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`,
-  );
-}
-
 /** Keeps slashes. */
 export function encodeUriPath(path: string): string {
-  return plainPath.test(path) ? path : path.split("/").map(encodeUriText).join("/");
+  return plainPath.test(path) ? path : path.split("/").map(percentEncode).join("/");
 }
 
 /** Throws `InvalidURI`. */
@@ -49,7 +41,7 @@ export function canonicalQuery(query: string): string {
 
 /** In a query, a plus is a space. */
 function respell(text: string): string {
-  return plainText.test(text) ? text : encodeUriText(decodeUri(text.replaceAll("+", " ")));
+  return plainText.test(text) ? text : percentEncode(decodeUri(text.replaceAll("+", " ")));
 }
 
 function order(a: string, b: string): number {

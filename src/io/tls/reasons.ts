@@ -105,8 +105,10 @@ export function refusalIn(bytes: Uint8Array): HeadpondError | undefined {
   const text = Buffer.from(bytes.buffer, bytes.byteOffset, Math.min(bytes.byteLength, 4096)).toString();
   if (!text.startsWith(refusalStart)) return undefined;
   try {
-    return errorFromDocument(JSON.parse(text.slice(text.indexOf("\r\n\r\n"))));
+    const error = errorFromDocument(JSON.parse(text.slice(text.indexOf("\r\n\r\n"))));
+    return error.code === "unauthenticated" ? error : undefined;
   } catch {
-    return new HeadpondError("unavailable", `it answers in HTTP: ${text.slice(0, 100).split("\r\n", 1)[0]}`);
+    // Any other HTTP response is for the protocol above to report.
+    return undefined;
   }
 }

@@ -8,6 +8,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import type { Connection } from "../../io/network.ts";
+import { journalPreface, protocolOf } from "../../rpc/protocols.ts";
 import {
   type Frame,
   type FrameBody,
@@ -16,7 +17,6 @@ import {
   FrameReader,
   FrameWriter,
   frameKind,
-  peerPreface,
 } from "./frame.ts";
 
 /** Parts up to this are copied together into one write; larger ones are written as they are. */
@@ -59,7 +59,7 @@ export class PeerConnection {
     this.#connection.onClose = (error) => this.#close(error?.message ?? "it ended the connection");
     this.#connection.onDrain = () => this.onDrain();
     this.#connection.onData = (chunk) => this.#read(chunk);
-    this.#gather(peerPreface);
+    this.#gather(journalPreface);
   }
 
   set limits(limits: FrameLimits) {
@@ -148,9 +148,16 @@ export class PeerConnection {
 
   #withoutPreface(chunk: Uint8Array): Uint8Array {
     let at = 0;
-    for (; at < chunk.length && this.#prefaceBytes < peerPreface.length; at++, this.#prefaceBytes++) {
-      if (chunk[at] === peerPreface[this.#prefaceBytes]) continue;
-      throw new HeadpondError("invalid", `${this.remote} does not speak the protocol of masters among each other`);
+    for (; at < chunk.length && this.#prefaceBytes < journalPreface.length; at++, this.#prefaceBytes++) {
+      if (chunk[at] === journalPreface[this.#prefaceBytes]) continue;
+      const protocol = protocolOf(chunk);
+      // A client dialled this port for RPC. The preface tells it which port it has reached.
+      if (protocol === "rpc" && !this.#isDialer) this.flush();
+      const hint = protocol === undefined ? "" : ` but ${protocol.toUpperCase()}: check the port (journal.raft.listen)`;
+      throw new HeadpondError(
+        "invalid",
+        `${this.remote} does not speak the protocol of masters among each other${hint}`,
+      );
     }
     return chunk.subarray(at);
   }

@@ -8,9 +8,6 @@ import { HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { crc32 } from "../../io/hash/hash.ts";
 
-/** The first bytes of a connection between masters; the first is neither text nor the start of a TLS record. */
-export const peerPreface: Uint8Array = new Uint8Array([0x8f, 0x48, 0x50, 0x4a]);
-
 /** The numbers are the format's. */
 export const frameKind = {
   hello: 1,

@@ -8,7 +8,8 @@ import type { Connection, Network } from "../../io/network.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { describeMessage } from "../../raft/describe.ts";
-import { FrameWriter, frameKind, peerPreface } from "./frame.ts";
+import { journalPreface } from "../../rpc/protocols.ts";
+import { FrameWriter, frameKind } from "./frame.ts";
 import { helloDocument } from "./hello.ts";
 import { anyReport, append, heartbeat, TestMaster, until } from "./tcp-peers.test-support.ts";
 import { defaultTcpPeersLimits } from "./tcp-peers.ts";
@@ -113,7 +114,7 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
       protocolMax: 9,
     };
     stream.write(
-      Buffer.concat([peerPreface, new FrameWriter().encode(frameKind.hello, Buffer.from(JSON.stringify(hello)))]),
+      Buffer.concat([journalPreface, new FrameWriter().encode(frameKind.hello, Buffer.from(JSON.stringify(hello)))]),
     );
     await world.clock.advance(20);
     assert.match(answer, /m2 speaks versions 7 to 9 of the masters' protocol, m1 1 to 1/);
@@ -133,13 +134,16 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
     const join = Promise.all([
       stranger("http", Buffer.from("GET / HTTP/1.1\r\n\r\n")),
       stranger("silent", Buffer.alloc(0)),
-      stranger("half", peerPreface.subarray(0, 2)),
+      stranger("half", journalPreface.subarray(0, 2)),
       stranger(
         "large",
-        Buffer.concat([peerPreface, new FrameWriter().encode(frameKind.hello, Buffer.alloc(20 * KiB))]),
+        Buffer.concat([journalPreface, new FrameWriter().encode(frameKind.hello, Buffer.alloc(20 * KiB))]),
       ),
-      stranger("other", Buffer.concat([peerPreface, new FrameWriter().encode(frameKind.messages, Buffer.alloc(0))])),
-      stranger("no hello", Buffer.concat([peerPreface, new FrameWriter().encode(frameKind.hello, Buffer.from("[]"))])),
+      stranger("other", Buffer.concat([journalPreface, new FrameWriter().encode(frameKind.messages, Buffer.alloc(0))])),
+      stranger(
+        "no hello",
+        Buffer.concat([journalPreface, new FrameWriter().encode(frameKind.hello, Buffer.from("[]"))]),
+      ),
     ]);
     await world.clock.advance(100);
     await join;

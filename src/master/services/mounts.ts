@@ -80,7 +80,7 @@ export class MountService {
     const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
     // Rejects already encrypted values before contacting the store.
     this.#secrets.seal({ path, options, secretOptions });
-    const facts = await this.#stores.check(path, { uri, options }, this.#self, context.signal);
+    const { warning, ...facts } = await this.#stores.check(path, { uri, options }, this.#self, context.signal);
     const command: Mount = {
       kind: "mount",
       path,
@@ -95,10 +95,11 @@ export class MountService {
     await this.#features.allow(command, context.signal);
     const done = await leadership.proposer.propose(command);
     this.#onChanged();
-    return present(
+    const mount = present(
       leadership.namespace.mounts().find(({ id }) => id === done.mountId),
       `mount ${done.mountId} is in the table`,
     );
+    return warning === undefined ? mount : { ...mount, warning };
   }
 
   async authorize(request: Request<"authorize">, context: RequestContext): Promise<Reply<"authorize">> {

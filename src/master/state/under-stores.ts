@@ -7,6 +7,7 @@ import { type ClusterLink, isChainError } from "../../base/cluster-chain.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MountRow } from "../../namespace/registry.ts";
@@ -22,10 +23,14 @@ export type OpenUnderStore = (uri: string, options: Readonly<Record<string, stri
 /** A mount, whose secrets may be encrypted. */
 export type MountedSource = StoreSource & { readonly id: MountId; readonly path: Path };
 
-export type MountedFacts = Pick<MountRow, "repositoryDepth" | "root">;
+export type MountedFacts = Pick<MountRow, "repositoryDepth" | "root"> & { readonly warning?: string };
 
 /** Timeout for checking a new mount's store. */
 const checkTimeoutMs = 20_000;
+/** Directories of a new local mount that are checked for skipped names. */
+const sampledDirectoriesMax = 16;
+/** Names that are checked in each of those directories. */
+const sampledNamesMax = 100;
 
 type Opened = { readonly fingerprint: string; readonly store: Promise<UnderStore> };
 
@@ -96,7 +101,12 @@ export class UnderStores {
       await reach(store, root ?? "", both);
       await checkChain(store, self, both);
       const { repositoryDepth = 0 } = store.traits;
-      return { ...(repositoryDepth === 0 ? {} : { repositoryDepth }), ...(root === undefined ? {} : { root }) };
+      const warning = await skippedNamesWarning(store, root ?? "", both);
+      return {
+        ...(repositoryDepth === 0 ? {} : { repositoryDepth }),
+        ...(root === undefined ? {} : { root }),
+        ...(warning === undefined ? {} : { warning }),
+      };
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       const uri = store?.uri ?? source.uri;
@@ -146,6 +156,30 @@ async function reach(store: UnderStore, root: string, signal: AbortSignal): Prom
     if (toHeadpondError(error).code !== "unsupported") throw error;
     await store.head(root, { signal });
   }
+}
+
+/**
+ * Warns about a local directory whose files are not visible, typically a snapshot of the Hub's cache, which consists of
+ * links. Samples the first directories only.
+ */
+async function skippedNamesWarning(store: UnderStore, root: string, signal: AbortSignal): Promise<string | undefined> {
+  if (!store.uri.startsWith("file:")) return undefined;
+  const directories = [root];
+  for (const directory of directories) {
+    // Unreadable subdirectories do not prevent a mount.
+    const page = await store.list(directory, { limit: sampledNamesMax, signal }).catch(() => undefined);
+    if (page === undefined) continue;
+    if (page.skipped > 0) {
+      const where = directory === "" ? store.uri : `${store.uri}/${directory}`;
+      return (
+        `${formatCount(page.skipped, "name")} in ${where} left out (the leader's log has the reasons). ` +
+        "To follow links that leave the mount, as in a Hugging Face cache, mount with --option links=all"
+      );
+    }
+    const below = page.entries.flatMap((entry) => (entry.kind === "directory" ? [entry.key] : []));
+    directories.push(...below.slice(0, sampledDirectoriesMax - directories.length));
+  }
+  return undefined;
 }
 
 /** A cluster must not mount itself, directly or through other clusters. */

@@ -35,6 +35,22 @@ async function filled(directory: string, count: number, bootId?: string): Promis
   await namespace.close();
 }
 
+test("a missing permission or descriptor is not reported as damage", async (t) => {
+  const directory = await temporaryDirectory(t);
+  await filled(directory, 1);
+  for (const [errno, code] of [
+    ["EACCES", "denied"],
+    ["EROFS", "read-only"],
+    ["EMFILE", "overloaded"],
+  ]) {
+    const refusing = new NodeDisk();
+    const open = refusing.open.bind(refusing);
+    refusing.open = (path, mode) =>
+      path.endsWith("state.mdb") ? Promise.reject(Object.assign(new Error(errno), { code: errno })) : open(path, mode);
+    await assert.rejects(LmdbStore.open({ directory, disk: refusing }), { code, message: /cannot open .*state\.mdb/ });
+  }
+});
+
 test("damaged, cut and foreign files are refused as corrupt, naming the file", async (t) => {
   const directory = await temporaryDirectory(t);
   await filled(directory, 3000);

@@ -9,6 +9,7 @@
 
 import { open as openLmdb, type RootDatabaseOptionsWithPath } from "lmdb";
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { explainSystemError } from "../../base/system-errors.ts";
 import { copyWhole, type StoreCopier, type StoreDisk, type StoreFile, syncFile } from "./lmdb-copy.ts";
 import { eraser, type Meta, metaBytes, PageSet, readFreePages, readMeta } from "./lmdb-pages.ts";
 import { type Batch, type FileSum, rowsTable, type Store, type Table } from "./store.ts";
@@ -460,10 +461,19 @@ function storeError(error: unknown, path: string): HeadpondError {
   if (/ENOENT|no such file/i.test(message)) {
     return new HeadpondError("not-found", `no state at ${path}`, { cause: error });
   }
-  return new HeadpondError("corrupt", `cannot read ${path}: ${message}; ${advice}`, {
-    cause: error,
-  });
+  // A missing permission or resource is not damage, and the state must not be rebuilt for it.
+  const errno = linuxErrnos[Number((error as { code?: unknown }).code)] ?? errnoOf(error);
+  return (
+    explainSystemError(error, `cannot open ${path}`, errno) ??
+    new HeadpondError("corrupt", `cannot read ${path}: ${message}; ${advice}`, { cause: error })
+  );
 }
+
+/** LMDB reports system errors by number. These have the same numbers on all Linux architectures (errno-base.h). */
+const linuxErrnos: Readonly<Record<number, string>> = {
+  ...{ 1: "EPERM", 12: "ENOMEM", 13: "EACCES" },
+  ...{ 23: "ENFILE", 24: "EMFILE", 30: "EROFS" },
+};
 
 function sync(root: Environment["root"]): Promise<void> {
   return new Promise((resolve, reject) => {

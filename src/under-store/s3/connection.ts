@@ -8,6 +8,7 @@
 import { HeadObjectCommand, S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
 import { SignatureV4 } from "@smithy/signature-v4";
 import { HeadpondError } from "../../base/errors.ts";
+import { percentEncode } from "../../base/uri-encoding.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
 import type { Clock } from "../../io/clock.ts";
 import { acceptedCoding, httpDateMs } from "../requests/http-headers.ts";
@@ -290,7 +291,5 @@ function regionOfSdk(): Promise<string> {
 
 /** Percent-encodes everything but unreserved characters and slashes, as S3 requires in paths. */
 export function encodeKey(key: string): string {
-  return encodeURIComponent(key)
-    .replaceAll("%2F", "/")
-    .replace(/[!'()*]/g, (character) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`);
+  return percentEncode(key).replaceAll("%2F", "/");
 }
