@@ -35,8 +35,8 @@ function check(
   const keys = fixedS3Keys({ [accessKeyId]: key }, anonymous);
   const all = { host: "examplebucket.s3.amazonaws.com", ...headers };
   const request: RequestToCheck = { method, target, path, query: new URLSearchParams(query), headers: all };
-  const { canonicalPath } = readTarget(path, all.host, "s3.amazonaws.com");
-  return new Authentication({ keys, clock: new ClockAt(now) }).check(request, canonicalPath);
+  const named = readTarget(path, all.host, "s3.amazonaws.com");
+  return new Authentication({ keys, clock: new ClockAt(now) }).check(request, named);
 }
 
 function authorization(signedHeaders: string, signature: string): string {
@@ -161,7 +161,6 @@ test("what is no signature of version 4 is refused by name", async () => {
   assert.equal(await codes(signed.replace("/s3/", "/ec2/")), "AuthorizationHeaderMalformed");
   assert.equal(await codes(signed.replace("/20130524/", "/20130523/")), "AuthorizationHeaderMalformed");
   assert.equal(await codes(signed.replace(accessKeyId, "AKIANOBODY")), "InvalidAccessKeyId");
-  assert.equal(await refused({ target: "/?AWSAccessKeyId=a&Signature=b&Expires=1" }), "InvalidRequest");
   assert.equal(await refused({ target: presigned.replace("86400", "9999999") }), "AuthorizationQueryParametersError");
   assert.equal(
     await refused({ target: presigned.replace(/&X-Amz-Signature=.*/, "") }),
@@ -175,4 +174,53 @@ test("without a signature only who is let in gets in", async () => {
   assert.equal((await check({ target: "/test.txt" }, { anonymous: "write" })).caller.mayWrite, true);
   // A wrong signature is not the same as none.
   assert.equal(await refused(getObject, { anonymous: "write", key: "another" }), "SignatureDoesNotMatch");
+});
+
+/** Presigned by boto3 1.45 with its defaults, with the secret `headpond`. They expire at 2023-11-14T23:13:20Z. */
+const ofBoto = (query: string, signature: string, path = "/runs/a%20b%2B%C3%A9/~x"): string =>
+  `${path}?${query}&AWSAccessKeyId=${accessKeyId}&Signature=${encodeURIComponent(signature)}&Expires=1700003600`;
+const beforeExpiry = { now: "2023-11-14T23:00:00Z", key: "headpond" };
+const pathStyle = { host: "127.0.0.1" };
+const download = ofBoto(
+  "response-content-disposition=attachment%3B%20filename%3D%22a%20b%22",
+  "kYkSOaeLgClKB3R6ia1XJse1Lj4=",
+);
+const upload = {
+  method: "PUT",
+  target: ofBoto("content-type=a%2Fb&x-amz-meta-k=v%201", "89QMZfHTwR7JsqR0j/mSgmaEW1g="),
+  headers: { ...pathStyle, "content-type": "a/b" },
+};
+
+test("boto3's presigned URLs with Signature Version 2 are accepted", async () => {
+  const requests: readonly Sent[] = [
+    { target: download },
+    { target: download.replace("/runs", ""), headers: { host: "runs.s3.amazonaws.com" } },
+    upload,
+    { method: "PUT", target: ofBoto("uploadId=u.1&partNumber=2", "pasApyrms1AwDcIu3kZPI6sRlZA=") },
+    { method: "POST", target: ofBoto("uploads", "vKOKS+ic8EkLi+NnaTx1nlizTb8=") },
+    { target: ofBoto("list-type=2&prefix=p", "BnW8Bz0WaF+LShHGdVQZ49TbKlE=", "/runs") },
+  ];
+  for (const sent of requests) {
+    assert.equal((await check({ headers: pathStyle, ...sent }, beforeExpiry)).accessKeyId, accessKeyId, sent.target);
+  }
+});
+
+test("a Signature Version 2 URL allows only the request that was signed, until it expires", async () => {
+  const refuses = (sent: Sent, code: string, options = beforeExpiry): Promise<void> =>
+    assert.rejects(check({ headers: pathStyle, ...sent }, options), { code });
+  for (const sent of [
+    { target: download, method: "DELETE" },
+    { target: download.replace("~x", "~y") },
+    { target: download.replace("1700003600", "1700003601") },
+    { target: `${download}&tagging` },
+    { ...upload, target: `${upload.target}&X-Amz-Copy-Source=other/secret` },
+    { ...upload, headers: { ...upload.headers, "x-amz-copy-source": "other/secret" } },
+    { ...upload, headers: { ...upload.headers, "content-type": "text/html" } },
+  ]) {
+    await refuses(sent, "SignatureDoesNotMatch");
+  }
+  await refuses({ target: download }, "AccessDenied", { ...beforeExpiry, now: "2023-11-14T23:13:21Z" });
+  await refuses({ target: download.replace("Expires=", "Other=") }, "AccessDenied");
+  await refuses({ target: download.replace(accessKeyId, "AKIAUNKNOWN") }, "InvalidAccessKeyId");
+  await refuses({ target: `${download}&x-amz-meta-a=1%0Ax-amz-meta-b:2` }, "InvalidArgument");
 });

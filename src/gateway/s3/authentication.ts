@@ -1,6 +1,7 @@
 /**
  * Verifies S3 request signatures, in the `Authorization` header or in the query (presigned). Every header that must be
- * signed is checked, and errors never contain a secret. Signature Version 2 and SigV4A are rejected explicitly.
+ * signed is checked, and errors never contain a secret. Signature Version 2 is accepted only in presigned URLs,
+ * and SigV4A not at all.
  */
 
 import type { Clock } from "../../io/clock.ts";
@@ -8,6 +9,7 @@ import { equalSecrets } from "../../io/hash/hash.ts";
 import { refuseForeignPage } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { S3Caller, S3Key, S3Keys } from "./keys.ts";
+import type { S3Target } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";
 import {
   canonicalRequest,
@@ -18,7 +20,8 @@ import {
   signatureAlgorithm,
   stringToSign,
 } from "./signature.ts";
-import { canonicalQuery } from "./uri-encoding.ts";
+import { signV2, stringToSignV2 } from "./signature-v2.ts";
+import { canonicalQuery, encodeUriPath } from "./uri-encoding.ts";
 
 /** Maximum clock skew, as at AWS. */
 const skewMsMax = 15 * 60_000;
@@ -39,9 +42,11 @@ export type ChunkSigning = {
 
 export type CheckedRequest = {
   readonly caller: S3Caller;
+  /** Absent without a signature. */
+  readonly accessKeyId?: string;
   /** The signed payload hash: the body's SHA-256, or a keyword such as `UNSIGNED-PAYLOAD`. */
   readonly payload: string;
-  /** Absent without a signature. */
+  /** Only with Signature Version 4. */
   readonly signing?: ChunkSigning;
 };
 
@@ -65,12 +70,13 @@ export class Authentication {
   }
 
   /**
-   * `canonicalPath` comes from uri-encoding.ts. Throws an `S3Error`: `AccessDenied`, `InvalidAccessKeyId`,
-   * `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, or a code for malformed input.
+   * Throws an `S3Error`: `AccessDenied`, `InvalidAccessKeyId`, `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, or a
+   * code for malformed input.
    */
-  async check(request: RequestToCheck, canonicalPath: string): Promise<CheckedRequest> {
+  async check(request: RequestToCheck, target: S3Target): Promise<CheckedRequest> {
     const claim = this.#claim(request);
     if (claim === undefined) {
+      if (request.target.includes("AWSAccessKeyId=")) return this.#checkV2(request, target);
       const found = this.#keys.anonymous();
       const anonymous = found instanceof Promise ? await found : found;
       if (anonymous === undefined)
@@ -82,19 +88,31 @@ export class Authentication {
     // Most keys are cached, and an unneeded `await` costs a tick.
     const found = this.#keys.find(claim.accessKeyId);
     const key = found instanceof Promise ? await found : found;
-    if (key === undefined) {
-      const details = { AWSAccessKeyId: claim.accessKeyId };
-      const message = "The AWS Access Key Id you provided does not exist in our records.";
-      throw new S3Error("InvalidAccessKeyId", message, { details });
+    if (key === undefined) throw unknownKey(claim.accessKeyId);
+    return this.#verify(request, target.canonicalPath, claim, key);
+  }
+
+  async #checkV2(request: RequestToCheck, target: S3Target): Promise<CheckedRequest> {
+    const { query, headers } = request;
+    const [accessKeyId, signature, expires] = ["AWSAccessKeyId", "Signature", "Expires"].map((name) => query.get(name));
+    if (!accessKeyId || !signature || !/^[0-9]{1,12}$/.test(expires ?? "")) {
+      const message = "A presigned request needs AWSAccessKeyId, Signature, and Expires in seconds since 1970.";
+      throw new S3Error("AccessDenied", message);
     }
-    return this.#verify(request, canonicalPath, claim, key);
+    requireUnexpired(Number(expires) * 1000, this.#clock.wallMs());
+    const key = await this.#keys.find(accessKeyId);
+    if (key === undefined) throw unknownKey(accessKeyId);
+    const text = stringToSignV2(request, encodeUriPath(target.bucket === "" ? "/" : `/${target.bucket}/${target.key}`));
+    if (!equalSecrets(signV2(key.secretAccessKey, text), signature)) {
+      throw wrongSignature({ AWSAccessKeyId: accessKeyId, StringToSign: text });
+    }
+    return { caller: key.caller, accessKeyId, payload: headers["x-amz-content-sha256"] ?? unsignedPayload };
   }
 
   #claim(request: RequestToCheck): Claim | undefined {
     const { authorization } = request.headers;
     if (authorization !== undefined) return this.#headerClaim(authorization, request.headers);
     if (request.target.includes("X-Amz-Algorithm=")) return this.#queryClaim(request);
-    if (request.target.includes("AWSAccessKeyId=")) throw wrongVersion();
     return undefined;
   }
 
@@ -137,13 +155,7 @@ export class Authentication {
     }
     const nowMs = this.#clock.wallMs();
     if (timeMs - nowMs > skewMsMax) throw new S3Error("AccessDenied", "Request is not yet valid.");
-    if (nowMs > timeMs + seconds * 1000) {
-      const details = {
-        Expires: new Date(timeMs + seconds * 1000).toISOString(),
-        ServerTime: new Date(nowMs).toISOString(),
-      };
-      throw new S3Error("AccessDenied", "Request has expired.", { details });
-    }
+    requireUnexpired(timeMs + seconds * 1000, nowMs);
     return {
       ...parseCredential(wanted("X-Amz-Credential"), time, "AuthorizationQueryParametersError"),
       signedHeaders: wanted("X-Amz-SignedHeaders").split(";"),
@@ -162,13 +174,9 @@ export class Authentication {
     const text = stringToSign(time, scope, canonical);
     const key = this.#signingKeys.of(accessKeyId, secretAccessKey, scope);
     if (!equalSecrets(sign(key, text), signature)) {
-      // Helps to diagnose a proxy that rewrites the host or path. It contains only what the client sent.
-      const details = { AWSAccessKeyId: accessKeyId, StringToSign: text, CanonicalRequest: canonical };
-      const message =
-        "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
-      throw new S3Error("SignatureDoesNotMatch", message, { details });
+      throw wrongSignature({ AWSAccessKeyId: accessKeyId, StringToSign: text, CanonicalRequest: canonical });
     }
-    return { caller, payload, signing: { key, time, scope, seedSignature: signature } };
+    return { caller, accessKeyId, payload, signing: { key, time, scope, seedSignature: signature } };
   }
 }
 
@@ -208,6 +216,24 @@ function parseTime(text: string | undefined): number | undefined {
 function compactTime(date: string | undefined): string | undefined {
   const timeMs = Date.parse(date ?? "");
   return Number.isNaN(timeMs) ? undefined : new Date(timeMs).toISOString().replace(/[-:]|\.[0-9]{3}/g, "");
+}
+
+function requireUnexpired(expiresMs: number, nowMs: number): void {
+  if (nowMs <= expiresMs) return;
+  const details = { Expires: new Date(expiresMs).toISOString(), ServerTime: new Date(nowMs).toISOString() };
+  throw new S3Error("AccessDenied", "Request has expired.", { details });
+}
+
+function unknownKey(accessKeyId: string): S3Error {
+  const message = "The AWS Access Key Id you provided does not exist in our records.";
+  return new S3Error("InvalidAccessKeyId", message, { details: { AWSAccessKeyId: accessKeyId } });
+}
+
+/** `details` help to diagnose a proxy that rewrites the request. They contain only what the client sent. */
+function wrongSignature(details: Readonly<Record<string, string>>): S3Error {
+  const message =
+    "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
+  return new S3Error("SignatureDoesNotMatch", message, { details });
 }
 
 function skewed(time: string, nowMs: number): S3Error {

@@ -128,7 +128,7 @@ export class S3Gateway {
 
   async #serve(target: S3Target, request: HttpRequest, response: HttpResponse): Promise<void> {
     joinRepeated(request);
-    const checked = await this.#authentication.check(request, target.canonicalPath);
+    const checked = await this.#authentication.check(request, target);
     checked.caller.identity?.enter(request);
     const moved = queryHeaders(request);
     if (moved !== undefined) request.headers = { ...moved, ...request.headers };

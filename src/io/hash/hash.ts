@@ -111,6 +111,10 @@ export function hmacSha256(key: Uint8Array | string, bytes: Uint8Array | string)
   return createHmac("sha256", key).update(bytes).digest();
 }
 
+export function hmacSha1(key: Uint8Array | string, bytes: Uint8Array | string): Uint8Array {
+  return createHmac("sha1", key).update(bytes).digest();
+}
+
 /** Constant-time comparison. */
 export function equalSecrets(a: string, b: string): boolean {
   return timingSafeEqual(hash("sha256", a, "buffer"), hash("sha256", b, "buffer"));
