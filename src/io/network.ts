@@ -1,21 +1,16 @@
 /** The byte stream interface, implemented by `tcp-network.ts` and, for tests, `memory/memory-network.ts`. */
 
 import type { MutualTls } from "./tls/mutual-tls.ts";
+import type { PeerCertificate } from "./tls/options.ts";
 
 export type Address = { readonly host: string; readonly port: number };
 
-/** The peer's identity, from a certificate issued by a trusted CA. */
-export type PeerCertificate = {
-  /** Its common name. */
-  readonly name: string;
-  /** Whether it is valid for servers, and so belongs to a master or worker rather than a client. */
-  readonly isPart: boolean;
-};
+export type { PeerCertificate };
 
 /** An established stream. Set the callbacks once, in the tick in which the connection is handed over. */
 export interface Connection {
   readonly remote: string;
-  /** For an incoming connection whose client presented a certificate. */
+  /** The peer's certificate, if it presented a trusted one. */
   readonly certificate?: PeerCertificate | undefined;
   /** `chunk` is only valid during the call. */
   onData: (chunk: Uint8Array) => void;

@@ -57,7 +57,11 @@ export class TcpNetwork implements Network {
         return established(() => net.connect(options), { address, event: "connect", signal, refused });
       }
       const { connect } = process.getBuiltinModule("node:tls");
-      return established(() => connect({ ...options, ...secure }), { address, event: "secureConnect", signal });
+      const open = (): net.Socket => {
+        const socket = connect({ ...options, ...secure });
+        return socket.once("secureConnect", () => this.tls?.watch(socket));
+      };
+      return established(open, { address, event: "secureConnect", signal });
     };
     return this.tls === undefined ? dial(undefined) : this.tls.reach(address, dial);
   }

@@ -9,6 +9,7 @@ import type { Address } from "../base/address.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { TcpConnection } from "./tcp-connection.ts";
 import { boundAddress, established, listenOn } from "./tcp-network.ts";
+import { certificatesIn, trustAnchors } from "./tls/certificates.ts";
 
 export type TlsNetworkOptions = {
   /** The CAs that peers' certificates must come from; the system's if absent. */
@@ -26,7 +27,8 @@ export class TlsNetwork implements Network {
   readonly #options: TlsNetworkOptions;
 
   constructor(options: TlsNetworkOptions) {
-    this.#options = options;
+    const { ca } = options;
+    this.#options = { ...options, ca: ca === undefined ? ca : trustAnchors(certificatesIn("the CA file", ca)) };
   }
 
   connect(address: Address, signal?: AbortSignal): Promise<Connection> {

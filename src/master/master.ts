@@ -94,10 +94,10 @@ export class Master {
   }
 
   #trouble(): string | undefined {
-    const { namespace, alarm, journal } = this.#options;
+    const { namespace, alarm, journal, network } = this.#options;
     const { flushError } = namespace;
     if (flushError !== undefined) return `the state cannot be written: ${toHeadpondError(flushError).message}`;
-    const reason = alarm?.();
+    const reason = alarm?.() ?? network.tls?.expired();
     if (reason !== undefined) return reason;
     return journal.noSpace === undefined
       ? undefined

@@ -19,6 +19,7 @@ import { codecOf } from "./codec.ts";
 import { Deadlines } from "./deadlines.ts";
 import { type ClientHello, type PeerInfo, protocolVersions } from "./hello.ts";
 import type { AnyMethod, Method, Service, StreamMethod } from "./method.ts";
+import { workerService } from "./worker-service.ts";
 
 export type ClientLimits = ClientConnectionLimits & {
   /** Maximum queued and pending calls and streams. More are refused as `overloaded`. */
@@ -294,6 +295,13 @@ export class RpcClient implements CallOwner {
         if (attempt.signal.aborted) {
           connection.destroy();
           this.#attemptFailed(attempt, timer, attempt.signal.reason);
+          return;
+        }
+        // Checked before the hello, which carries the token.
+        if (connection.certificate?.limitedTo === "worker" && this.#hello.service !== workerService.name) {
+          connection.destroy();
+          const message = `it has a worker certificate (${connection.certificate.name}), which cannot act as a master`;
+          this.#attemptFailed(attempt, timer, new HeadpondError("unauthenticated", message, { retryable: true }));
           return;
         }
         this.#introduce(connection, attempt, timer);

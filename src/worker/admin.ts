@@ -8,14 +8,14 @@ import type { WorkerReport, WorkerStatus } from "./status.ts";
 
 export type WorkerAdminOptions = {
   readonly metrics: Metrics;
-  readonly status: Pick<WorkerStatus, "report">;
+  readonly status: Pick<WorkerStatus, "report" | "expiredCertificate">;
   /** Throws if the client may not see the status, which names files. Absent: open to all. */
   readonly admits?: ((request: HttpRequest) => Promise<void>) | undefined;
 };
 
 export class WorkerAdmin {
   readonly #metrics: Metrics;
-  readonly #status: Pick<WorkerStatus, "report">;
+  readonly #status: WorkerAdminOptions["status"];
   readonly #admits: WorkerAdminOptions["admits"];
 
   constructor(options: WorkerAdminOptions) {
@@ -32,7 +32,7 @@ export class WorkerAdmin {
       case "/healthz":
         return response.text(200, "ok\n");
       case "/readyz": {
-        const reason = unreadiness(this.#status.report());
+        const reason = this.#status.expiredCertificate() ?? unreadiness(this.#status.report());
         return reason === undefined ? response.text(200, "ready\n") : response.text(503, `${reason}\n`);
       }
       case "/metrics":

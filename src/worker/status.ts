@@ -4,6 +4,7 @@ import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
+import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";
 import type { WrittenFile } from "./cache/written-file.ts";
@@ -66,6 +67,7 @@ export type WorkerStatusDependencies = {
   readonly server: DataServer;
   readonly metrics: WorkerMetrics;
   readonly bottleneck: Bottleneck | undefined;
+  readonly tls?: MutualTls | undefined;
 };
 
 /** Problems per heartbeat. */
@@ -117,6 +119,11 @@ export class WorkerStatus implements WorkerView {
       openStreams: server.openStreams,
       connections: server.connectionCount,
     };
+  }
+
+  /** If its TLS certificate has expired: a message with the remedy. */
+  expiredCertificate(): string | undefined {
+    return this.#deps.tls?.expired();
   }
 
   heartbeat(): ReturnType<WorkerView["heartbeat"]> {
@@ -171,8 +178,15 @@ export class WorkerStatus implements WorkerView {
   }
 
   #problems(): readonly string[] {
-    const { cache, files, damage, pace } = this.#deps;
-    return [...cache.problems(), ...(files?.problems() ?? []), ...damage.problems(), ...pace.problems()];
+    const { cache, files, damage, pace, tls } = this.#deps;
+    const certificate = tls?.problem();
+    return [
+      ...(certificate === undefined ? [] : [certificate]),
+      ...cache.problems(),
+      ...(files?.problems() ?? []),
+      ...damage.problems(),
+      ...pace.problems(),
+    ];
   }
 }
 

@@ -12,6 +12,7 @@ import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { mastersOnly } from "../../io/tls/masters-only.ts";
 import type { StateMachine } from "../../journal/journal.ts";
 import { LocalJournal } from "../../journal/local-journal.ts";
 import { type JournalType, type MovedFile, type PreparedFile, readMoved } from "../../journal/migration.ts";
@@ -162,7 +163,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
   const { host: listenHost, port } = config["journal.raft.listen"];
   const host = knownHost(listenHost, config);
   const peers = new TcpPeers({
-    network,
+    network: mastersOnly(network),
     clock,
     logger,
     random,

@@ -6,6 +6,7 @@ import type { Config } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -230,7 +231,7 @@ function readSetting(config: Config, key: FileSetting): string | undefined {
   const path = config[key];
   if (path === undefined) return undefined;
   try {
-    return readFileSync(path, "utf8");
+    return decodeTextFile(readFileSync(path), path);
   } catch (error) {
     throw new HeadpondError("invalid", `${key}: ${(error as Error).message}`, { cause: error });
   }

@@ -162,6 +162,7 @@ export class HttpClientConnection {
       });
       socket.once(secure !== undefined ? "secureConnect" : "connect", () => {
         signal?.removeEventListener("abort", onAbort);
+        if (secure !== undefined && !origin.secure) options.parts?.watch(socket);
         opened.free();
         resolve(opened);
       });

@@ -7,7 +7,12 @@ import { socketAddress } from "../tcp-connection.ts";
 /** Can be posted to another thread. */
 export type AcceptorSettings = {
   /** `version` changes with the certificate. */
-  readonly identity: { readonly ca: string; readonly cert: string; readonly key: string; readonly version: number };
+  readonly identity: {
+    readonly anchors: string;
+    readonly cert: string;
+    readonly key: string;
+    readonly version: number;
+  };
   readonly asksForCertificate: boolean;
   readonly handshakeTimeoutMs: number;
 };
@@ -48,8 +53,8 @@ export class TlsAcceptor {
   }
 }
 
-function contextOf({ ca, cert, key }: AcceptorSettings["identity"]): tls.SecureContextOptions {
+function contextOf({ anchors, cert, key }: AcceptorSettings["identity"]): tls.SecureContextOptions {
   const { constants } = process.getBuiltinModule("node:crypto");
   // No session tickets: connections are long-lived, and each new one must present a valid certificate.
-  return { ca, cert, key, minVersion: "TLSv1.2", secureOptions: constants.SSL_OP_NO_TICKET };
+  return { ca: anchors, cert, key, minVersion: "TLSv1.2", secureOptions: constants.SSL_OP_NO_TICKET };
 }

@@ -13,7 +13,7 @@ import {
   X509Certificate,
 } from "node:crypto";
 import net from "node:net";
-import { BitString, Integer, OctetString, Utf8String } from "asn1js";
+import { BitString, fromBER, Integer, OctetString, Sequence, Set as SetOf, Utf8String } from "asn1js";
 import {
   AltName,
   AttributeTypeAndValue,
@@ -23,8 +23,10 @@ import {
   Extension,
   ExtKeyUsage,
   GeneralName,
+  RelativeDistinguishedNames,
 } from "pkijs";
 import { HeadpondError } from "../../base/errors.ts";
+import { certificatesIn, holderOf, isIssuedBy, workerUnit } from "./certificates.ts";
 import { newKeyPair } from "./key-pair.ts";
 
 /** A certificate and its key, both PEM. */
@@ -33,8 +35,8 @@ export type Issued = { readonly certificate: string; readonly key: string };
 export type IssueOptions = {
   /** Host names and IP addresses; the first is the subject. */
   readonly names: readonly string[];
-  /** `part`: a master or worker, both server and client. `client`: a user or program, which cannot act as a node. */
-  readonly use: "part" | "client";
+  /** `part`: a master, which may also act as a worker. `worker`: only a worker. `client`: a user or program. */
+  readonly use: "part" | "worker" | "client";
   readonly nowMs: number;
   readonly days: number;
 };
@@ -49,6 +51,8 @@ type Signer = {
 const dayMs = 86_400_000;
 /** Certificates are backdated by this much to tolerate clock skew. */
 const earlierMs = 3_600_000;
+const subjectKeyId = "2.5.29.14";
+const authorityKeyId = "2.5.29.35";
 
 /** Creates a self-signed CA. */
 export async function makeAuthority(name: string, nowMs: number, days: number): Promise<Issued> {
@@ -68,7 +72,10 @@ export async function makeAuthority(name: string, nowMs: number, days: number): 
   ];
   const signer = { key: signingKey(key), certificate: undefined };
   const untilMs = nowMs + days * dayMs;
-  return { certificate: await certify({ publicKey, subject: name, extensions, nowMs, untilMs, signer }), key };
+  return {
+    certificate: await certify({ publicKey, subject: subjectOf(name), extensions, nowMs, untilMs, signer }),
+    key,
+  };
 }
 
 /** Throws `invalid` for a malformed name, or for a CA that cannot sign. */
@@ -80,11 +87,11 @@ export async function issue(authority: Issued, options: IssueOptions): Promise<I
 /** Like `issue`, for an existing public key (PEM). Throws `invalid` unless it is P-256. */
 export async function issueTo(publicKey: string, authority: Issued, options: IssueOptions): Promise<string> {
   const { names, use, nowMs, days } = options;
-  const [subject] = names;
-  if (subject === undefined) throw new HeadpondError("invalid", "a certificate needs a name");
-  const untilMs = checkAuthority(authority, nowMs);
-  const signer = { key: signingKey(authority.key), certificate: Certificate.fromBER(derOf(authority.certificate)) };
-  const uses = ["1.3.6.1.5.5.7.3.2", ...(use === "part" ? ["1.3.6.1.5.5.7.3.1"] : [])];
+  const [name] = names;
+  if (name === undefined) throw new HeadpondError("invalid", "a certificate needs a name");
+  const subject = subjectOf(name, use === "worker" ? workerUnit : undefined);
+  const { signer, untilMs } = openAuthority(authority, nowMs);
+  const uses = ["1.3.6.1.5.5.7.3.2", ...(use === "client" ? [] : ["1.3.6.1.5.5.7.3.1"])];
   const extensions = [
     { critical: true, id: "2.5.29.19", value: new BasicConstraints({ cA: false }).toSchema().toBER() },
     // Key usage: digitalSignature.
@@ -100,9 +107,47 @@ export async function issueTo(publicKey: string, authority: Issued, options: Iss
   return certify({ publicKey, subject, extensions, nowMs, untilMs: until, signer });
 }
 
+/**
+ * Reissues a master's or worker's certificate (DER) with the same key, subject, names, usages and lifetime, so renewal
+ * cannot widen it. Throws `denied` for a client's certificate, an expired one or one of another CA, and `invalid` if the
+ * CA cannot sign or extend it.
+ */
+export async function renew(der: Uint8Array, authority: Issued, nowMs: number): Promise<string> {
+  const current = new X509Certificate(der);
+  const { signer, untilMs: authorityUntilMs, known } = openAuthority(authority, nowMs);
+  const expiresMs = current.validToDate.getTime();
+  if (!holderOf(current).isPart || current.ca) {
+    throw new HeadpondError("denied", "only the certificates of masters and workers are renewed");
+  }
+  if (expiresMs <= nowMs) throw new HeadpondError("denied", "the certificate has expired");
+  // Otherwise a certificate could escape the removal of its CA, which is how it is revoked.
+  if (!isIssuedBy(current, known)) {
+    throw new HeadpondError("denied", `the certificate is not from ${known.subject}, whose key this master has`);
+  }
+  if (authorityUntilMs <= expiresMs) {
+    throw new HeadpondError("invalid", `the CA ${known.subject} expires on ${known.validTo}: replace it`);
+  }
+  const lifetimeMs = Math.max(dayMs, expiresMs - current.validFromDate.getTime() - earlierMs);
+  const parsed = Certificate.fromBER(Uint8Array.from(der).buffer);
+  const extensions = (parsed.extensions ?? [])
+    .filter(({ extnID }) => extnID !== subjectKeyId && extnID !== authorityKeyId)
+    .map(({ critical, extnID, extnValue }) => ({ critical, id: extnID, value: extnValue.getValue() }));
+  const publicKey = current.publicKey.export({ type: "spki", format: "pem" }).toString();
+  const untilMs = Math.min(nowMs + lifetimeMs, authorityUntilMs);
+  return certify({ publicKey, subject: parsed.subject, extensions, nowMs, untilMs, signer });
+}
+
+/** Each attribute gets its own set, because release 0.1.0 would misread a common name that shares one. */
+function subjectOf(name: string, unit?: string): RelativeDistinguishedNames {
+  const set = (type: string, value: string): SetOf =>
+    new SetOf({ value: [new AttributeTypeAndValue({ type, value: new Utf8String({ value }) }).toSchema()] });
+  const sets = [...(unit === undefined ? [] : [set("2.5.4.11", unit)]), set("2.5.4.3", name.slice(0, 64))];
+  return RelativeDistinguishedNames.fromBER(new Sequence({ value: sets }).toBER());
+}
+
 async function certify(options: {
   readonly publicKey: string;
-  readonly subject: string;
+  readonly subject: RelativeDistinguishedNames;
   readonly extensions: readonly Extensions[];
   readonly nowMs: number;
   readonly untilMs: number;
@@ -115,9 +160,7 @@ async function certify(options: {
   // Positive and of fixed length.
   serial[0] = ((serial[0] as number) & 0x3f) | 0x40;
   certificate.serialNumber = new Integer({ valueHex: Uint8Array.from(serial).buffer });
-  certificate.subject.typesAndValues.push(
-    new AttributeTypeAndValue({ type: "2.5.4.3", value: new Utf8String({ value: subject.slice(0, 64) }) }),
-  );
+  certificate.subject = subject;
   certificate.issuer = signer.certificate?.subject ?? certificate.subject;
   certificate.notBefore.value = new Date(nowMs - earlierMs);
   certificate.notAfter.value = new Date(untilMs);
@@ -126,10 +169,10 @@ async function certify(options: {
   const issuer = signer.certificate === undefined ? identifier : identifierOf(signer.certificate);
   certificate.extensions = [
     ...extensions,
-    { critical: false, id: "2.5.29.14", value: identifier.toBER() },
+    { critical: false, id: subjectKeyId, value: identifier.toBER() },
     {
       critical: false,
-      id: "2.5.29.35",
+      id: authorityKeyId,
       value: new AuthorityKeyIdentifier({ keyIdentifier: issuer }).toSchema().toBER(),
     },
   ].map(({ critical, id, value }) => new Extension({ critical, extnID: id, extnValue: value }));
@@ -145,20 +188,28 @@ function keyToCertify(pem: string): webcrypto.CryptoKey {
   }
 }
 
-/** Validates the CA and returns its expiry, in ms since 1970. */
-function checkAuthority({ certificate, key }: Issued, nowMs: number): number {
-  const known = new X509Certificate(certificate);
-  if (!known.ca) throw new HeadpondError("invalid", `${known.subject} is not a CA: it may not issue certificates`);
-  if (!known.checkPrivateKey(createPrivateKey(key))) {
-    throw new HeadpondError("invalid", `the key is not that of the authority ${known.subject}`);
+/** Finds and validates the CA of `key`. During a change of CAs, `certificate` lists several. */
+function openAuthority(
+  { certificate, key }: Issued,
+  nowMs: number,
+): { readonly known: X509Certificate; readonly signer: Signer; readonly untilMs: number } {
+  const listed = certificatesIn("the CA file", certificate);
+  const privateKey = createPrivateKey(key);
+  const known = listed
+    .filter((candidate) => candidate.checkPrivateKey(privateKey))
+    .toSorted((one, other) => one.validToDate.getTime() - other.validToDate.getTime())
+    .at(-1);
+  if (known === undefined) {
+    const subjects = listed.map(({ subject }) => subject).join(" or ");
+    throw new HeadpondError("invalid", `the key is not that of the authority ${subjects}`);
   }
+  if (!known.ca) throw new HeadpondError("invalid", `${known.subject} is not a CA: it may not issue certificates`);
   const untilMs = known.validToDate.getTime();
-  if (untilMs > nowMs) return untilMs;
-  throw new HeadpondError("invalid", `the authority ${known.subject} has expired (${known.validTo}): make a new one`);
-}
-
-function derOf(pem: string): ArrayBuffer {
-  return Uint8Array.from(new X509Certificate(pem).raw).buffer;
+  if (untilMs <= nowMs) {
+    throw new HeadpondError("invalid", `the authority ${known.subject} has expired (${known.validTo}): make a new one`);
+  }
+  const signer = { key: signingKey(key), certificate: Certificate.fromBER(Uint8Array.from(known.raw).buffer) };
+  return { known, signer, untilMs };
 }
 
 function signingKey(pem: string): webcrypto.CryptoKey {
@@ -176,8 +227,10 @@ function signingKey(pem: string): webcrypto.CryptoKey {
   );
 }
 
-/** RFC 5280, 4.2.1.2, method 1. */
+/** The identifier that the certificate states, because other CAs use other methods. Else RFC 5280, 4.2.1.2, method 1. */
 function identifierOf(certificate: Certificate): OctetString {
+  const stated = certificate.extensions?.find(({ extnID }) => extnID === subjectKeyId);
+  if (stated !== undefined) return fromBER(stated.extnValue.getValue()).result as OctetString;
   const bits = certificate.subjectPublicKeyInfo.subjectPublicKey.valueBlock.valueHexView;
   return new OctetString({ valueHex: Uint8Array.from(createHash("sha1").update(bits).digest()).buffer });
 }

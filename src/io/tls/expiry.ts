@@ -4,7 +4,11 @@ import type { X509Certificate } from "node:crypto";
 import type tls from "node:tls";
 import { type Address, formatAddress } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { MutualTls } from "./mutual-tls.ts";
+import type { SecureDial } from "./options.ts";
+
+type Dialer = {
+  reach<T>(address: Address, attempt: (options: SecureDial | undefined) => Promise<T>): Promise<T>;
+};
 
 const dayMs = 86_400_000;
 const warnedDays = 30;
@@ -13,15 +17,23 @@ export function daysLeft({ validToDate }: X509Certificate, nowMs: number): numbe
   return Math.floor((validToDate.getTime() - nowMs) / dayMs);
 }
 
-/** True in the last 30 days or last quarter of validity, whichever is shorter: automatic renewal runs at two thirds. */
-export function isOverdue({ validFromDate, validToDate }: X509Certificate, nowMs: number): boolean {
-  const leftMs = validToDate.getTime() - nowMs;
-  return leftMs < Math.min(warnedDays * dayMs, (validToDate.getTime() - validFromDate.getTime()) / 4);
+/** Automatic renewal starts after two thirds of the validity, as in cert-manager. */
+export function renewalDueMs({ validFromDate, validToDate }: X509Certificate): number {
+  return validToDate.getTime() - (validToDate.getTime() - validFromDate.getTime()) / 3;
+}
+
+/** The start of the last 30 days or of the last quarter of validity, whichever is shorter. */
+export function overdueMs({ validFromDate, validToDate }: X509Certificate): number {
+  return validToDate.getTime() - Math.min(warnedDays * dayMs, (validToDate.getTime() - validFromDate.getTime()) / 4);
+}
+
+export function isOverdue(certificate: X509Certificate, nowMs: number): boolean {
+  return nowMs > overdueMs(certificate);
 }
 
 /** A node's certificate; undefined if it uses plain text. Throws `unauthenticated` if untrusted, or a network error. */
 export async function shownCertificate(
-  parts: MutualTls,
+  parts: Dialer,
   address: Address,
   timeoutMs: number,
 ): Promise<X509Certificate | undefined> {

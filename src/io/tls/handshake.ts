@@ -2,7 +2,8 @@
 
 import type net from "node:net";
 import type tls from "node:tls";
-import type { PeerCertificate } from "../network.ts";
+import { holderOf } from "./certificates.ts";
+import type { PeerCertificate } from "./options.ts";
 
 /** Can be posted to another thread. */
 export type Handshake = {
@@ -13,8 +14,8 @@ export type Handshake = {
   readonly doubt: string;
 };
 
-/** Extended key usage `server auth` (RFC 5280, 4.2.1.12). */
-const serverAuth = "1.3.6.1.5.5.7.3.1";
+/** OpenSSL's default limit for the depth of a chain. */
+const chainLengthMax = 100;
 
 const handshakes = new WeakMap<net.Socket, Handshake>();
 
@@ -32,18 +33,25 @@ export function noteHandshake(socket: net.Socket, handshake: Handshake): void {
 }
 
 function read(socket: tls.TLSSocket): Handshake {
-  const shown = socket.getPeerX509Certificate();
-  // A certificate with serverAuth can act as a master or worker anyway. One without any key usage does not count.
-  const isPart = shown?.keyUsage?.includes(serverAuth) ?? false;
+  const { X509Certificate } = process.getBuiltinModule("node:crypto");
+  const chain = chainOf(socket);
+  const [shown] = chain;
+  const isTrusted = socket.authorized && shown !== undefined;
   return {
-    certificate: socket.authorized && shown !== undefined ? { name: commonName(shown.subject), isPart } : undefined,
+    certificate: isTrusted ? { ...holderOf(new X509Certificate(Buffer.from(shown, "base64"))), chain } : undefined,
     hasShownCertificate: shown !== undefined,
     doubt: String(socket.authorizationError),
   };
 }
 
-/** `subject` has one attribute per line. Like OpenSSL, uses the last of several common names. */
-function commonName(subject: string | undefined): string {
-  const names = (subject ?? "").split("\n").filter((line) => line.startsWith("CN="));
-  return names.at(-1)?.slice("CN=".length) ?? "";
+function chainOf(socket: tls.TLSSocket): string[] {
+  const chain: string[] = [];
+  // Null after the socket has closed, and empty if the peer has no certificate.
+  let link = socket.getPeerCertificate(true) as Partial<tls.DetailedPeerCertificate> | null | undefined;
+  while (link?.raw !== undefined && chain.length < chainLengthMax) {
+    chain.push(link.raw.toString("base64"));
+    // A root is its own issuer.
+    link = link.issuerCertificate === link ? undefined : link.issuerCertificate;
+  }
+  return chain;
 }

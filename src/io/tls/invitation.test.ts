@@ -73,7 +73,10 @@ test("an inviter that falls silent after the handshake is not waited for without
   context.after(() => server.close());
   const { fingerprint256: fingerprint } = new X509Certificate(cert);
   const token = { inviter: boundAddress(server), fingerprint, secret: "x", masters: [] };
-  await assert.rejects(applyFor(token, ["a"], 200), { code: "unavailable", message: /no answer within 200 ms/ });
+  await assert.rejects(applyFor(token, ["a"], { timeoutMs: 200 }), {
+    code: "unavailable",
+    message: /no answer within 200 ms/,
+  });
 });
 
 test("who was still shaking hands when the token ended gets nothing", { timeout: 5000 }, async (context) => {

@@ -1,7 +1,6 @@
 /**
  * Enrols a new machine with a one-time token. The holder of the CA key creates the token and waits. The machine
- * generates a private key, which never leaves it, and receives a certificate for it. So no cluster node needs the CA
- * key.
+ * generates a private key, which never leaves it, and receives a certificate for it.
  *
  * The token contains the inviter's address, its certificate fingerprint and a secret, which authenticates both sides.
  * The protocol is one line of JSON in each direction, over TLS.
@@ -24,7 +23,12 @@ export type Token = {
   readonly masters: readonly string[];
 };
 
-export type Applicant = { readonly publicKey: string; readonly names: readonly string[] };
+export type Applicant = {
+  readonly publicKey: string;
+  readonly names: readonly string[];
+  /** Absent from release 0.1.0. */
+  readonly role?: "master" | "worker" | undefined;
+};
 export type Admitted = { readonly ca: string; readonly certificate: string };
 
 const prefix = "hp1.";
@@ -35,14 +39,19 @@ const answerTimeoutMs = 10_000;
 
 /** Distinguishes a token from a master's address. */
 export function isToken(word: string): boolean {
-  return word.startsWith(prefix);
+  return bareToken(word).startsWith(prefix);
+}
+
+/** Removes what `$(cat FILE)` leaves of a file from Windows: line endings and the byte order mark of UTF-8 or UTF-16. */
+export function bareToken(word: string): string {
+  return word.replace(/[\s\uFFFD]/g, "").replaceAll("\0", "");
 }
 
 /** Throws `invalid` without quoting the token. */
 export function readToken(word: string): Token {
   try {
     const [inviter, fingerprint, secret, masters] = JSON.parse(
-      Buffer.from(word.trim().slice(prefix.length), "base64url").toString(),
+      Buffer.from(bareToken(word).slice(prefix.length), "base64url").toString(),
     ) as [string, string, string, string[]];
     return { inviter: parseAddress(inviter), fingerprint, secret, masters: masters.map(String) };
   } catch {
@@ -121,7 +130,8 @@ export class Invitation {
       isTaken = true;
       try {
         const names = Array.isArray(asked.names) ? asked.names.map(String) : [];
-        return await admit({ publicKey: String(asked.publicKey), names });
+        const role = asked.role === "master" || asked.role === "worker" ? asked.role : undefined;
+        return await admit({ publicKey: String(asked.publicKey), names, role });
       } catch (error) {
         isTaken = false;
         throw error;
@@ -160,7 +170,7 @@ export class Invitation {
 export async function applyFor(
   { inviter, fingerprint, secret }: Token,
   names: readonly string[],
-  timeoutMs = answerTimeoutMs,
+  { role, timeoutMs = answerTimeoutMs }: { readonly role?: Applicant["role"]; readonly timeoutMs?: number } = {},
 ): Promise<Admitted & { readonly key: string }> {
   const where = formatAddress(inviter);
   const { publicKey, key } = newKeyPair();
@@ -184,7 +194,7 @@ export async function applyFor(
         `${where} did not create this token: its certificate does not match, so the secret was not sent`,
       );
     }
-    socket.write(`${JSON.stringify({ secret, publicKey, names })}\n`);
+    socket.write(`${JSON.stringify({ secret, publicKey, names, role })}\n`);
     const answer = JSON.parse(await readLine(socket)) as Partial<Admitted> & { readonly error?: unknown };
     if (answer.error !== undefined) throw errorFromDocument(answer.error);
     return { ca: String(answer.ca), certificate: String(answer.certificate), key };

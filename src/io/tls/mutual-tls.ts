@@ -1,36 +1,49 @@
 /**
  * One process's mutual TLS configuration: its certificate, the CAs that it trusts, and whether it still allows plain
- * text. `TcpNetwork`, `HttpClient` and `HttpServer` consult it for each new connection; established connections are not
- * affected by changes.
+ * text. `TcpNetwork`, `HttpClient` and `HttpServer` consult it for each new connection, and it ends established
+ * connections whose CA is removed or whose certificate expires.
  *
  * Changed files are reloaded, so renewal needs no restart. If certificate and key do not match, as when only one has
  * been written yet, the previous pair stays in use.
  */
 
-import { readFileSync, statSync } from "node:fs";
+import type { X509Certificate } from "node:crypto";
+import { statSync } from "node:fs";
 import net from "node:net";
 import type tls from "node:tls";
 import { type Address, formatAddress } from "../../base/address.ts";
+import { present } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import { type Logger, silentLogger } from "../logger.ts";
-import { certificatesIn } from "./certificates.ts";
-import type { SecureDial, TlsMode, TlsOptions } from "./options.ts";
+import { certificatesIn, holderOf, trustAnchors } from "./certificates.ts";
+import { overdueMs, renewalDueMs } from "./expiry.ts";
+import type { PeerCertificate, SecureDial, TlsMode, TlsOptions } from "./options.ts";
+import { isPemText, readPem } from "./pem-file.ts";
 import { explained, speaksNoTls } from "./reasons.ts";
+import { TrustWatch } from "./trust-watch.ts";
 
 export type MutualTlsOptions = TlsOptions & {
   readonly clock: Clock;
   readonly logger?: Logger;
-  /** Minimum time between checks of the files, which happen when a connection is made. */
+  /** Time between checks of the files and of open connections. */
   readonly checkEveryMs?: number;
 };
 
 export type Identity = {
   readonly ca: string;
+  /** `ca` in the form that OpenSSL needs. */
+  readonly anchors: string;
   readonly cert: string;
   readonly key: string;
+  readonly holder: PeerCertificate;
   /** The earliest expiry among the certificates, in ms since 1970. */
   readonly expiresMs: number;
+  /** From this time on, the coming expiry is a problem. */
+  readonly overdueMs: number;
+  /** A CA expires first, so renewing this process's certificate does not help. */
+  readonly expiresWithCa: boolean;
+  readonly renewalDueMs: number;
 };
 
 const checkEveryMsDefault = 5000;
@@ -42,12 +55,17 @@ export class MutualTls {
   readonly mode: TlsMode;
   readonly clock: Clock;
   readonly logger: Logger;
+  /** Why a due automatic renewal fails, with the remedy. Set by the code that renews. */
+  renewalProblem: string | undefined;
   readonly #options: MutualTlsOptions;
+  readonly #trust: TrustWatch;
   /** By address. Used only in mode `accept`. */
   readonly #plainUntilMs = new Map<string, number>();
   #identity: Identity;
   #context: tls.SecureContext | undefined;
+  /** Of the files that are in use, and of those that could not be loaded. */
   #stamp: string;
+  #failedStamp: string | undefined;
   #checkedMs: number;
   /** Incremented when the certificates change. */
   #version = 1;
@@ -61,6 +79,15 @@ export class MutualTls {
     this.#stamp = this.#stampNow();
     this.#checkedMs = this.clock.monotonicMs();
     this.#identity = readIdentity(options);
+    this.#trust = new TrustWatch({
+      clock: this.clock,
+      logger: this.logger,
+      checkEveryMs: options.checkEveryMs ?? checkEveryMsDefault,
+      current: () => {
+        this.reload();
+        return this.#identity;
+      },
+    });
   }
 
   /** The options for creating an equal instance in another thread. */
@@ -73,6 +100,44 @@ export class MutualTls {
   identity(): Identity & { readonly version: number } {
     this.#refresh();
     return { ...this.#identity, version: this.#version };
+  }
+
+  /** Loads the files now if they have changed. */
+  reload(): void {
+    this.#checkedMs = this.clock.monotonicMs();
+    let stamp = "";
+    try {
+      stamp = this.#stampNow();
+      if (stamp === this.#stamp) return;
+      this.#use(readIdentity(this.#options));
+      this.#stamp = stamp;
+    } catch (error) {
+      this.#reloadAuthorities();
+      if (stamp === this.#failedStamp) return;
+      this.#failedStamp = stamp;
+      this.logger.warn("the new certificate cannot be used: the previous one stays in use", { error });
+    }
+  }
+
+  /** Ends a `net.Socket` that has completed its handshake as soon as it is no longer trusted. */
+  watch(socket: object): void {
+    this.#trust.add(socket as net.Socket, this.#identity.expiresMs);
+  }
+
+  /** If this process's certificate has expired: a message with the remedy. */
+  expired(): string | undefined {
+    return this.identity().expiresMs <= this.clock.wallMs() ? this.problem() : undefined;
+  }
+
+  /** If this process's certificate has expired, expires soon or cannot be renewed: a message with the remedy. */
+  problem(): string | undefined {
+    const { expiresMs, overdueMs: fromMs, expiresWithCa } = this.identity();
+    const nowMs = this.clock.wallMs();
+    if (nowMs <= fromMs && this.renewalProblem === undefined) return undefined;
+    const when = `${expiresMs <= nowMs ? "expired" : "expires"} at ${new Date(expiresMs).toISOString()}`;
+    if (expiresWithCa) return `the certificate of the CA ${when}: replace the CA (docs/operations/security.md)`;
+    const remedy = "renew it with `headpond certs issue` or `headpond certs invite`";
+    return `the TLS certificate ${when}: ${this.renewalProblem ?? remedy}`;
   }
 
   /**
@@ -127,21 +192,25 @@ export class MutualTls {
 
   #refresh(): void {
     const { checkEveryMs = checkEveryMsDefault } = this.#options;
-    const nowMs = this.clock.monotonicMs();
-    if (nowMs - this.#checkedMs < checkEveryMs) return;
-    this.#checkedMs = nowMs;
+    if (this.clock.monotonicMs() - this.#checkedMs >= checkEveryMs) this.reload();
+  }
+
+  /** Throws for input that OpenSSL rejects, such as a half-written chain, before any listener can use it. */
+  #use(identity: Identity): void {
+    this.#context = contextOf(identity);
+    this.#identity = identity;
+    this.#version++;
+    this.logger.info("the certificate was read again", { expires: new Date(identity.expiresMs) });
+  }
+
+  /** Removing a CA takes effect even while the certificate or key is unusable. */
+  #reloadAuthorities(): void {
+    const { cert: certificate, key, ca: previous } = this.#identity;
     try {
-      const stamp = this.#stampNow();
-      if (stamp === this.#stamp) return;
-      const identity = readIdentity(this.#options);
-      // Throws for input that OpenSSL rejects, such as a half-written chain, before any listener can use it.
-      this.#context = contextOf(identity);
-      this.#identity = identity;
-      this.#stamp = stamp;
-      this.#version++;
-      this.logger.info("the certificate was read again", { expires: new Date(this.#identity.expiresMs) });
-    } catch (error) {
-      this.logger.warn("the new certificate cannot be used: the previous one stays in use", { error });
+      const identity = readIdentity({ ca: this.#options.ca, certificate, key });
+      if (identity.ca !== previous) this.#use(identity);
+    } catch {
+      // The CA file is the unusable one, which `reload` reports.
     }
   }
 
@@ -149,7 +218,7 @@ export class MutualTls {
   #stampNow(): string {
     const { ca, certificate, key } = this.#options;
     return [ca, certificate, key]
-      .filter((source) => !isText(source))
+      .filter((source) => !isPemText(source))
       .map((path) => {
         const { ino, size, mtimeMs } = statSync(path, { throwIfNoEntry: false }) ?? {};
         return `${ino} ${size} ${mtimeMs}`;
@@ -158,38 +227,50 @@ export class MutualTls {
   }
 }
 
-function contextOf({ ca, cert, key }: Identity): tls.SecureContext {
-  return process.getBuiltinModule("node:tls").createSecureContext({ ca, cert, key, minVersion: "TLSv1.2" });
+function contextOf({ anchors, cert, key }: Identity): tls.SecureContext {
+  return process.getBuiltinModule("node:tls").createSecureContext({ ca: anchors, cert, key, minVersion: "TLSv1.2" });
 }
 
-function readIdentity(options: MutualTlsOptions): Identity {
+function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key">): Identity {
   const { createPrivateKey } = process.getBuiltinModule("node:crypto");
   const [ca, cert, key] = [read("ca", options.ca), read("certificate", options.certificate), read("key", options.key)];
   const authorities = certificatesIn("tls.ca", ca);
   const chain = certificatesIn("tls.certificate", cert);
-  const [own] = chain;
+  const own = present(chain[0], "a certificate");
   let isPair: boolean;
   try {
-    isPair = own?.checkPrivateKey(createPrivateKey(key)) === true;
+    isPair = own.checkPrivateKey(createPrivateKey(key));
   } catch (error) {
     throw new HeadpondError("invalid", "tls.key has no key that can be read: it must be PEM, without a passphrase", {
       cause: error,
     });
   }
   if (!isPair) throw new HeadpondError("invalid", "tls.key is not the key of tls.certificate: use a matching pair");
-  // Ignore the expiry of trusted CAs that did not issue this chain, such as the previous one.
-  const concerned = [...chain, ...authorities.filter((authority) => chain.some((link) => link.checkIssued(authority)))];
-  return { ca, cert, key, expiresMs: Math.min(...concerned.map(({ validToDate }) => validToDate.getTime())) };
+  // Ignore the expiry of trusted CAs that did not issue this chain, such as the previous one. Of a CA that was extended,
+  // the newest certificate counts.
+  const issuers = authorities.filter((authority) => chain.some((link) => link.checkIssued(authority)));
+  const newest = issuers.toSorted(byExpiry).slice(-1);
+  const first = present([...newest, ...chain].toSorted(byExpiry)[0], "a certificate");
+  return {
+    ca,
+    anchors: trustAnchors(authorities),
+    cert,
+    key,
+    holder: holderOf(own),
+    expiresMs: first.validToDate.getTime(),
+    overdueMs: overdueMs(first),
+    expiresWithCa: first !== own,
+    renewalDueMs: renewalDueMs(own),
+  };
 }
 
-function isText(source: string): boolean {
-  return source.includes("-----BEGIN ");
+function byExpiry(one: X509Certificate, other: X509Certificate): number {
+  return one.validToDate.getTime() - other.validToDate.getTime();
 }
 
 function read(name: string, source: string): string {
-  if (isText(source)) return source;
   try {
-    return readFileSync(source, "utf8");
+    return readPem(source);
   } catch (error) {
     throw new HeadpondError("invalid", `tls.${name}: ${(error as Error).message}`, { cause: error });
   }

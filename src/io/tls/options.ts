@@ -1,4 +1,4 @@
-/** TLS option types. Avoids Node's types, so that SDK users can compile without them. */
+/** TLS option and identity types. Avoids Node's types, so that SDK users can compile without them. */
 
 /** `accept` also allows plain text in both directions, for use while a cluster migrates to TLS. */
 export type TlsMode = "accept" | "require";
@@ -14,6 +14,18 @@ export type TlsOptions = {
   readonly serverName?: string | undefined;
   /** Default: `require`. */
   readonly mode?: TlsMode;
+};
+
+/** The peer's identity, from a certificate issued by a trusted CA. */
+export type PeerCertificate = {
+  /** Its common name. */
+  readonly name: string;
+  /** Whether it is valid for servers, and so belongs to a master or worker rather than a client. */
+  readonly isPart: boolean;
+  /** Absent if it may act as a master. */
+  readonly limitedTo?: "worker" | "client";
+  /** The certificate followed by its issuers, each DER in base64. */
+  readonly chain?: readonly string[];
 };
 
 /** For `tls.connect`. */

@@ -136,7 +136,8 @@ export class TlsListener {
   }
 
   #onSecure(socket: net.Socket): void {
-    const { admits, onSocket } = this.#options;
+    const { tls, admits, onSocket } = this.#options;
+    tls.watch(socket);
     const { certificate, hasShownCertificate, doubt } = present(handshakeOf(socket), "a handshake");
     if (this.#isClosed) socket.destroy();
     else if (certificate !== undefined || admits !== "parts") onSocket(socket);

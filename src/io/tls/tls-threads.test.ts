@@ -130,7 +130,11 @@ test("an upload comes whole to a handler that is slow to begin", { skip }, async
 test("a handler gets the client's identity and address, and the listener still rejects", { skip }, async (context) => {
   const threads = await openThreads(context);
   const handler: HttpHandler = async ({ certificate, remote, isEncrypted }, response) =>
-    response.json(200, { certificate, host: remote.split(":")[0], isEncrypted });
+    response.json(200, {
+      certificate: certificate && { ...certificate, chain: undefined },
+      host: remote.split(":")[0],
+      isEncrypted,
+    });
   const ask = async (port: number, issued?: Issued, method = "GET"): Promise<string> => {
     const url = `${issued === undefined ? "https" : "http"}://127.0.0.1:${port}/`;
     return (await makeClient(context, issued).request({ method, url })).text(10_000);
@@ -142,7 +146,10 @@ test("a handler gets the client's identity and address, and the listener still r
     ...known,
   });
   const person = await sign("ada", "client");
-  assert.deepEqual(JSON.parse(await ask(parts, person)), { certificate: { name: "ada", isPart: false }, ...known });
+  assert.deepEqual(JSON.parse(await ask(parts, person)), {
+    certificate: { name: "ada", isPart: false, limitedTo: "client" },
+    ...known,
+  });
   const foreign = await sign("localhost", "part", await makeAuthority("others", nowMs, 10));
   assert.match(await ask(parts, foreign), /comes from another authority/);
   assert.match(await ask(parts), /"unauthenticated"/);

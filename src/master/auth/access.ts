@@ -192,7 +192,7 @@ export class Access {
 
   #byCertificate({ certificate }: RequestContext): Requester {
     if (certificate === undefined) return new Requester(anonymousCaller, this.policy);
-    return new Requester({ ...certificate, groups: [] }, this.policy);
+    return new Requester({ name: certificate.name, isPart: certificate.isPart, groups: [] }, this.policy);
   }
 
   #byToken(token: string): Requester {

@@ -26,9 +26,22 @@ export class Authority {
 
   /** For the host `name` and the address of loopback. */
   sign(name: string, alternatives = `DNS:${name},IP:127.0.0.1`): Identity {
+    return this.#sign(name, `subjectAltName=${alternatives}\n`);
+  }
+
+  /** An intermediate CA. Its key identifier is not a SHA-1, as with some other tools. */
+  signAuthority(name: string): Identity {
+    const identifier = Buffer.from(name).toString("hex");
+    return this.#sign(
+      name,
+      `basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign\nsubjectKeyIdentifier=${identifier}\n`,
+    );
+  }
+
+  #sign(name: string, extensions: string): Identity {
     const path = (kind: string): string => join(this.#directory, `${this.#name}-${name}.${kind}`);
     openssl("req", ...curve, "-keyout", path("key"), "-out", path("csr"), "-subj", `/CN=${name}`);
-    writeFileSync(path("ext"), `subjectAltName=${alternatives}\n`);
+    writeFileSync(path("ext"), extensions);
     const authority = ["-CA", this.#path("pem"), "-CAkey", this.#path("key"), "-CAcreateserial"];
     openssl(
       "x509",

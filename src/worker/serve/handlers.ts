@@ -1,6 +1,7 @@
 /** The framed RPC of the data port: small reads, free, verify. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { PeerCertificate } from "../../io/network.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -51,13 +52,20 @@ export function workerHandlers({
       return { bytes };
     },
     free: async ({ ids }, { certificate, peer }) => {
+      refuseWorker(certificate, "free");
       admission.check({ certificate, part: peer.token, ticket: undefined }, undefined);
       return { bytes: await cache.free(ids) };
     },
     verify: async ({ ids }, { signal, certificate, peer }) => {
+      refuseWorker(certificate, "verify");
       admission.check({ certificate, part: peer.token, ticket: undefined }, undefined);
       const files = ids === undefined ? [...cache.list()] : ids.flatMap((id) => cache.get(id) ?? []);
       return scrub(files, { buffers, fetcher }, signal);
     },
   };
+}
+
+function refuseWorker(certificate: PeerCertificate | undefined, method: string): void {
+  if (certificate?.limitedTo !== "worker") return;
+  throw new HeadpondError("denied", `${certificate.name} has a worker certificate, which may not ${method} a cache`);
 }
