@@ -1,4 +1,4 @@
-/** What the outside sees of an inode: its status, and the descriptor of a file version. */
+/** Builds the public views of an inode: its status, and the descriptor of a file version. */
 
 import { blockSizeBytesDefault } from "../base/blocks.ts";
 import { contentKeyOf, type FileDescriptor, type FileStatus } from "../base/file.ts";
@@ -66,7 +66,7 @@ export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefin
     path,
     sizeBytes,
     blockSizeBytes: blockSizeBytesDefault,
-    // Outside mounts a file has no bytes, so nobody will ask where they are.
+    // A file outside mounts has no bytes, so it needs no location.
     mountId: mount?.id ?? (0 as MountId),
     key: mount === undefined ? "" : keyOf(mount, path),
     etag: status.etag ?? "",
@@ -86,7 +86,7 @@ export function describeFiles(tree: Tree, content: ContentKey): FileDescriptor[]
     const place = tree.placeOf(inode);
     const file = place === undefined ? undefined : descriptorOf(statusOf(tree, inode, place.path), place.mount);
     if (place === undefined || file === undefined) continue;
-    // The file may be cached under another id by now: who asks has been told this one.
+    // The file may be cached under another id by now, but the caller knows it by this one.
     if (place.isPast) past.push({ ...file, id, inodeId, contentVersion, pinned: false });
     else present.push({ ...file, id, inodeId, contentVersion });
   }

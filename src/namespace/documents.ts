@@ -1,4 +1,4 @@
-/** Reads the documents that the state keeps for others: jobs, revisions, settings. */
+/** Reads the documents in the state: jobs, revisions and settings. */
 
 import type { InodeId, JobId } from "../base/ids.ts";
 import type { RevisionFile } from "./command.ts";

@@ -1,4 +1,4 @@
-/** Refusals as results: plain data, because they are kept in the state and replayed to whoever asks again. */
+/** Command failures as plain data, so that the state can store them and replay them to retries. */
 
 import { type ErrorCode, type ErrorDetails, errorTable } from "../base/errors.ts";
 import { nameBytesMax, type Path, pathBytesMax } from "../base/path.ts";

@@ -1,6 +1,6 @@
 /**
- * Moves changes from memory to the store in the background: when enough rows wait, or a moment after the first one. Encoding
- * goes in short slices between other work; the store writes in its own thread. Never more than one flush at a time.
+ * Flushes changes from memory to the store in the background, when enough rows are dirty or shortly after the first.
+ * Encodes in short slices; the store writes on a separate thread. One flush runs at a time.
  */
 
 import type { State } from "./state.ts";
@@ -18,7 +18,7 @@ export type FlushLimits = {
   readonly retryMs: number;
 };
 
-/** Few large flushes: names are scattered over the store's pages, and each page that a flush touches is written anew. */
+/** Flushes are few and large, because names are scattered over the store's pages and each touched page is rewritten. */
 export const flushLimitsDefault: FlushLimits = {
   rowsTarget: 40_000,
   delayMs: 1000,

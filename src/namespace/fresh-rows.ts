@@ -1,8 +1,7 @@
 /**
- * The new files since the last freeze that nobody has changed since they came: their rows wait in the ring, and here is how to find
- * them by id, by directory and name, and by directory. Their names are changes that need no map: they stand in the rows.
- *
- * Ids are given out in sequence, so a file is known by its ordinal, which is its id less the first one's; 0 is no ordinal.
+ * Index of the files created since the last freeze and unchanged since, by id, by directory and name, and by directory.
+ * Their rows wait in the ring and contain their names, so they need no entries in the name maps.
+ * Ids are sequential, so a file is identified by its ordinal: its id minus the base id. Ordinal 0 means none.
  */
 
 import { rowIsNamed } from "./inode.ts";

@@ -1,7 +1,7 @@
 /**
- * The running digest of the state: the sum, modulo 2^32 in two lanes, of one hash per row. A sum does not know an order,
- * so masters that flush and restart at different moments still agree; it is kept up by taking the old row's hash off and
- * adding the new one's. It finds divergence through defects and bit rot; it does not resist an adversary.
+ * The incremental digest of the state: the sum of one hash per row, in two 32-bit lanes. A sum is independent of order,
+ * so masters agree regardless of when they flush or restart. An update subtracts the old row's hash and adds the new
+ * one. It detects bugs and bit rot, but not tampering.
  */
 
 /** Result lanes of the last call: an object per call would cost more than the hashing. */

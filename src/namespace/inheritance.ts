@@ -1,4 +1,4 @@
-/** What directories hand down to all below them: mount, pin, replication target. Kept on their objects, valid for one epoch of the tree. */
+/** Properties inherited from directories: mount, pin and replica target. Cached on the inodes for one tree epoch. */
 
 import type { MountId } from "../base/ids.ts";
 import type { Inode } from "./inode.ts";

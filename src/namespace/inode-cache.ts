@@ -1,6 +1,4 @@
-/**
- * Inodes that have an object, by id, up to a limit. Clean ones are let go by a clock hand; what changed stays until the store has it.
- */
+/** Bounded cache of inode objects by id, with CLOCK eviction. Dirty inodes stay until they are flushed. */
 
 import type { Inode } from "./inode.ts";
 
@@ -42,8 +40,8 @@ export class InodeCache {
   }
 
   /**
-   * Lets clean objects go while there are too many: the hand passes over them, those used since its last round get another one.
-   * Only between operations: nobody may hold an object that is forgotten.
+   * Evicts clean objects above the limit; recently used ones get a second chance. Call only between operations, when no
+   * caller holds an inode.
    */
   trim(): void {
     if (this.#count <= this.#max) return;

@@ -1,15 +1,11 @@
 /**
- * Inodes and names in three layers: what changed since the last flush, what a flush is writing right now (frozen), and the
- * store. Apply changes objects in memory and never waits; a flush freezes all that changed at one applied index,
- * encodes it in slices, and hands one atomic batch to the store. An object that changes again while it is frozen is
- * encoded first, as it was.
- *
- * New files are many and seldom asked for again soon: each is an object only while it is made, then a row outside the heap
- * (row-ring.ts) that waits for its flush (fresh-rows.ts) and serves reads until newer ones need the room. An inode that
- * has an object is what the object says, whatever rows there are of it.
- *
- * Eight inodes share a row of the store (a page): ids are given out in sequence, so a flush of new inodes is a few appends.
- * Clean objects are cached up to a limit and let go by a clock hand.
+ * Inodes and names in three layers: dirty, frozen (being flushed), and stored. Apply changes objects in memory and
+ * never waits. A flush freezes all changes at one applied index, encodes them in slices, and commits one atomic batch.
+ * A frozen object is encoded before it changes again.
+ * New files are numerous and rarely read again soon, so each is an object only while it is created. It then becomes an
+ * off-heap row (row-ring.ts) that waits for its flush (fresh-rows.ts) and serves reads until it is overwritten. If an
+ * inode has an object, the object takes precedence over its rows.
+ * Eight inodes share one store row (a page). Ids are sequential, so flushing new inodes takes a few appends.
  */
 
 import { assert } from "../base/assert.ts";
@@ -83,7 +79,7 @@ export class InodeTable {
     return this.#frozen.length > 0 || this.#names.isFrozen || this.#fresh.frozen.count > 0;
   }
 
-  /** Looks into the store, for inodes and for names. */
+  /** Store lookups, for inodes and names. */
   get misses(): number {
     return this.#rowMisses + this.#names.misses;
   }
@@ -94,8 +90,7 @@ export class InodeTable {
   }
 
   /**
-   * Ends an operation: nobody may hold an object behind it. The file that was made becomes a row. Clean objects go while there are
-   * too many: a clock hand passes over them, those used since its last round get another one.
+   * Ends an operation; no caller may hold an inode afterwards. Turns the new file into a row and evicts clean objects.
    */
   trim(): void {
     if (this.#new !== undefined) this.#settle();
@@ -129,10 +124,7 @@ export class InodeTable {
     return this.get(id);
   }
 
-  /**
-   * As `child`, to be looked at at once and not changed: a file that has no object gets none, but is read into one that is used again. So
-   * its name is not filled in.
-   */
+  /** Like `child`, for immediate read-only use. An uncached file is read into a reused object, without its name. */
   peek(directory: Inode, name: string): Inode | undefined {
     const hash = this.#names.hash(directory.id, name);
     const guess = this.#names.guess(hash);
@@ -173,7 +165,7 @@ export class InodeTable {
   touch(inode: Inode): void {
     if (inode.frozen === 1) this.#encodeFrozen(inode);
     if (!inode.dirty) {
-      assert(inode.live, "an inode is changed through an object that was let go");
+      assert(inode.live, "an inode is changed through an evicted object");
       inode.dirty = true;
       this.#dirty.push(inode);
       this.#ring.drop(inode.id);
@@ -195,7 +187,7 @@ export class InodeTable {
     this.#names.made(directory, inode.name, inode.id, hash);
   }
 
-  /** Whether `insertRow` may surely give a file the name of this `hashName`: what it says no to, `isFree` knows. */
+  /** Whether the name with this `hashName` is certainly free. If false, `isFree` decides. */
   isAbsent(directory: Inode, hash: number): boolean {
     if (this.#new !== undefined) this.#settle();
     return this.#names.isAbsent(directory, hash);

@@ -14,11 +14,11 @@ export const noAttributes: Attributes = Object.freeze({});
 export type NameChanges = Map<string, number>;
 
 export class Inode {
-  // What a request looks at and changes in a directory that it passes through comes first, side by side in memory: waiting for memory is
-  // most of what a directory costs that was not asked for just before.
+  // The fields used during path traversal come first, to share a cache line: for a cold directory, memory latency is
+  // most of the cost.
   readonly id: InodeId;
   readonly isDirectory: boolean;
-  /** False once the cache has let go of the object: whoever kept a reference must look it up again. Bookkeeping, as is `removed`. */
+  /** False after eviction: a holder of the object must look it up again. Bookkeeping, like `removed`. */
   live = true;
   removed = false;
   referenced = true;
@@ -206,10 +206,7 @@ export function readInode(r: ByteReader, id: InodeId): Inode {
   return inode;
 }
 
-/**
- * Reads a file's row into an object that was used for another one, whose bookkeeping nobody looks at; the name is left out. Returns false of
- * a directory.
- */
+/** Reads a file's row, except its name and bookkeeping, into a reused object. Returns false for a directory. */
 export function readFileInto(r: ByteReader, inode: Inode, id: InodeId): boolean {
   const flags = r.varint();
   if ((flags & isDirectoryFlag) !== 0) return false;

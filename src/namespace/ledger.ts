@@ -1,6 +1,6 @@
 /**
- * The ledger of what moved between places: rows by hour, later by day and by month (`apply/egress.ts` keeps them). Of each meter the state knows the last
- * report that is in it, so that a report counts once however often it is told; and what the meter may spend of which budget.
+ * The egress ledger: rows by hour, later rolled up by day and month (`apply/egress.ts`). For each meter it also stores
+ * the last recorded report, so that retries count once, and the budget reservations.
  */
 
 import { type EgressAmounts, type EgressSubject, egressSubjectNames } from "../base/egress/egress.ts";
@@ -12,7 +12,7 @@ import type { RowTable } from "./row-table.ts";
 
 export const periodKinds: readonly PeriodKind[] = ["hour", "day", "month"];
 
-/** How many rows each period has, and what else `apply/egress.ts` has to know without a look at all rows. */
+/** Row counts per period, and other summaries that spare `apply/egress.ts` a full scan. */
 export type LedgerIndex = {
   readonly rows: { readonly [K in PeriodKind]: { [period: number]: number } };
   /** Where the search for meters that are gone for good goes on. */

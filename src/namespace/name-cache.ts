@@ -1,7 +1,7 @@
 /**
- * A guess at which inode a name in a directory is: a few slots per hash, side by side in memory, the newest first. It may be wrong or out of
- * date, so whoever asks compares the inode's own parent and name; for that nothing has to be told to it when names change. Eight
- * bytes a slot, and no object for the garbage collector: what a look costs is waiting for memory, so it had better be small.
+ * A set-associative cache from directory and name to inode id. Results are hints that the caller verifies against the
+ * inode, so the cache needs no invalidation. Slots take eight bytes and no objects, because memory latency dominates a
+ * lookup.
  */
 
 const firstSlots = 4096;

@@ -1,12 +1,12 @@
 /**
- * Says of most names that a directory surely does not hold them (a Bloom filter): a create in a directory that was made since the
- * start needs no look into the store to know that its name is free. Layers are added as names come, each much
- * bigger, for every look goes through all of them; when even the last one is full, all is forgotten, and directories of before are looked up in the store again.
+ * A Bloom filter of names, so that a create in a directory made since startup needs no store lookup. Layers are added
+ * as names grow, each much larger than the last, because a lookup visits all of them. When the last layer is full the
+ * filter resets, and existing directories fall back to the store.
  */
 
 import type { Inode } from "./inode.ts";
 
-/** All bits of a name lie in one block, a line of the processor's cache: what a look costs is waiting for memory. */
+/** All bits of a name lie in one CPU cache line, because memory latency dominates a lookup. */
 const blockWords = 16;
 const bitsPerName = 12;
 const layerBytes = [128 * 1024, 8 * 1024 * 1024, 32 * 1024 * 1024] as const;

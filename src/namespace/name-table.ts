@@ -1,7 +1,7 @@
 /**
- * Names of directories, in the same three layers as inodes (inode-table.ts): changes since the last flush, frozen ones, the store. The names
- * of fresh files are changes that stand in their rows; all others are in maps of their directories, which go before. A filter and a
- * cache of guesses spare most looks into the store.
+ * Directory entries, in the same three layers as inodes (inode-table.ts): dirty, frozen and stored. Names of fresh
+ * files are in their rows; other changes are in per-directory maps, which take precedence. A Bloom filter and a hint
+ * cache avoid most store lookups.
  */
 
 import type { InodeId } from "../base/ids.ts";
@@ -15,7 +15,7 @@ import { type Batch, namesTable, type Store } from "./store/store.ts";
 
 export type NamedInode = { readonly name: string; readonly inodeId: InodeId };
 
-/** The files that nobody has changed since they came: those since the last freeze, and those of the flush that is under way. */
+/** The files that are unchanged since their creation: those since the last freeze, and those being flushed. */
 export type FreshLayers = { current: FreshRows; frozen: FreshRows };
 
 export class NameTable {
@@ -33,7 +33,7 @@ export class NameTable {
   #hashedIn = 0;
   #hashedName = "";
   #hashed = 0;
-  /** Looks into the store. */
+  /** Store lookups. */
   misses = 0;
 
   constructor(options: {

@@ -1,7 +1,6 @@
 /**
- * Directories by path, as they were resolved lately. Nearly every request has one to look up, and a `Map` would make a string of
- * each and enter it into the engine's table of strings, which cost as much as all the rest of a create; here a path is compared in
- * place, as the front of the path that was asked for.
+ * A set-associative cache of recently resolved directory paths. It compares a prefix of the request's path in place. A
+ * `Map` would allocate and intern a string per request, which cost as much as the rest of a create.
  */
 
 import type { Path } from "../base/path.ts";
@@ -25,7 +24,7 @@ export class PathCache {
     this.#slots = emptySlots(Math.min(firstSlots, this.#slotsMax));
   }
 
-  /** The directory whose path is the first `length` characters of `text`; undefined once its object was let go. */
+  /** The directory at the first `length` characters of `text`; undefined once its inode is evicted. */
   get(text: string, length: number): Inode | undefined {
     const slots = this.#slots;
     const first = this.#first(text, length);

@@ -1,6 +1,6 @@
 /**
- * Who may do what, as the state has it: whether access is limited at all, the grants, and the credentials by which callers prove who they are. A policy
- * never changes: a command puts another one in its place, so whoever kept an answer sees by one comparison whether it still holds.
+ * The access policy: whether access control is on, the grants, and the credentials. A policy is immutable and commands
+ * replace it, so one comparison shows whether a cached decision is still valid.
  */
 
 import type { Grant, Limit } from "../base/auth/access.ts";
@@ -8,7 +8,7 @@ import type { Path } from "../base/path.ts";
 import { credentialPrefix, grantPrefix, policyKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
 
-/** A way to prove a name. The secret itself is not here: only what it can be compared with. */
+/** A credential. It stores a hash or an encrypted copy of the secret, never the plaintext. */
 export type StoredCredential = {
   /** Shown wherever the credential is spoken of: of a token `hp_ID_SECRET`, or the access key id of an S3 client. */
   readonly id: string;
@@ -19,7 +19,7 @@ export type StoredCredential = {
   /** The secret itself, sealed: of keys that sign and are never sent. */
   readonly sealed?: string;
   readonly expiresMs?: number;
-  /** At most this, whatever its name may. */
+  /** Restricts the credential to these permissions, whatever its name is granted. */
   readonly within?: readonly Limit[];
   /** For masters and workers of a cluster without certificates. */
   readonly isPart?: boolean;
@@ -31,7 +31,7 @@ export type StoredCredential = {
 export type Policy = {
   /** Of the state as of the last change: grows with each. */
   readonly version: number;
-  /** False: everybody may do everything. */
+  /** False: access control is off. */
   readonly isOn: boolean;
   /** At most one for a name and path. */
   readonly grants: readonly Grant[];

@@ -1,7 +1,7 @@
 /**
- * Which inodes have a replica target of their own. They are few, and the leader asks for them after every change: walking the whole tree
- * for them cost it more than all that changed it. The rows of the state have no index of them, so what the store held at the start is
- * looked through once, in short steps; from then on changes are noted as they are applied.
+ * Index of the inodes that have their own replica target. The leader needs them after every change, and walking the
+ * tree for them cost more than the changes. The store has no such index, so it is scanned once after startup, in short
+ * steps, and later changes are recorded as they are applied.
  */
 
 import type { InodeId } from "../base/ids.ts";
@@ -25,7 +25,7 @@ export class ReplicaTargets {
     this.#pageEnd = Math.ceil(nextInodeId / inodesPerPage);
   }
 
-  /** Those that may have one: whoever reads it looks at the inode, too. Complete once `search` has said so. */
+  /** Candidates, which the caller must verify against the inode. Complete once `search` has returned true. */
   get ids(): ReadonlySet<InodeId> {
     return this.#ids;
   }

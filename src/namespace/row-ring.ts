@@ -1,9 +1,7 @@
 /**
- * Encoded rows of inodes, outside the heap of the engine: as objects, a million inodes would keep its garbage collector busier than
- * the requests keep us. A ring of chunks that are allocated as they are first used; the newest rows replace the oldest ones, except
- * those that the store does not have yet.
- *
- * It is a cache and a waiting room: what it says of an id is the newest row that was put here and not dropped, or nothing.
+ * Off-heap ring buffer of encoded inode rows: a million inode objects would cost more in garbage collection than the
+ * requests do. Chunks are allocated on first use. New rows overwrite the oldest, except those not yet flushed.
+ * A lookup returns the newest row of an id that was not dropped, or nothing.
  */
 
 /** Before each row: the inode's id (6 bytes) and the row's length (3 bytes). */

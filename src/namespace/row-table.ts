@@ -71,7 +71,7 @@ export class RowTable {
     this.replace(key, this.get(key), value);
   }
 
-  /** As `set`, for whoever has just looked: `old` is what is there. */
+  /** Like `set`, for a caller that has just read the current value `old`. */
   replace(key: Buffer, old: Buffer | undefined, value: Buffer | undefined): void {
     if (old !== undefined) {
       hashRow(key, old);

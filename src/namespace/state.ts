@@ -1,7 +1,7 @@
 /**
- * All of the replicated state: inodes and names, small rows, sessions, and the header with what is single. Apply changes it in
- * memory; a flush writes everything that changed up to one applied index in one atomic batch, header included, so the
- * store always holds the state as of exactly one index, and a restart goes on from there with the log.
+ * The whole replicated state: inodes, names, small rows, sessions and the header. Apply changes it in memory. A flush
+ * writes all changes up to one applied index in one atomic batch, header included, so the store always holds the state
+ * at exactly one index, from which a restart replays the log.
  */
 
 import { HeadpondError } from "../base/errors.ts";

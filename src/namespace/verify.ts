@@ -1,6 +1,6 @@
 /**
- * Checks a store at rest: every row can be read, the sums in the header are those of the rows, names and inodes are each other's
- * inverse, counts are right. Reads everything, so it is for tools and tests, not for a serving master.
+ * Verifies an offline store: all rows decode, the header's digests and counts match the rows, and names and inodes
+ * agree. It reads everything, so it is meant for tools and tests, not for a serving master.
  */
 
 import { isHeadpondError } from "../base/errors.ts";

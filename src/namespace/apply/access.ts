@@ -1,6 +1,6 @@
 /**
- * Changes who may do what. All parts of one command happen, or none. Whoever is the last that may change the policy stays: a cluster that nobody can open
- * again would be lost.
+ * Applies changes to access control, atomically. Refuses to remove the last administrator, which would lock the
+ * cluster.
  */
 
 import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/auth/access.ts";
@@ -25,7 +25,7 @@ export function applyChangeAccess(tree: Tree, command: CommandOf<"change-access"
   if (!isSafe) {
     return fail(
       "invalid",
-      "nobody could change permissions any more: first give somebody else `admin` on / and a token without limits",
+      "nobody could change permissions any more: first give another user `admin` on / and a token without limits",
     );
   }
   tree.policies.replace(next);
@@ -66,15 +66,15 @@ function changed(
   }
   if (grants.size > grantsMax) return fail("overloaded", `more than ${grantsMax} grants: give them to groups`);
   if (credentials.size > credentialsMax) {
-    return fail("overloaded", `more than ${credentialsMax} tokens and keys: take back old ones`);
+    return fail("overloaded", `more than ${credentialsMax} tokens and keys: revoke old ones`);
   }
   return { version, isOn: command.isOn ?? before.isOn, grants: [...grants.values()], credentials };
 }
 
-/** Whether somebody can prove to be one who may change everything, for as long as nobody takes it back. */
+/** Whether some credential that has not expired gives full admin permissions. */
 function hasAdmin({ grants, credentials }: Policy, nowMs: number): boolean {
   const admins = grants.filter(({ right, path }) => contains(right, "admin") && path === rootPath);
-  // A key of the S3 door opens no other.
+  // An S3 access key works only at the S3 gateway.
   const isWhole = ({ hash, within, expiresMs = Number.POSITIVE_INFINITY }: StoredCredential): boolean =>
     hash !== undefined &&
     expiresMs > nowMs &&
@@ -91,12 +91,12 @@ function credentialProblem(credential: NamedCredential): string | undefined {
     return `${quote(id)} cannot be the id of a token or key: it has 1 to 63 letters, digits and -`;
   }
   if (!isCallerName(name)) return `${quote(name)} cannot be the name of a caller`;
-  if (!groups.every((group) => isGrantee(`group:${group}`))) return `${quote(name)} has a group that cannot be one`;
+  if (!groups.every((group) => isGrantee(`group:${group}`))) return `${quote(name)} has an invalid group name`;
   const bytes = Buffer.byteLength(JSON.stringify(credential));
   return bytes > credentialBytesMax ? `token ${id} has ${bytes} bytes, more than ${credentialBytesMax}` : undefined;
 }
 
 function grantProblem({ to, right, path }: Grant): string | undefined {
-  if (!isGrantee(to)) return `${quote(to)} is nobody that something can be given to: a name, group:NAME or everyone`;
+  if (!isGrantee(to)) return `${quote(to)} is not a valid grantee: use a name, group:NAME or everyone`;
   return rights.includes(right) ? pathProblem(path) : `${quote(right)} is no right: ${rights.join(", ")}`;
 }

@@ -1,4 +1,4 @@
-/** The commands that change what an inode says of itself: attributes, pin, TTL, replicas. None touches an under store. */
+/** Applies the commands that change inode metadata: attributes, pin, TTL, replicas. None touches an under store. */
 
 import { rootPath } from "../../base/path.ts";
 import type { CommandOf, ResultOf } from "../command.ts";

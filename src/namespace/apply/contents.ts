@@ -1,4 +1,4 @@
-/** Commands by which files come to share what the caches have of them (contents.ts). */
+/** Applies the commands that deduplicate cached content between files (contents.ts). */
 
 import { fileVersionId } from "../../base/ids.ts";
 import { type CommandOf, type ResultOf, syncRowsMax } from "../command.ts";
@@ -21,10 +21,10 @@ export function applyShareContents(tree: Tree, { files }: CommandOf<"share-conte
   return { ok: true, shared };
 }
 
-/** What a state from before there were contents still has to count: inodes from `next` up to `end`, which is left out. */
+/** The inodes from `next` to before `end` that an upgraded state has not yet indexed by digest. */
 type Uncounted = { readonly next: number; readonly end: number };
 
-/** The state has come to a new level: files that it has already are taken in with later slices of `reclaim`. */
+/** After a feature level upgrade, schedules the existing files for indexing in later `reclaim` slices. */
 export function beginCounting(tree: Tree, levelBefore: number): void {
   const { header, rows } = tree.state;
   if (levelBefore >= contentsLevel || header.featureLevel < contentsLevel || header.fileCount === 0) return;

@@ -1,4 +1,7 @@
-/** Jobs, revisions, settings and the feature level: documents that the state keeps for others, without reading them. */
+/**
+ * Applies changes to jobs, revisions, settings and the feature level. The state stores these documents without reading
+ * them.
+ */
 
 import type { JobId } from "../../base/ids.ts";
 import { type CommandOf, type ResultOf, revisionFilesMax, revisionsKeptMax } from "../command.ts";
@@ -61,7 +64,7 @@ export function applyRecordRevision(tree: Tree, command: CommandOf<"record-revis
   const { rows, header, inodes } = tree.state;
   const { commit, files, metadata } = command;
   const directory = inodes.get(command.directoryInodeId);
-  // Whoever has seen it may tell so when its mount shows another root already.
+  // The caller may record it after its mount has moved to another root.
   const isThere = directory !== undefined && (tree.pathOf(directory) ?? tree.placeOf(directory)) !== undefined;
   if (directory?.isDirectory !== true || !isThere) {
     return fail("not-found", `inode ${command.directoryInodeId} is no directory any more`);

@@ -1,8 +1,8 @@
 /**
- * Takes reports of meters into the ledger, each once. Rows stay few whatever users do: a period has a limit, and what is beyond it goes into rows called
- * `other`. Old hours are folded into days and old days into months, some rows with each command; sums never change by that.
- *
- * The limits are part of what the command means: all masters apply it alike, so another value needs another feature level.
+ * Adds meter reports to the egress ledger, exactly once. The number of rows per period is limited, and the excess goes
+ * into rows named `other`. Each command also rolls some old hours up into days, and old days into months, preserving
+ * the totals.
+ * All masters must apply the same limits, so changing one requires a new feature level.
  */
 
 import {
@@ -47,7 +47,7 @@ export const ledgerRowsMax: { readonly [K in PeriodKind]: number } = { hour: 300
 export const otherRowsMax = 200;
 /** Rows that one command moves into a longer period. */
 export const foldedRowsMax = 100;
-/** A meter that was silent for so long is forgotten when others come. */
+/** A meter that has not reported for this long is removed as others report. */
 export const meterKeptMs = 400 * dayMs;
 const textBytesMax = 4096;
 
@@ -81,7 +81,7 @@ function problemOf({ reports, rows, aside = [] }: CommandOf<"record-egress">): F
     reports.every(([meter, sequence]) => isShort(meter) && sequence > 0 && isAmount(sequence)) &&
     rows.every((row) => isAmount(row.hourMs) && egressAmountNames.every((name) => isAmount(row[name]))) &&
     aside.every(({ budget, meter, amount }) => isShort(budget) && isShort(meter) && isAmount(amount));
-  return isSound ? undefined : fail("invalid", "a report of what moved between places holds no such numbers");
+  return isSound ? undefined : fail("invalid", "an egress report contains invalid numbers");
 }
 
 function isAmount(value: unknown): boolean {
@@ -187,7 +187,7 @@ function foldPeriod(rows: RowTable, index: LedgerIndex, kind: PeriodKind, period
   else delete counts[period];
 }
 
-/** Two for one, so that old ones dwindle. */
+/** Removes two for each one added, so that old meters shrink in number. */
 function forgetMeters(rows: RowTable, index: LedgerIndex, nowMs: number): void {
   const from = Buffer.concat([meterPrefix, Buffer.from(index.sweptTo)]);
   const found = rows.list(meterPrefix, 3, from);

@@ -1,8 +1,7 @@
 /**
- * The command that comes most: a new, empty file outside mounts, in a directory that is known, under a name that nobody has. It is read where it
- * stands in the log and becomes a row at once, without the objects in between, which were half of what it cost.
- *
- * Either it does what `applyCreate` does (files.ts), or nothing: whatever is not plain goes the other way.
+ * Fast path for the most common command: creating an empty file outside mounts, in a cached directory, under a free
+ * name. It builds the row directly from the log bytes, without the intermediate objects that were half of the cost.
+ * It either does exactly what `applyCreate` does (files.ts), or changes nothing and falls back to it.
  */
 
 import { nameBytesMax, type Path, pathBytesMax } from "../../base/path.ts";

@@ -1,4 +1,4 @@
-/** Work in slices: the rows of removed trees, old request ids, TTLs that are over. */
+/** Incremental cleanup of removed trees, old request ids and expired TTLs. */
 
 import type { InodeId } from "../../base/ids.ts";
 import { type CommandOf, type ResultOf, requestIdKeptMs, type TouchedInode } from "../command.ts";

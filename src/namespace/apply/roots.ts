@@ -1,6 +1,7 @@
 /**
- * A mount whose store has a current root shows another one: in one step, so that nobody sees files of two. The mount point is a new directory
- * that has all of the old one but its children; the old one keeps them, out of the tree, for those who have begun to read there.
+ * Switches a mount to another root of its store atomically, so that no reader sees files of both. The mount point
+ * becomes a new directory with the old one's metadata. The old one keeps its children, outside the tree, for reads in
+ * progress.
  */
 
 import type { CommandOf, ResultOf } from "../command.ts";
@@ -10,7 +11,7 @@ import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";
 import { setTtl } from "./attributes.ts";
 
-/** How long what a mount showed before can still be read by its ids. */
+/** How long a mount's previous root stays readable by id. */
 export const pastRootMs = 3600_000;
 /** Of one mount; the oldest go first. */
 export const pastRootsMax = 16;

@@ -1,4 +1,7 @@
-/** Sessions: opened, kept alive, closed and expired by commands, so that every master agrees on who may still retry. */
+/**
+ * Applies session commands: open, renew, close and expire. They are journaled, so all masters agree on which clients
+ * may retry.
+ */
 
 import type { SessionId } from "../../base/ids.ts";
 import type { CommandOf, ResultOf } from "../command.ts";

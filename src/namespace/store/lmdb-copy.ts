@@ -1,8 +1,8 @@
-/** Files of a state, as wholes: copied when one takes the place of another, and made durable. */
+/** Durable copies of state files. */
 
 import type { FileSum } from "./store.ts";
 
-/** The part of the disk door (io/disk/disk.ts) that files of a state need. */
+/** The part of the `Disk` interface (io/disk/disk.ts) that state files need. */
 export interface StoreDisk {
   makeDirectory(path: string): Promise<void>;
   rename(from: string, to: string): Promise<void>;
@@ -39,7 +39,7 @@ export interface StoreCopier {
   }): Promise<FileSum>;
 }
 
-/** At the copier's pace: a new master that takes over a large state shares its disk with others now and then. Durable when it resolves. */
+/** Copies at the copier's rate limit, because a new master may share its disk. Durable when it resolves. */
 export async function copyWhole(copier: StoreCopier, disk: StoreDisk, path: string, to: string): Promise<void> {
   const { sizeBytes } = await disk.stat(path);
   const from = await disk.open(path, "write");

@@ -1,8 +1,6 @@
 /**
- * What is known here of LMDB's file (0.9.90 as lmdb-js builds it): its two meta pages, and the tree of free pages. Pages that
- * no reader can reach need not be in a backup, and after a busy hour they are half of the file.
- *
- * Only ever reads. What it does not understand it reports as such: then every page counts as used.
+ * Read-only parser for LMDB's meta pages and free-page tree (0.9.90, as lmdb-js builds it). Backups skip unreachable
+ * pages, which are half of the file after a busy hour. If the format is not recognized, every page counts as used.
  */
 
 export type Meta = {
@@ -108,8 +106,8 @@ export async function readFreePages(read: ReadPages, meta: Meta): Promise<PageSe
 }
 
 /**
- * Makes zeros of what nobody can reach in pages that are copied in ascending order: free pages, and with `isExact` (every page is known to be either free or used) also
- * the room between the bounds of a page, where rows lay that are gone.
+ * Zeroes unreachable bytes in pages copied in ascending order: free pages and, with `isExact` (every page is known to
+ * be free or used), the unused middle of each page, where deleted rows remain.
  */
 export function eraser(
   free: PageSet,

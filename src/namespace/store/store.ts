@@ -1,8 +1,7 @@
 /**
- * What the state machine asks of a store: three ordered tables of bytes, read synchronously, written by atomic batches
- * in the background. `LmdbStore` is the real one, `MemoryStore` crashes on demand for simulations.
- *
- * A store need not make a batch durable: the journal's log does that. It must never show a part of a batch.
+ * The state machine's storage interface: three ordered byte tables with synchronous reads and atomic background
+ * batches. `LmdbStore` is the real one; `MemoryStore` can crash on demand for simulations.
+ * A batch need not be durable, because the journal's log is. It must never be partly visible.
  */
 
 import { ByteWriter } from "../bytes.ts";
