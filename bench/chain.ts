@@ -1,8 +1,7 @@
 /**
- * A cluster over another one: what the second hop costs a cold file, and how often its bytes leave the origin. One reader loads cold files in
- * turn through one cluster and through both, of one worker each, from an origin with a limited rate; then 50 readers load one file through all
- * workers of the second cluster. The origin counts what it sent. Files are read through both before the first that counts: what is measured are programs
- * that run, not V8 as it compiles them.
+ * Benchmark of a cluster mounted over another: the cost of the second hop for a cold file, and the origin traffic. One
+ * reader loads cold files through one cluster and through both (one worker each) from a rate-limited origin. Then 50
+ * readers load one file through all workers of the second cluster. Warm-up reads exclude JIT compilation.
  */
 
 import { once } from "node:events";
@@ -24,7 +23,7 @@ const originBytesPerSecond = 50e6;
 
 export const chain: Benchmark = {
   name: "chain",
-  description: "a cold file through a cluster that is mounted over another one, beside one cluster alone",
+  description: "cold read through a cluster mounted over another, vs. a single cluster",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

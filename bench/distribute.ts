@@ -1,14 +1,13 @@
 /**
- * How fast N workers get a cold model, and how often its bytes leave the origin: real worker processes on hosts of their own with
- * shaped links, beside a curl for each node and BitTorrent in the same run.
- *
- * The clock starts when everything runs and nothing of the file was fetched; Headpond's workers have loaded another, smaller one before, because what
- * is measured is a service that runs, not V8 as it compiles one. A node is done when the leader calls it READY (BitTorrent: when
- * it has all pieces; curl: when it ends). New random bytes every run; the SHA-256 of every copy is compared after the timed part.
- * Efficiency = bound / completion of the slowest node, bound = max(S/origin, S/link, N S/(origin + sum of links), S/link between
- * regions). Payload is counted by the origin itself, and bytes at its link by the kernel. The sum of the nodes' rates is at most
- * 160 MB/s: beyond, the machine is measured and not the network. How busy it was stands with each result.
- * `--report FILE.svg` draws how the systems compare.
+ * Benchmark of distributing a cold model to N workers: load time and origin traffic. Real workers run in network
+ * namespaces with shaped links, compared with one curl per node and with BitTorrent in the same run.
+ * Timing starts when all processes run and nothing of the file is fetched. Headpond's workers first load a smaller
+ * file, to exclude JIT compilation. A node is done when the leader reports it READY (BitTorrent: all pieces; curl:
+ * exit). Each run uses new random bytes, and verifies the SHA-256 of every copy afterwards.
+ * Efficiency = minimum load time / time of the slowest node. The minimum is max(S/origin, S/link, N S/(origin + sum of
+ * links), S/link between regions). The origin counts its payload, and the kernel the bytes on its link. The node rates
+ * total at most 160 MB/s, because beyond that the machine is the bottleneck; each result includes its CPU load.
+ * `--report FILE.svg` draws the comparison.
  */
 
 import { writeFile } from "node:fs/promises";
@@ -64,7 +63,7 @@ const units: Readonly<Record<string, string>> = {
 
 export const distribute: Benchmark = {
   name: "distribute",
-  description: "a cold model on N workers with shaped links, beside a curl for each node and BitTorrent",
+  description: "distribution of a cold model to N workers over shaped links, vs. curl and BitTorrent",
   run,
 };
 

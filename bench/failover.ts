@@ -1,10 +1,9 @@
 /**
- * How long nobody can write when the leader of three masters dies, hangs, is cut off, has a disk that hangs, or hands over: from the
- * blow to the first acknowledgement of a write that began after it, beside etcd, ZooKeeper and Alluxio in the same run.
- * And what a leader that was away answers when it is back: stale reads, of which there must be none.
- *
- * Conditions: all nodes and what asks them share this machine; 16 lanes that always write and one write more every 5 ms. Clients of
- * the peers ask the survivors only, so it is the servers that are timed; ours has to find the new leader itself.
+ * Benchmark of write unavailability when the leader of three masters dies, freezes, is partitioned, has a hung disk or
+ * hands over: from the fault to the first acknowledged write that started after it. Compared with etcd, ZooKeeper and
+ * Alluxio in the same run. Also counts stale reads from a returning leader, which must be zero.
+ * Conditions: all nodes and clients share this machine; 16 clients write continuously, plus one write every 5 ms.
+ * Clients of the other systems contact only the survivors, whereas Headpond's client must find the new leader itself.
  */
 
 import { mkdir } from "node:fs/promises";
@@ -20,7 +19,7 @@ import { zookeeperFailover } from "./lib/zookeeper-failover.ts";
 export const failover: Benchmark = {
   name: "failover",
   description:
-    "time without a leader: killed, frozen, cut off, hung disk, handed over; beside etcd, ZooKeeper, Alluxio",
+    "failover time after a kill, freeze, partition, hung disk or handover, vs. etcd, ZooKeeper and Alluxio",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,7 +1,6 @@
 /**
- * From `headpond load --path` to a model that `transformers` has opened offline from the directory that it printed. The clock of what Headpond adds
- * runs from the moment at which the leader calls the model READY to the one at which a program that waits for the path begins to open it. The
- * opening itself is compared with that of a copy.
+ * Benchmark from `headpond load --path` to a model opened offline by `transformers`. Headpond's overhead is timed from
+ * the model becoming READY until the waiting program starts to open it. The opening is compared with a plain copy.
  */
 
 import { mkdir, writeFile } from "node:fs/promises";
@@ -18,7 +17,7 @@ import { writeRandomTensors } from "./lib/random-file.ts";
 
 export const filesOpen: Benchmark = {
   name: "files-open",
-  description: "from the load of a model to its being open in transformers, offline and by its path",
+  description: "time from loading a model until transformers has opened it offline by path",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,6 +1,6 @@
 /**
- * A READY model read through its path (`worker.files: ready`), beside a copy of it on the same disk: in large pieces, mapped, past the page
- * cache, and 4 KiB here and there. It is a file of the same disk, so nothing but its layout there can tell the two apart.
+ * Benchmark of reading a READY model through its path (`worker.files: ready`), compared with a copy on the same disk:
+ * large reads, mmap, direct I/O and random 4 KiB reads. Only the on-disk layout can differ.
  */
 
 import { join } from "node:path";
@@ -15,7 +15,7 @@ import { writeRandomFile } from "./lib/random-file.ts";
 
 export const filesRead: Benchmark = {
   name: "files-read",
-  description: "a READY model read through its path, beside a copy of it on the same disk",
+  description: "read throughput of a READY model by path, vs. a copy on the same disk",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -53,7 +53,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
     const spent = { headpond: [] as Seconds[], copy: [] as Seconds[] };
     for (let i = 0; i < runs; i++) {
       note(`run ${i + 1} of ${runs}`);
-      // Whoever comes first finds the disk as the other left it.
+      // The first reader finds the disk in the state that the other left.
       for (const system of i % 2 === 0 ? (["headpond", "copy"] as const) : (["copy", "headpond"] as const)) {
         const [line = ""] = await program("python3", script, system === "copy" ? copy : shown, String(i));
         spent[system].push(JSON.parse(line) as Seconds);

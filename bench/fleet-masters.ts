@@ -1,9 +1,8 @@
 /**
- * How soon a fleet of workers is back after the leader of three masters was killed by `kill -9`, and after all masters were: until
- * another one leads, counts every worker, and each worker has its list of all of them. With what it cost that leader.
- *
- * Conditions: simulated workers with 500 files each, many to a process, attached to all masters through the product's own links; they
- * and the masters share this machine. With thousands of them it is mostly the workers that are waited for.
+ * Benchmark of fleet recovery after `kill -9` of the leader, and of all three masters: the time until a new leader
+ * knows every worker and every worker has the full list, and the cost to that leader.
+ * Conditions: simulated workers with 500 files each, many per process, use the real master connections and share this
+ * machine with the masters. With thousands of workers, they are the bottleneck.
  */
 
 import { writeFile } from "node:fs/promises";
@@ -30,7 +29,7 @@ const pollMs = 50;
 
 export const fleetMasters: Benchmark = {
   name: "fleet-masters",
-  description: "thousands of simulated workers: until all are back after the leader, or all masters, were killed",
+  description: "time for thousands of simulated workers to reconnect after the leader or all masters die",
   run: async (context) => {
     for (const count of bySize(context.size, { full: [1000, 2000, 4000], quick: [1000], smoke: [20] })) {
       if (context.only !== undefined && !context.only.endsWith(`_${count}`)) continue;

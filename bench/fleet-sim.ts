@@ -1,8 +1,8 @@
 /**
- * How long a thousand machines of 100 Gbit/s take for a model of 750 GB, by the claims code of the real workers over simulated links: nobody here
- * has such a fleet. Blocks are larger than real ones, or there would be 179 million transfers; a hop takes as long as a step. Once the links are the limit, and
- * once what the deciding thread of a worker has time for, by the cost that `load-unshaped` measures. Beside it eight machines and an
- * object store that gives 90 MB/s on each connection, in blocks of the real size; and how far the simulator is from real processes at sizes that run here.
+ * Simulates loading a 750 GB model onto 1,000 machines with 100 Gbit/s links, using the workers' real claims code.
+ * Blocks are enlarged to avoid 179 million transfers, and a hop takes one step. One case is limited by the links, and
+ * one by the worker's main thread, at the cost that `load-unshaped` measures. Also simulates eight machines with real
+ * block sizes and an object store with 90 MB/s per connection, and compares the simulator with real processes.
  */
 
 import { MiB } from "../src/base/units.ts";
@@ -14,7 +14,7 @@ import { describeCase, type ShapedCase } from "./lib/shaped-case.ts";
 import { runShaped } from "./lib/shaped-process.ts";
 
 const gigabytesPerSecond = 1e9;
-/** Processor time of a worker for a GB, as `load-unshaped` has it: of the thread that decides, and of all. */
+/** A worker's CPU time per GB, from `load-unshaped`: main thread, and all threads. */
 const cost = { main: 0.22, all: 1.5 };
 const fast = {
   seed: 1,
@@ -24,7 +24,7 @@ const fast = {
 
 export const fleetSim: Benchmark = {
   name: "fleet-sim",
-  description: "a model of 750 GB on a simulated fleet of 100 Gbit/s machines, by the real scheduling code",
+  description: "simulated load of a 750 GB model over 100 Gbit/s links, with the real scheduling code",
   run,
 };
 

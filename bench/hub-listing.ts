@@ -1,6 +1,6 @@
 /**
- * A repository of very many files at the Hub mirror: how long a client waits for the list of all of them, when nobody has asked for the
- * repository yet, and when somebody has. The list is what `hf download` asks for: the commit of `main`, then its whole tree.
+ * Benchmark of listing a very large repository through the Hub mirror, cold and warm. It makes the requests of
+ * `hf download`: the commit of `main`, then its whole tree.
  */
 
 import { mkdir, writeFile } from "node:fs/promises";
@@ -14,7 +14,7 @@ const outstanding = 64;
 
 export const hubListing: Benchmark = {
   name: "hub-listing",
-  description: "a repository of 100,000 files is listed at the Hub mirror, for the first time and again",
+  description: "cold and warm listing of a 100,000-file repository through the Hub mirror",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,7 +1,6 @@
 /**
- * A model that only the Hub has, through the mirror of three workers: 50 clients at once, cold; a second revision that has most files in
- * common with the first, and a fork; then a warm download by the stock client, beside nginx with the same answers as files. The Hub is
- * the fake one of the tests, in this process.
+ * Benchmark of the Hub mirror on three workers: 50 concurrent clients on a cold model, a second revision that shares
+ * most files, and a fork. Then a warm download with the stock client, compared with nginx. The Hub is the tests' fake.
  */
 
 import { mkdir, utimes, writeFile } from "node:fs/promises";
@@ -27,7 +26,7 @@ type Model = Record<string, Uint8Array>;
 export const hub: Benchmark = {
   name: "hub",
   description:
-    "a model of the Hub through the mirror: cold for 50 clients, a second revision, a fork; warm beside nginx",
+    "Hub mirror: 50 cold clients, a second revision, a fork, and a warm download vs. nginx",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -56,7 +55,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     const cpuBegan = cpu();
     const { firstByteMs } = await readAll(mirrors, { repository: name, revision: first }, clients, note);
     emit({ ...common, metric: "origin_per_model", value: round(moved(origin) / bytes), unit: "ratio" });
-    note(`${round(cpu() - cpuBegan)} s of processor time, master and workers`);
+    note(`${round(cpu() - cpuBegan)} s of CPU time, master and workers`);
     const ofHub = await firstByteOf(origin.endpoint, name);
     emit({ ...common, metric: "first_byte_after_hub_s", value: round((firstByteMs - ofHub) / 1000), unit: "s" });
 

@@ -1,9 +1,7 @@
 /**
- * The masters' journals on the same work: Raft, ZooKeeper with a directory, ZooKeeper with a bucket, beside Alluxio's two. Throughput and
- * latency, what an operation writes and sends, how long nobody can write after each kind of loss, and how long it takes to come back. With
- * `--report FILE` the figures become a page with pictures.
- *
- * Conditions: all masters, the servers beside them and what asks them share this machine; one system after the other, each after a warm-up.
+ * Compares the journals (Raft, ZooKeeper with a directory, ZooKeeper with a bucket) and Alluxio's two: throughput,
+ * latency, bytes written and sent per operation, failover time and recovery time. `--report FILE` writes a page.
+ * Conditions: all masters, servers and clients share this machine. The systems run in sequence, each after a warm-up.
  */
 
 import { join } from "node:path";
@@ -28,7 +26,7 @@ import { type JournalKind, journalKinds, whyNoJournal, withJournal } from "./lib
 export const journals: Benchmark = {
   name: "journals",
   description:
-    "the journals compared: work, bytes, failover, coming back; beside Alluxio's two (--report FILE writes the page)",
+    "journal throughput, bytes, failover and recovery, vs. Alluxio (--report FILE writes a page)",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,6 +1,6 @@
 /**
- * Very many small files from a directory onto two workers, durable on both, beside the least that any program does for one copy of
- * them: one thread that copies a file, flushes it, and goes on with the next, as `cp` with an fsync does.
+ * Benchmark of loading many small files from a directory durably onto two workers, compared with one thread that copies
+ * and fsyncs them one by one.
  */
 
 import { closeSync, fsyncSync, mkdirSync, openSync, readFileSync, writeSync } from "node:fs";
@@ -16,7 +16,7 @@ const outstanding = 64;
 
 export const loadSmall: Benchmark = {
   name: "load-small",
-  description: "20,000 files of 2 KB are loaded onto two workers, beside copying them one by one with an fsync each",
+  description: "load of 20,000 files of 2 KB onto two workers, vs. copying them with one fsync each",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -48,7 +48,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       copied.push(copyOneByOne(join(store, String(i)), join(directory, `copy-${i}`), files));
       note(`${round(loaded[i] as number)} files/s loaded, ${round(copied[i] as number)} copied`);
     }
-    note(`${round(((cpu() - cpuBegan) / runs / files) * 1e6)} us of processor time a file, master and workers`);
+    note(`${round(((cpu() - cpuBegan) / runs / files) * 1e6)} us of CPU time per file, master and workers`);
     const conditions = `${files} files of ${fileBytes} bytes from a local directory; store, master, workers and copies share disk and machine`;
     const common = { metric: "files_per_s", unit: "1/s", runs };
     emit({

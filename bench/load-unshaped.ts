@@ -1,9 +1,10 @@
 /**
- * What a GB costs a worker when nothing but the machine bounds it: three workers load files from an origin that serves from memory, over loopback without
- * shaping. Beside it a chain of three plain relays, which receive, sum, write and send on the same bytes and decide nothing. Processor time is that of one
- * worker, for 10^9 bytes of the file; in both chains two of three pass the bytes on, and both write files that were not there before. The first load after
- * the start stands apart: it compiles the program, and those after it make its code better, so a few of them do not count. And what a GB costs one worker that
- * gets it all by HTTPS, beside curl that throws it away. Figures that end in `_tls` have TLS between the workers; the relays have none.
+ * Benchmark of a worker's CPU time per GB (10^9 bytes) without link limits: three workers load files from an in-memory
+ * origin over loopback. The baseline is a chain of three plain relays that receive, hash, write and forward the same
+ * bytes. In both, two of three nodes forward, and all write new files. The first load is reported separately and the
+ * next few are discarded, because of JIT compilation.
+ * Also measures one worker that fetches over HTTPS, compared with curl. Metrics ending in `_tls` use TLS between the
+ * workers; the relays never do.
  */
 
 import { execFile } from "node:child_process";
@@ -28,7 +29,7 @@ const inMemory = "/dev/shm";
 
 export const loadUnshaped: Benchmark = {
   name: "load-unshaped",
-  description: "processor time of a GB that workers load as fast as the machine can, beside plain relays and curl",
+  description: "CPU time per GB loaded without link limits, vs. plain relays and curl",
   run,
 };
 

@@ -1,8 +1,9 @@
 /**
- * Metadata through one master with the local journal: durable creates and stats over RPC, beside etcd on the same disk.
- *
- * Conditions: master and client are two processes that share the machine; every create is one inode, one request, fsynced
- * before it is acknowledged, with a parent drawn at random from 1,000 directories; 256 outstanding on one connection.
+ * Metadata through one master with the local journal: durable creates and stats over RPC, compared with etcd on the
+ * same disk.
+ * Conditions: master and client are two processes that share the machine; every create is one inode, one request,
+ * fsynced before it is acknowledged, with a parent drawn at random from 1,000 directories; 256 outstanding on one
+ * connection.
  */
 
 import { Random } from "../src/base/random.ts";
@@ -27,7 +28,7 @@ const etcdValueBytes = 200;
 
 export const metaLocal: Benchmark = {
   name: "meta-local",
-  description: "creates, stats and latency of one master with the local journal, beside etcd",
+  description: "creates, stats and latency of one master with the local journal, vs. etcd",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

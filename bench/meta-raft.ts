@@ -1,11 +1,10 @@
 /**
- * Metadata through three masters with the Raft journal: durable creates, their latency, and linearizable stats, beside
- * three nodes each of etcd, ZooKeeper and Alluxio's embedded journal in the same run.
- *
- * Conditions: all nodes of a system and what asks them share this machine; systems run one after the other, each after a warm-up
- * that is long enough for engines that compile what is hot.
- * A create is one inode, one request, fsynced by a majority before it is acknowledged; etcd puts a key, ZooKeeper creates a
- * node, Alluxio makes a directory (one request, one flush), because a file takes it two.
+ * Metadata through three masters with the Raft journal: durable creates, their latency, and linearizable stats,
+ * compared with three nodes each of etcd, ZooKeeper and Alluxio's embedded journal in the same run.
+ * Conditions: all nodes of a system and their clients share this machine; systems run one after the other, each after a
+ * warm-up that is long enough for JIT compilation. A create is one inode, one request, fsynced by a majority before it
+ * is acknowledged; etcd puts a key, ZooKeeper creates a node, Alluxio makes a directory (one request, one flush),
+ * because a file takes it two.
  */
 
 import {
@@ -26,7 +25,7 @@ const outstanding = 256;
 
 export const metaRaft: Benchmark = {
   name: "meta-raft",
-  description: "creates, stats and latency of three masters with the Raft journal, beside etcd, ZooKeeper and Alluxio",
+  description: "creates, stats and latency of three masters with the Raft journal, vs. etcd, ZooKeeper and Alluxio",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

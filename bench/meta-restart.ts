@@ -1,8 +1,7 @@
 /**
- * How soon a master serves again with a large namespace, after a clean stop and after kill -9; what an inode costs in
- * memory; and what a checkpoint costs those who go on creating.
- *
- * `open_s` runs from the start of the process to the first answered stat, so it holds Node's own start as well.
+ * Benchmark of a master with a large namespace: restart time after a clean stop and after kill -9, memory per inode,
+ * and the effect of a checkpoint on creates.
+ * `open_s` runs from process start to the first stat response, so it includes Node's startup.
  */
 
 import type { ServerProcess } from "../src/cli/roles/role-process.ts";
@@ -15,7 +14,7 @@ const directoryCount = 1000;
 
 export const metaRestart: Benchmark = {
   name: "meta-restart",
-  description: "start with a large namespace after stop and kill -9, memory an inode, checkpoints under load",
+  description: "restart time with a large namespace, memory per inode, and checkpoints under load",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,6 +1,6 @@
 /**
- * One stream of one cached file from a worker, beside nginx and iperf3 on the same loopback with the same kind of client
- * (a socket that reads into one buffer and throws the bytes away). The file is in the page cache.
+ * One stream of one cached file from a worker, compared with nginx and iperf3 on the same loopback with the same kind
+ * of client (a socket that reads into one buffer and throws the bytes away). The file is in the page cache.
  */
 
 import { spawn } from "node:child_process";
@@ -17,7 +17,7 @@ import { writeRandomFile } from "./lib/random-file.ts";
 
 export const readCached: Benchmark = {
   name: "read-cached",
-  description: "one stream of a cached file from a worker, beside nginx and iperf3",
+  description: "one stream of a cached file from a worker, vs. nginx and iperf3",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -1,7 +1,7 @@
 /**
- * A cold file through a worker from an origin that gives 1 GB/s: one reader against reading the origin directly, one while some connections crawl, and 64
- * readers at once. The origin counts what it sent. One file is read before the first that counts: what is measured is a worker that runs, not V8 as
- * it compiles one.
+ * Benchmark of a cold read through a worker from a 1 GB/s origin: one reader compared with a direct read, one reader
+ * while some connections stall, and 64 concurrent readers. The origin counts its bytes. A warm-up excludes JIT
+ * compilation.
  */
 
 import { once } from "node:events";
@@ -19,7 +19,7 @@ const readers = 64;
 
 export const readMiss: Benchmark = {
   name: "read-miss",
-  description: "a cold file through a worker, one reader and 64, beside reading its origin directly",
+  description: "cold read through a worker with 1 and 64 readers, vs. reading the origin directly",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

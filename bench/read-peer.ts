@@ -1,7 +1,6 @@
 /**
- * A warm file as a peer takes it: block by block over one kept connection, each summed as it arrives and compared with the checksum
- * that came with it. Beside nginx, asked for the same ranges by the same client, which sums them, too. And the memory of a worker that serves
- * 64 streams of it, which take their bytes slowly.
+ * Benchmark of a peer's read of a cached file: block by block over one keep-alive connection, verifying each checksum.
+ * Compared with nginx and the same client. Also measures a worker's memory while it serves 64 slow streams.
  */
 
 import { connect as connectSocket, type Socket } from "node:net";
@@ -22,7 +21,7 @@ const streams = 64;
 
 export const readPeer: Benchmark = {
   name: "read-peer",
-  description: "a warm file as a peer takes it, beside nginx; memory of a worker that serves 64 streams",
+  description: "peer read of a cached file, vs. nginx; worker memory with 64 streams",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -67,7 +66,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       mine.push(ours);
       if (other !== undefined) peer.push(other);
     }
-    const conditions = `${fileBytes / MiB} MiB in page cache, block by block over one kept connection, summed by the asker; loopback, server and asker share the machine`;
+    const conditions = `${fileBytes / MiB} MiB in page cache, block by block over one keep-alive connection, hashed by the client; loopback, server and client share the machine`;
     for (const [metric, unit, pick] of [
       ["bytes_per_s", "B/s", (sample: Sample) => sample.rate],
       ["cpu_s_per_gb", "s/GB", (sample: Sample) => sample.cpuPerGb],

@@ -1,6 +1,7 @@
 /**
- * What a GB that a reader takes costs the worker's own thread, which bounds a worker that has processors enough: with lanes (`worker.threads: 2`), beside a worker as
- * it comes on a small machine. A file is read three times through the gateway: cold, for the first time from the disk, when each block is checked, and again.
+ * Benchmark of the worker's main-thread CPU time per GB read, which is the limit on a machine with enough CPUs: with
+ * receive threads (`worker.threads: 2`), and with the default of a small machine. A file is read three times through
+ * the gateway: cold, from disk with verification, and again.
  */
 
 import { mkdir } from "node:fs/promises";
@@ -18,7 +19,7 @@ import { type ThreadSeconds, threadSeconds } from "./lib/thread-seconds.ts";
 export const readThreads: Benchmark = {
   name: "read-threads",
   description:
-    "processor time of a GB that is read cold, checked and again: the worker's own thread, with lanes and without",
+    "main-thread CPU time per GB for cold, verified and warm reads, with and without receive threads",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

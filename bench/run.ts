@@ -1,7 +1,7 @@
 /**
- * `npm run bench`: lists the benchmarks; `npm run bench NAME [-- --quick]` runs one. Results are JSON lines on stdout, progress
- * goes to stderr. `--only METRIC`: no more of it than that figure needs, where a benchmark has parts. `--report FILE`: writes the page too, where a benchmark has one. `--smoke` runs every benchmark at its smallest size, so that none rots: it checks that each still works,
- * and judges no figure.
+ * `npm run bench` lists the benchmarks, and `npm run bench NAME [-- --quick]` runs one. Results are JSON lines on
+ * stdout; progress goes to stderr. `--only METRIC` runs only the part that yields this metric. `--report FILE` also
+ * writes the benchmark's page, if it has one. `--smoke` checks that every benchmark still runs, at its smallest size.
  */
 
 import { parseArgs } from "node:util";

@@ -1,6 +1,7 @@
 /**
- * A cached object through the S3 gateway by the clients that engines and people use, beside versitygw and nginx with the same file. nginx looks at
- * no signature. The client is the limit of most of these figures: what they show is whether a server slows it down.
+ * Benchmark of common S3 clients reading a cached object through the S3 gateway, compared with versitygw and nginx
+ * (which checks no signatures). The client is usually the bottleneck, so the results show whether a server slows it
+ * down.
  */
 
 import { mkdir } from "node:fs/promises";
@@ -28,7 +29,7 @@ import { rangeRequests, readRanges, signedHead } from "./lib/range-readers.ts";
 export const s3Clients: Benchmark = {
   name: "s3-clients",
   description:
-    "a cached object through the S3 gateway by boto3, s5cmd and the Run:ai streamer, beside versitygw and nginx",
+    "S3 gateway reads with boto3, s5cmd and the Run:ai streamer, vs. versitygw and nginx",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

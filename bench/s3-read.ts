@@ -1,7 +1,7 @@
 /**
- * A cached object read through the S3 gateway, as engines read it: whole in one stream, and in ranges of 8 MiB over many connections. Every
- * request is signed, and its signature checked. Beside it, with the same client, two servers send the same file to anybody who asks: nginx, and `node`, which
- * is the worker's own HTTP server without all that a worker does (`lib/bare-server.ts`).
+ * Benchmark of reading a cached object through the S3 gateway: in one stream, and in 8 MiB ranges over many
+ * connections. Every request's signature is verified. The baselines serve the same file without authentication: nginx,
+ * and the worker's bare HTTP server (`lib/bare-server.ts`).
  */
 
 import { join } from "node:path";
@@ -28,7 +28,7 @@ import { threadSeconds } from "./lib/thread-seconds.ts";
 export const s3Read: Benchmark = {
   name: "s3-read",
   description:
-    "a cached object through the S3 gateway, whole and in ranges of 8 MiB, beside nginx and a bare server in Node",
+    "S3 gateway reads, whole and in 8 MiB ranges, vs. nginx and a bare Node server",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

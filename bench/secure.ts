@@ -1,6 +1,6 @@
 /**
- * What permissions cost: stats of a master that checks each caller beside one that lets everybody do everything. The caller has been given a directory and not all of it, so
- * each path is looked at. Both sides take short turns, and each pair of turns gives a ratio: so a slow moment of the machine hits both, or one pair of many.
+ * Benchmark of access control: stats on a master with it on and off. The caller has a grant on a subdirectory only, so
+ * every path is checked. The two sides alternate in short rounds, and each pair gives a ratio, which cancels noise.
  */
 
 import { createHash } from "node:crypto";
@@ -17,7 +17,7 @@ const strangers = 500;
 
 export const permissionsCost: Benchmark = {
   name: "secure",
-  description: "what permissions cost: stats with access on beside off",
+  description: "cost of access control: stats with it on and off",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

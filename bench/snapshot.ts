@@ -1,9 +1,8 @@
 /**
- * A new master with an empty disk joins while creates go on at a steady rate: it gets the newest checkpoint from the leader,
- * then what was written meanwhile, and becomes a voter. What does that cost those who create?
- *
- * The rate is open: a create is due at its time, whatever became of those before it, and its latency counts from then. All
- * masters and what asks them share this machine, the new one at the lowest priority. The log is kept short, so that at every size the checkpoint has to travel.
+ * Benchmark of an empty master joining under a steady create load: it receives the newest checkpoint and the later log,
+ * and becomes a voter. Measures the effect on create latency.
+ * The load is open-loop: latency counts from each create's scheduled time. All masters and clients share this machine,
+ * the new master at the lowest priority. The log is kept short, so that the checkpoint must always be sent.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
@@ -33,7 +32,7 @@ const segmentBytes = (isSmoke ? 16 : 64) * MiB;
 
 export const snapshot: Benchmark = {
   name: "snapshot",
-  description: "an empty master joins by a checkpoint while creates go on: how long it takes, and what it costs them",
+  description: "time for an empty master to join from a checkpoint, and the effect on create latency",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

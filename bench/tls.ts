@@ -1,6 +1,6 @@
 /**
- * What TLS costs: durable creates of a master with it beside one without, and the processor time of a cached read beside nginx with TLS, by a worker as it comes and by one with threads. Both sides
- * of each pair take turns in the same run, so that a slow moment of the machine hits both.
+ * Benchmark of TLS: durable creates with and without it, and the CPU time of a cached read (default worker, and with
+ * threads) compared with nginx over TLS. The sides of each pair alternate in one run, which cancels noise.
  */
 
 import { readFileSync } from "node:fs";
@@ -32,7 +32,7 @@ type Server = {
 
 export const tlsCost: Benchmark = {
   name: "tls",
-  description: "what TLS costs: creates with and without, and a cached read beside nginx with TLS",
+  description: "cost of TLS: creates with and without it, and a cached read vs. nginx with TLS",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -131,7 +131,7 @@ async function compareReads(
         if (i > 0) server.samples.push(sample);
       }
     }
-    const conditions = `one HTTPS stream, ${fileBytes / MiB} MiB in page cache, processor time of the server`;
+    const conditions = `one HTTPS stream, ${fileBytes / MiB} MiB in page cache, CPU time of the server`;
     const tell = (metric: string, pick: (sample: ThreadSeconds) => number): void => {
       const values = new Map(servers.map(({ system, samples }) => [system, median(samples.map(pick))]));
       for (const [system, value] of values) {

@@ -1,9 +1,9 @@
 /**
- * Three masters and two workers that talk by TLS, each side with a certificate of the cluster's own authority, and a reader who has been given one model and nothing else. He
- * reads it by the SDK, as a file and from the Hub mirror. Then everything that must be refused is tried at every port: without TLS, by strangers, and by the reader himself.
- * It ends with 0 only if all of it was.
- *
- *   node scripts/run.mjs examples/secure-cluster.ts
+ * Example of a secured cluster: three masters and two workers with mutual TLS from a private CA, and a reader with
+ * access to one model. The reader gets it through the SDK, the files gateway and the Hub mirror. Then forbidden
+ * requests are tried at every port: without TLS, without credentials, and as the reader. Exits with 0 only if all are
+ * refused.
+ * Usage: `node scripts/run.mjs examples/secure-cluster.ts`
  */
 
 import { randomBytes } from "node:crypto";
@@ -84,8 +84,8 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
       ).body,
     };
     for (const [way, bytes] of Object.entries(read)) {
-      if (!weights.equals(bytes)) throw new Error(`the reader did not get his model ${way}`);
-      say(`  the reader has read his model ${way}`);
+      if (!weights.equals(bytes)) throw new Error(`the reader did not get the model ${way}`);
+      say(`  the reader has read the model ${way}`);
     }
 
     const mkdir = { method: "POST", body: '{"path":"/evil"}', headers: { "content-type": "application/json" } };
@@ -117,7 +117,7 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
       "the reader writes a file": () => attempt(() => reader.write("/models/acme/open/new", Buffer.from("x"))),
       "the reader puts a file": () =>
         byTls(`${runtime.files}/models/acme/open/new`, { ...known, method: "PUT", body: "x" }),
-      "the reader removes his model": () => attempt(() => reader.remove("/models/acme/open", { recursive: true })),
+      "the reader removes the model": () => attempt(() => reader.remove("/models/acme/open", { recursive: true })),
       "the reader makes workers load": () => attempt(() => reader.load("/models/acme/open")),
       "the reader mounts a directory of the masters": () =>
         attempt(() => reader.mount("/store", `file://${cluster.directory}`)),

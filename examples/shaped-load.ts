@@ -1,9 +1,8 @@
 /**
- * A load where the network is what limits: six workers and an origin on hosts of their own, each with a link of 10 MB/s. `load` shows
- * its plan and its progress against the bound, `jobs watch` follows it from elsewhere; the origin itself says how much it sent. Then
- * a worker is drained, and nothing is lost with it. Needs Linux and root (network namespaces); everything is gone at the end.
- *
- *   node scripts/run.mjs examples/shaped-load.ts
+ * Example of a network-bound load: six workers and an origin on separate hosts with 10 MB/s links. `load` shows its
+ * plan and its progress against the minimum load time, `jobs watch` follows it, and the origin reports its traffic.
+ * Then a worker is drained without losing data. Needs Linux and root (network namespaces), and cleans up after itself.
+ * Usage: `node scripts/run.mjs examples/shaped-load.ts`
  */
 
 import { mkdtemp, rm } from "node:fs/promises";
@@ -47,7 +46,7 @@ async function inside(directory: string): Promise<void> {
     if (model === undefined) throw new Error("the origin has no file");
     const masters = cluster.masters.addresses;
     await show(masters, "load", mountPath, "--to", "all", "--plan");
-    step("The load, and somebody who watches");
+    step("Start the load, and watch it from another client");
     await show(masters, "load", mountPath, "--to", "all", "--detach");
     await show(masters, "jobs", "watch", "1");
     const { payloadBytes } = await cluster.origin.count();

@@ -1,9 +1,8 @@
 /**
- * Three masters whose journal is in a shared directory, elected by ZooKeeper: the second of the two journals. The ensemble is a real one
- * (Debian's `zookeeper`, three servers). While a writer makes files one after the other the primary is killed (SIGKILL), all of
- * ZooKeeper is stopped and started again, and leadership is handed over; nothing that was acknowledged is lost. Everything is stopped at the end.
- *
- *   node scripts/run.mjs examples/three-masters-zookeeper.ts
+ * Example of three masters with a shared journal: a shared directory, and a real ZooKeeper ensemble (Debian's
+ * `zookeeper`, three servers). While a client creates files, the primary is killed (SIGKILL), ZooKeeper is restarted,
+ * and leadership is transferred. No acknowledged write is lost. Stops all processes at the end.
+ * Usage: `node scripts/run.mjs examples/three-masters-zookeeper.ts`
  */
 
 import { mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";

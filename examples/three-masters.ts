@@ -1,9 +1,8 @@
 /**
- * Three masters on one machine: a cluster that survives the death of its leader. While a model is loaded onto two workers and a
- * writer makes files one after the other, the leader is killed (SIGKILL); the two others elect a new one, the writer waits for a
- * moment, the load goes on, and nothing that was acknowledged is lost. Everything is stopped at the end.
- *
- *   node scripts/run.mjs examples/three-masters.ts
+ * Example of failover with three Raft masters on one machine. While a model loads onto two workers and a client creates
+ * files, the leader is killed (SIGKILL). The others elect a new one, the client pauses briefly, the load continues, and
+ * no acknowledged write is lost. Stops all processes at the end.
+ * Usage: `node scripts/run.mjs examples/three-masters.ts`
  */
 
 import { randomBytes, randomUUID } from "node:crypto";

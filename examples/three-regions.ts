@@ -1,10 +1,8 @@
 /**
- * One model for GPU machines in three regions of three clouds: what it is going to cost, what it has cost, and what the links between the
- * regions themselves have counted. Ends with 0 only if the ledger and the links agree. The regions are networks on this machine, with links
- * of 20 MB/s between them; the under store is beside the machines of the first one. Needs Linux and root (network namespaces); everything is gone
- * at the end.
- *
- *   node scripts/run.mjs examples/three-regions.ts [MIB [MACHINES_IN_EACH_REGION]]
+ * Example of loading one model in three regions of three clouds: the estimated cost, the recorded cost, and the bytes
+ * counted on the links. Exits with 0 only if the ledger and the links agree. The regions are network namespaces joined
+ * by 20 MB/s links, with the under store in the first. Needs Linux and root, and cleans up after itself.
+ * Usage: `node scripts/run.mjs examples/three-regions.ts [MIB [MACHINES_IN_EACH_REGION]]`
  */
 
 import { mkdtemp, rm } from "node:fs/promises";

@@ -1,6 +1,6 @@
 /**
- * Whether a package that users get has a known hole, as `npm audit` hears it from the registry. Mirrors and caches do not answer that question: then it is skipped, with
- * their reason. Development packages are left out, and so is what is less than high.
+ * Runs `npm audit` on the production dependencies, for high and critical vulnerabilities. Skipped, with the reason, if
+ * the registry does not support audits, as is usual for mirrors and caches.
  */
 
 import { spawnSync } from "node:child_process";

@@ -1,14 +1,11 @@
 /**
- * Builds what the npm package holds: `dist`, from nothing. Runs on any Node from 18. Types are not checked here: that is a gate of its own.
- *
- * - `dist/client`: the SDK, file by file, with its declarations.
- * - `dist/cli`: the program in a few files, with the packages that it needs, because loading five hundred modules one by one is most of what
- *   a short command does. Tests run it like that, too (`buildProgram`).
- *
- *   node scripts/build.mjs                builds; npm does it before it packs (`prepack`)
- *   node scripts/build.mjs --if-packing   for npm's `prepare`: the one script that runs when a git URL is installed, which has no
- *                                         `prepack`. It also runs after `npm ci` in a checkout, where nothing is to be built: there
- *                                         the sources run as they are. npm names the folder that it packs, and only then.
+ * Builds `dist`, the content of the npm package, from scratch. Runs on Node 18 or later, and does not check types.
+ * - `dist/client`: the SDK, file by file, with declarations.
+ * - `dist/cli`: the program and its dependencies, bundled, because loading hundreds of modules dominates a short
+ *   command. Tests use the bundle too (`buildProgram`).
+ * npm runs this script as `prepack`. `--if-packing` is for `prepare`, the only script that runs when a git URL is
+ * installed. `prepare` also runs after `npm ci` in a checkout, which needs no build, so the option builds only when npm
+ * names a folder to pack.
  */
 
 import { spawnSync } from "node:child_process";

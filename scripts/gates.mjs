@@ -1,7 +1,6 @@
 /**
- * How one gate is run and what comes of it:
- * `{ passed, failed, failures: [{ name, file }], skipped: [{ name, reason }], unsteady: [{ name, file }], slowest: [{ name, file, seconds }], usages }`;
- * the last is what `test-usage.mjs` wrote down of each test file.
+ * Runs one gate. The result is `{ passed, failed, failures: [{ name, file }], skipped: [{ name, reason }],`
+ * `unsteady: [{ name, file }], slowest: [{ name, file, seconds }], usages }`; `usages` comes from `test-usage.mjs`.
  */
 
 import { spawn } from "node:child_process";

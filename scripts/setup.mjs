@@ -1,8 +1,7 @@
 /**
- * Installs what the project needs, if it is not there yet: `npm ci` when node_modules is absent or belongs to another
- * package-lock.json. Runs on any Node from 18; the Node that everything else runs on comes with the packages.
- *
- * Imported: `await setup()` answers the path of that Node. Run as a program: installs, and says where it is.
+ * Installs the dependencies with `npm ci` if node_modules is missing or does not match package-lock.json. Runs on Node
+ * 18 or later. The pinned Node for everything else is one of the packages.
+ * `await setup()` returns the path of that Node. Run as a program, this script prints it.
  */
 
 import { spawnSync } from "node:child_process";
@@ -24,7 +23,7 @@ export function setup() {
     .digest("hex");
   if (existsSync(pinnedNode) && (readStamp() === digest || isInstalled())) return pinnedNode;
   console.error(existsSync(modules) ? "packages changed: installing them again" : "installing packages (once)");
-  // Everything goes to stderr: the output of what runs afterwards belongs to whoever asked for it.
+  // Prints to stderr, to leave stdout to the program that runs afterwards.
   const npm = spawnSync("npm", ["ci", "--no-audit", "--no-fund", "--loglevel=error"], {
     cwd: root,
     stdio: ["ignore", 2, 2],
@@ -57,7 +56,7 @@ export function projectEnvironment() {
   return { ...process.env, PATH: `${join(modules, ".bin")}:${process.env.PATH ?? ""}` };
 }
 
-/** Whether npm's own record of node_modules has every package of the lock file: somebody ran npm install. */
+/** Whether npm's record of node_modules has every package of the lock file, as after a manual npm install. */
 function isInstalled() {
   try {
     const wanted = JSON.parse(readFileSync(join(root, "package-lock.json"), "utf8")).packages;

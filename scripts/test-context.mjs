@@ -1,9 +1,8 @@
 /**
- * Loaded into the process of each test file by `test-runner.mjs`: makes asynchronous code cheap under test.
- *
- * An error that nobody caught belongs to a test. To know which, node:test has itself told of each promise and of its end (`createHook`): a sixth
- * of the processor time of the simulators. The asynchronous context, which the engine carries along anyway, knows it, too. So
- * node:test is given its parts of `node:async_hooks` from here when it loads. Should it come to load them otherwise, tests are slower, and right.
+ * Preloaded into each test process by `test-runner.mjs`, to make promises cheaper under node:test.
+ * To attribute uncaught errors to tests, node:test tracks every promise with `createHook`, which takes a sixth of the
+ * simulators' CPU time. V8's async context has the same information, so this module gives node:test a replacement for
+ * `node:async_hooks`. If node:test ever loads it differently, tests become slower but stay correct.
  */
 
 const hooks = process.getBuiltinModule("node:async_hooks");

@@ -1,6 +1,6 @@
 /**
- * A reporter for node:test that says little while things go well: a dot per test, everything about a failure, what a
- * failing file printed (seeds!), and the counts so far as JSON, for `gates.mjs`, which takes that out again.
+ * A quiet reporter for node:test: a dot per test, full details and output (with seeds) of failures, and running counts
+ * as JSON for `gates.mjs`, which strips them.
  */
 
 import { resolve } from "node:path";

@@ -1,11 +1,9 @@
 /**
- * Runs test files by node:test, in the order in which they are given, each in a process of its own. `atOnceMin` files run at any time; up to
- * `atOnceMax` while processors have nothing to do, for many tests mostly wait.
- *
- * A file that fails runs once more when all others have ended, alone. What fails again counts as failed. What passes then is told as unsteady, with what it
- * said the first time: it is a fault of the test or of the program all the same, and not of the change that is tested. With many such files nothing is run again.
- *
- *   node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000 }' FILE...
+ * Runs test files with node:test in the given order, one process each. At least `atOnceMin` run at a time, and up to
+ * `atOnceMax` while CPUs are idle, because many tests mostly wait.
+ * A failed file is rerun alone at the end. If it then passes, it is reported as flaky ("unsteady") with its first
+ * output: still a bug, but not of the change under test. If many files fail, none is rerun.
+ * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000 }' FILE...`
  */
 
 import { availableParallelism, cpus } from "node:os";
@@ -26,7 +24,7 @@ const execArgv = ["./test-usage.mjs", "./test-context.mjs"].map(
   (part) => `--import=${new URL(part, import.meta.url).href}`,
 );
 const abort = new AbortController();
-// Whoever ends this process ends those of the files with it.
+// Ending this process also ends the test processes.
 process.once("SIGTERM", () => {
   waiting.length = 0;
   abort.abort();
@@ -85,7 +83,7 @@ async function eventsOf(file) {
   const said = [];
   for await (const event of run({ files: [file], timeout: timeoutMs, signal: abort.signal, execArgv })) {
     said.push(event);
-    // Whoever waits for this process sees that it goes on.
+    // Shows the parent process that the run is progressing.
     if (event.type === "test:pass") events.write({ type: "headpond:goes-on" });
   }
   return said;
@@ -104,7 +102,7 @@ function isFailure({ type, data }) {
   return type === "test:fail" && data.todo === undefined;
 }
 
-/** Of all processors together, whoever uses them. */
+/** Totals over all CPUs and all processes. */
 function processorTimes() {
   const busyMs = cpus().reduce((sum, { times }) => sum + times.user + times.nice + times.sys + times.irq, 0);
   return { busyMs, atMs: performance.now() };

@@ -100,7 +100,7 @@ test("the machine and the packages behind doors are touched only where they may 
   assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, cli/);
   assert.equal(verdict("src/io/b.ts", `${header}import fs from "node:fs";\n`), "");
   assert.equal(verdict("src/base/b.test.ts", `${header}import { test } from "node:test";\n`), "");
-  assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /door of its own/);
+  assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /use the module that wraps it/);
 });
 
 test("circles are caught, through types, too, and named", () => {

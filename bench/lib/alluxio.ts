@@ -1,7 +1,8 @@
 /**
- * Alluxio 2.9.6 as a peer: three masters with the embedded (Raft) journal, or with the one in a shared directory and a ZooKeeper server, on
- * loopback, defaults otherwise, asked by its own Java client (`alluxio/Driver.java`). Its jars come from Maven Central into `.cache/` the first time; without Maven, a JDK or the
- * network it is left out, and said so. A write is one mkdir: one request and one flush of the journal.
+ * Alluxio 2.9.6 as a baseline: three masters with the embedded (Raft) journal, or with the one in a shared directory
+ * and a ZooKeeper server, on loopback, defaults otherwise, driven by its own Java client (`alluxio/Driver.java`). Its
+ * jars come from Maven Central into `.cache/` the first time; without Maven, a JDK or the network it is skipped with a
+ * note. A write is one mkdir: one request and one flush of the journal.
  */
 
 import { type ChildProcessByStdio, spawn } from "node:child_process";

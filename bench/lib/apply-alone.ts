@@ -1,6 +1,6 @@
 /**
- * What a create costs a master that only applies it, as every follower does: decoding, state, flushes and the store's own thread,
- * without RPC and log. Run as a program with a directory and a count, it prints CPU us a create.
+ * Measures the cost of a create on a follower: decoding, applying, flushing and the store's writer thread, without RPC
+ * or log. Takes a directory and a count, and prints the CPU time per create in microseconds.
  */
 
 import { fileURLToPath } from "node:url";

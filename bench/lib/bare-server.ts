@@ -1,6 +1,6 @@
 /**
- * What Node allows a server that sends ranges of a file: the worker's own HTTP server and its thread that sends, and nothing else. Runs as a process of
- * its own (`node bare-server.ts FILE`), and prints its port. It answers every request with the range of the one file.
+ * Baseline for serving file ranges in Node: only the worker's HTTP server and its sender thread. Runs as a process
+ * (`node bare-server.ts FILE`), prints its port, and serves the one file for every request.
  */
 
 import { openSync } from "node:fs";

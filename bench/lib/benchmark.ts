@@ -1,4 +1,4 @@
-/** What a benchmark is, and the small statistics that all of them use. */
+/** The benchmark interface, and shared statistics helpers. */
 
 export type BenchmarkSize = "full" | "quick" | "smoke";
 

@@ -1,4 +1,4 @@
-/** One certificate for all parts of a benchmark, by an authority of its own. */
+/** A private CA and one certificate for all nodes of a benchmark. */
 
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";

@@ -1,4 +1,4 @@
-/** The results of the distribution benchmark as a picture: how much longer each system takes than the links need. */
+/** Charts the distribution benchmark: each system's load time relative to the minimum that the links allow. */
 
 import { type BarChart, barChart } from "../../src/testing/bar-chart.ts";
 import type { Result } from "./benchmark.ts";

@@ -1,6 +1,6 @@
 /**
- * etcd (Debian's etcd-server) as a peer: one node or three on loopback, fsync on, driven over gRPC. Its
- * time to elect is its default (heartbeat 100 ms, election 1000 ms) or tuned to what it says fits a local network.
+ * etcd (Debian's etcd-server) as a baseline: one or three nodes on loopback, fsync on, driven over gRPC. Election
+ * timing is the default (heartbeat 100 ms, election 1000 ms), or tuned as etcd recommends for a local network.
  */
 
 import { type ClientHttp2Session, connect } from "node:http2";

@@ -1,8 +1,7 @@
 /**
- * The part of the failover benchmark that needs hosts and disks of its own, as a program inside `runInNamespaces`: a leader that
- * is cut off from the other masters (not from its clients) or from ZooKeeper too, and one whose disk hangs. One JSON line a round.
- *
- *   failover-in-namespaces.ts cut|cut-zookeeper|hang ROUNDS DIRECTORY
+ * The failover cases that need separate hosts and disks, run inside `runInNamespaces`: a leader partitioned from the
+ * other masters (not from its clients) or also from ZooKeeper, and a leader with a hung disk. One JSON line per round.
+ * Usage: `failover-in-namespaces.ts cut|cut-zookeeper|hang ROUNDS DIRECTORY`
  */
 
 import { spawn, spawnSync } from "node:child_process";

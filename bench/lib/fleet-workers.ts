@@ -1,7 +1,7 @@
 /**
- * Many simulated workers in one process: to their masters they are workers, for they speak through the product's own links. They hold no bytes
- * and have no ports. `fleet-workers.ts FIRST COUNT TOTAL MASTERS FILES`: from number FIRST on, of a fleet of TOTAL; FILES has the ids of
- * what they hold. It prints a line of JSON whenever more or fewer of them know who leads and have that master's list of the whole fleet.
+ * Many simulated workers in one process. They use the real master connections, but have no data and no ports. Prints a
+ * JSON line whenever the number of workers that know the leader and have its full worker list changes.
+ * Usage: `fleet-workers.ts FIRST COUNT TOTAL MASTERS FILES`. FILES lists the ids of the files that they report.
  */
 
 import { readFileSync } from "node:fs";

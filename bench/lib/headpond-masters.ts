@@ -1,4 +1,4 @@
-/** Our own masters as the others are measured: several processes on loopback, with either journal, asked through the SDK. */
+/** Headpond's masters as a benchmark subject: processes on loopback with either journal, driven through the SDK. */
 
 import { MiB } from "../../src/base/units.ts";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";

@@ -1,8 +1,6 @@
 /**
- * Systems that differ by a few percent, on a machine whose speed changes by more than that. They take turns, each turn is short, and what counts is the
- * ratio within each turn.
- *
- * Leaves out: what differs from one start of a server to the next. The interval is that of one run.
+ * Paired measurement for systems that differ by less than the machine's noise: they alternate in short rounds, and the
+ * result is the ratio within each round. The interval covers one run, not the variation between server starts.
  */
 
 import { type BenchmarkContext, median, type Result, round } from "./benchmark.ts";

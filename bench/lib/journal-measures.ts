@@ -1,4 +1,4 @@
-/** What the comparison of the journals measures of one of them: work, bytes, time without a leader, time to come back. */
+/** The measurements of one journal in the comparison: throughput, bytes, failover time and recovery time. */
 
 import { readdirSync, readFileSync } from "node:fs";
 import { rm } from "node:fs/promises";

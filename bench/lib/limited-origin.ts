@@ -1,8 +1,8 @@
 /**
- * An HTTP origin with one shared rate limit: what an object store looks like to a worker. Runs as a process of its own
- * (`node limited-origin.ts FILE_BYTES BYTES_PER_SECOND [CERTIFICATE KEY]`; `Infinity`: no limit; with a certificate it speaks HTTPS),
- * prints its port, answers ranges of one file of pseudo-random bytes from memory,
- * and counts the body bytes it sent: `GET /count`. Of the requests for a name that begins with `late`, one in 40 crawls from its half on.
+ * A rate-limited HTTP origin that stands in for an object store. Serves ranges of one pseudo-random file from memory,
+ * prints its port, and reports the body bytes sent at `GET /count`. For names that start with `late`, one response in
+ * 40 slows to a crawl halfway.
+ * Usage: `node limited-origin.ts FILE_BYTES BYTES_PER_SECOND [CERTIFICATE KEY]`. The rate may be `Infinity`.
  */
 
 import { readFileSync } from "node:fs";

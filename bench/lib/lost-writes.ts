@@ -1,7 +1,7 @@
 /**
- * Counts acknowledged writes that are lost: some clients write to whoever leads, others to one master only, which was frozen or cut
- * off, and which has their writes waiting when it comes back. Afterwards every name that was acknowledged is looked up. There must be none missing; a
- * refusal, or an answer that nobody knows, is right.
+ * Counts lost acknowledged writes, which must be zero. Some clients write to the current leader, and others only to one
+ * master that is frozen or partitioned. Afterwards every acknowledged name is looked up. Refusals and unknown outcomes
+ * are acceptable.
  */
 
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";

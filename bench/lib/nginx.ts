@@ -1,4 +1,4 @@
-/** nginx (Debian's) as a peer that serves one file: sendfile on, one worker process, access log off. */
+/** nginx (Debian's) as a baseline that serves one file: sendfile on, one worker process, access log off. */
 
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";

@@ -1,7 +1,4 @@
-/**
- * What a peer is: another metadata service of several nodes on this machine, asked to do the same as our masters: small durable
- * writes, linearizable reads, and to go on when its leader is killed.
- */
+/** The interface of a compared metadata service (a "peer"): small durable writes, linearizable reads and failover. */
 
 import type { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { breathe, isSmoke, lanesOf, median, percentile } from "./benchmark.ts";
@@ -37,7 +34,7 @@ export interface Peer {
   close(): Promise<void>;
 }
 
-/** Closed loop: `outstanding` lanes, each asking anew when it was answered. */
+/** Closed loop: `outstanding` concurrent clients, each sending its next request after a response. */
 export async function measureLoad(options: {
   readonly outstanding: number;
   readonly seconds: number;

@@ -1,4 +1,4 @@
-/** The metadata services that ours is measured beside: each started, used and ended, one after the other; what cannot be had is named and left out. */
+/** Runs the compared metadata services one after the other. Unavailable ones are skipped with a note. */
 
 import { type Alluxio, startAlluxio } from "./alluxio.ts";
 import type { BenchmarkContext } from "./benchmark.ts";

@@ -1,8 +1,8 @@
 /**
- * What a worker cannot do without, and nothing else: receives ranges of a file, sums them (xxh64), writes them past the page cache and sends them on
- * while they arrive. Runs as a process of its own (`node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST]`), prints its port. Whoever connects sends
- * one GET with a range of whole blocks, which is passed on as it is to the one before; with `LAST ` in front nothing is sent on, and the connection closes when
- * all is there (`take-from-relay.ts`).
+ * Baseline for a worker's unavoidable work: receives ranges of a file, hashes them (xxh64), writes them with direct I/O
+ * and forwards them as they arrive. A client sends one GET for a range of whole blocks, which is passed upstream. With
+ * the prefix `LAST ` nothing is forwarded, and the connection closes when all has arrived (`take-from-relay.ts`).
+ * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST]`. Prints its port.
  */
 
 import { close, constants, open, write } from "node:fs";

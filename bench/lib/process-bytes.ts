@@ -1,7 +1,6 @@
 /**
- * What processes have written to disks and sent over sockets so far, by the kernel's counts. Bytes for disks count when pages are
- * dirtied (`/proc/PID/io`), whole pages, so small writes cost 4 KiB. Sockets that have closed since are forgotten: fit for
- * connections that stay.
+ * The kernel's counts of bytes that processes wrote to disks and sockets. Disk bytes count whole dirtied pages
+ * (`/proc/PID/io`), so a small write costs 4 KiB. Closed sockets are not counted, so use it for persistent connections.
  */
 
 import { execFileSync } from "node:child_process";

@@ -1,4 +1,4 @@
-/** What benchmarks need of processes: temporary directories, a master and a worker on loopback, and the kernel's figures. */
+/** Process helpers for benchmarks: temporary directories, a master and a worker on loopback, and kernel statistics. */
 
 import { readFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";

@@ -1,4 +1,4 @@
-/** Many small questions to a web server: ranges of one file over kept connections, by a client that throws away what it reads. */
+/** A load generator for small range requests over keep-alive connections. It discards the responses. */
 
 import { connect as connectSocket, type Socket } from "node:net";
 import { MiB } from "../../src/base/units.ts";

@@ -1,6 +1,6 @@
 /**
- * The physical limit of a request on this machine in this moment: an empty method through the same client and server as the master's,
- * the server in a process of its own. Run as a program, it is that server, and prints its port.
+ * Baseline RPC cost on this machine: an empty method through the master's client and server code. Run as a program, it
+ * is the server and prints its port.
  */
 
 import { fileURLToPath } from "node:url";

@@ -1,4 +1,4 @@
-/** One measurement of distribution: what is laid out, who moves the bytes, and what came out. */
+/** One case of the distribution benchmark: its topology, system and result. */
 
 import { MiB } from "../../src/base/units.ts";
 import type { ConnectionPace } from "../../src/testing/processes/shaped-origin.ts";
@@ -40,7 +40,7 @@ export type ShapedCase = {
   readonly readers?: number;
   /** Nothing is loaded by hand: the file is published under a replica target of all nodes. */
   readonly publisher?: Publisher;
-  /** Whoever writes it gives no more: as if its under store took no more. */
+  /** The writer's rate limit, which stands in for a slow under store. */
   readonly writerBytesPerSecond?: number;
 };
 

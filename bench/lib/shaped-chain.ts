@@ -1,6 +1,6 @@
 /**
- * A chain of plain relays in a shaped network: the origin, and each node behind the one before it. What TCP and these processors allow, without
- * anybody who decides, checks who lives, or keeps an index.
+ * Baseline for distribution: a chain of plain relays from the origin through every node. It shows what TCP and these
+ * CPUs allow without scheduling, failure detection or indexing.
  */
 
 import { mkdirSync } from "node:fs";

@@ -1,7 +1,7 @@
 /**
- * One new file under a replica target, and nobody asks for it: when does each worker have it? It appears in the origin, which the masters
- * have to notice or are told of, or it is written through Headpond on the first worker's machine; then the clock starts when the writer has its answer.
- * Workers may have copied it by then.
+ * Measures how long a new file under a replica target takes to reach each worker, without any reader. The file appears
+ * in the origin (found by polling or notification), or is written through the first worker. In that case timing starts
+ * when the write is acknowledged, and workers may have copied it by then.
  */
 
 import { mkdirSync } from "node:fs";
@@ -81,7 +81,7 @@ export async function publish(
     const noticedMs = Math.min(...readyMs.values(), ...jobs.map(({ createdMs }) => createdMs));
     return { ...made, readyMs, noticedMs, originBytes: jobs.reduce((sum, job) => sum + job.originBytes, 0) };
   }
-  // Whoever asked for the path would make the masters look for it.
+  // A request for the path would make the masters sync it.
   let jobs: readonly JobStatus[] = [];
   await until("copies on all workers", timeoutMs, async () => {
     jobs = (await client.jobs()).filter(({ id }) => !before.has(id));

@@ -1,8 +1,7 @@
 /**
- * Many readers of one URL at once, in a process of their own on the host of the worker they ask. One JSON line: when each had the
- * whole, and how many of them got something else than they should.
- *
- *   shaped-readers.ts URL READERS SHA256
+ * Concurrent readers of one URL, in a process on their worker's host. Prints one JSON line: each reader's completion
+ * time, and how many got wrong bytes.
+ * Usage: `shaped-readers.ts URL READERS SHA256`
  */
 
 import { createHash } from "node:crypto";

@@ -1,4 +1,4 @@
-/** Who can move the bytes in a shaped network: Headpond's workers, a curl for each node, BitTorrent. */
+/** The systems in the distribution benchmark: Headpond's workers, one curl per node, and BitTorrent. */
 
 import { createHash, randomFillSync } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** What is common to all systems in a shaped network: its hosts, the part that is timed, and what the kernel counted in it. */
+/** Shared code of the systems in a shaped network: hosts, the timed section, and the kernel's counters. */
 
 import { createHash } from "node:crypto";
 import { createReadStream, readFileSync } from "node:fs";

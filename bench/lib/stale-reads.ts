@@ -1,6 +1,7 @@
 /**
- * Counts stale reads: one client counts up a value at whoever leads, others ask one master only, which was cut off or frozen, and others whoever leads.
- * An answer that is older than what was acknowledged before its question is stale. There must be none; refusals are right.
+ * Counts stale reads, which must be zero. One client increments a value at the leader. Some readers use only one master
+ * that is partitioned or frozen, and others the current leader. A response is stale if it is older than a write
+ * acknowledged before the request. Refusals are acceptable.
  */
 
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
@@ -20,7 +21,7 @@ export type StaleReads = {
 const readers = lanesOf(8);
 const followers = lanesOf(4);
 const readTimeoutMs = 20_000;
-/** So many of the questions that were refused at once are asked anew in a second, by each reader. */
+/** Pause before a reader retries a refused request. */
 const refusedPauseMs = 10;
 
 export class StaleReadProbe {

@@ -1,6 +1,6 @@
 /**
- * Asks the last relay of a chain (`plain-relay.ts`) for a file, in ranges at once: it keeps the bytes, and nothing is sent here. Also a program, for a host of
- * its own: `node take-from-relay.ts HOST PORT TARGET FILE_BYTES`.
+ * Makes the last relay of a chain (`plain-relay.ts`) fetch a file in concurrent ranges, without receiving the bytes.
+ * Also a program: `node take-from-relay.ts HOST PORT TARGET FILE_BYTES`.
  */
 
 import { connect } from "node:net";

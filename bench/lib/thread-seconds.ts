@@ -1,4 +1,4 @@
-/** Processor time of the threads of a process, by the scheduler's count (`/proc/PID/task/TID/schedstat`, in nanoseconds): the main thread apart. */
+/** CPU time of a process's main thread and other threads, from `/proc/PID/task/TID/schedstat`. */
 
 import { readdirSync, readFileSync } from "node:fs";
 import type { ServerProcess } from "../../src/cli/roles/role-process.ts";

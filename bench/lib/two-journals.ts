@@ -1,6 +1,5 @@
 /**
- * Three masters of ours on each journal, for benchmarks that compare them: Raft; ZooKeeper with a directory; ZooKeeper with a bucket of a
- * real S3 server. One after the other, each with servers and directories of its own.
+ * Runs three masters on each journal in turn: Raft, ZooKeeper with a directory, and ZooKeeper with a real S3 server.
  */
 
 import { mkdir } from "node:fs/promises";

@@ -1,7 +1,7 @@
 /**
- * The part of the failover benchmark that is about the journal in shared storage: how long nobody can write when its primary is killed, closes,
- * is frozen past its session or cut off from ZooKeeper; what a thawed one still acknowledges and answers; and what a crowd of standbys costs ZooKeeper
- * when it loses its primary.
+ * The shared journal's failover cases: write unavailability when the primary is killed, stopped, frozen past its
+ * session or partitioned from ZooKeeper; lost writes and stale reads at a resumed primary; and the load that many
+ * standbys put on ZooKeeper during an election.
  */
 
 import { mkdir, readdir } from "node:fs/promises";

@@ -1,6 +1,5 @@
 /**
- * One pipelined session with a ZooKeeper server, as small as a benchmark needs it: create, set, get. It reads its own replies,
- * tells when the connection has ended, and leaves out watches, authentication and moving to another server.
+ * A minimal pipelined ZooKeeper session for benchmarks: create, set and get. No watches, authentication or failover.
  */
 
 import { connect, type Socket } from "node:net";

@@ -1,6 +1,6 @@
 /**
- * ZooKeeper (Debian's package) as a peer: three servers on loopback, fsync on, its usual timings, creates of nodes below 1,000
- * parents, one pipelined session a server. Reads are of the asked server's own state, as ZooKeeper's are.
+ * ZooKeeper (Debian's package) as a baseline: three servers on loopback, fsync on, default timings, creates below 1,000
+ * parents, one pipelined session per server. As usual in ZooKeeper, reads use the server's local state.
  */
 
 import { access, mkdir, writeFile } from "node:fs/promises";

@@ -66,7 +66,7 @@ test("a secure cluster serves a reader its model on every gateway, and denies al
 }, async () => {
   const { code, output } = await runExample("secure-cluster.ts");
   assert.equal(code, 0, output);
-  assert.equal(output.match(/has read his model/g)?.length, 3, output);
+  assert.equal(output.match(/has read the model/g)?.length, 3, output);
   assert.match(output, /\n27 of 27 refused\n$/);
 });
 

@@ -1,4 +1,4 @@
-/** Bars in groups as an SVG picture that reads on light and on dark pages: the only kind of chart that the reports need. */
+/** Renders a grouped bar chart as SVG, readable on light and dark pages. */
 
 export type BarChart = {
   readonly title: string;

@@ -1,4 +1,4 @@
-/** Which file imports which, read from the sources: type imports, re-exports and dynamic imports included. */
+/** The import graph of the sources, including type imports, re-exports and dynamic imports. */
 
 export type Import = {
   /** As written: `./x.ts`, `node:fs`, `pino`. */

@@ -1,6 +1,6 @@
 /**
- * Random changes below mounts, as a leader brings them in: listings of few names with few contents, files that go, revisions, files that are
- * made to share what is cached. Few, so that equal contents meet all the time. `problems` says what must hold after each of them.
+ * Random changes under mounts, as a leader would propose them: listings, removals, revisions and shared contents. Few
+ * names and contents are used, so that equal contents are frequent. `problems` checks the invariants.
  */
 
 import type { ContentDigest, FileStatus, ListedRow } from "../base/file.ts";

@@ -1,6 +1,6 @@
 /**
- * The namespace as the simplest thing that could be right: a tree of plain objects. The property test runs the same random
- * commands on it and on the real one, and compares answers and trees.
+ * A reference model of the namespace: a tree of plain objects. The property test runs the same random commands on the
+ * model and the real namespace, and compares results and trees.
  */
 
 export type ModelNode = {

@@ -1,5 +1,5 @@
 /**
- * The rules of the house that no linter knows: who may import whom, no cycles, no barrels, a header on every file.
+ * Project rules that no linter checks: allowed imports, no cycles, no barrel files, and a header on every file.
  * `tidy.test.ts` applies them to the sources, and to sources with planted violations.
  */
 
@@ -130,7 +130,7 @@ function checkImport(
         return [`imports ${specifier}: only ${foldersWithNode.join(", ")} and tests touch the machine`];
       }
     } else if (home !== undefined && path.startsWith("src/") && !isTest(path) && !home.test(path)) {
-      return [`imports ${bare}: that is behind a door of its own`];
+      return [`imports ${bare}: use the module that wraps it`];
     }
     return [];
   }

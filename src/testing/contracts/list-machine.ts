@@ -1,6 +1,5 @@
 /**
- * The smallest state machine that shows every mistake of a journal: its state is the list of all that was applied.
- * For the contract suite and the tests of journals; in production the namespace takes its place.
+ * A minimal state machine for journal tests. Its state is the list of applied entries, which exposes any journal error.
  */
 
 import { assert } from "../../base/assert.ts";

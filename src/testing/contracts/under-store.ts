@@ -1,6 +1,6 @@
 /**
- * What every under store promises, as tests. A harness opens a fresh, empty store for each of them, and can put objects
- * there from outside; a store that cannot be written runs the part that reads.
+ * The contract suite of all under stores. For each case a harness opens an empty store and can add objects to it
+ * directly. Read-only stores run only the read cases.
  */
 
 import assert from "node:assert/strict";
@@ -108,7 +108,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     await rejectsWith("not-found", readBytes(store, "nowhere", { position: 0, length: 1, etag: "x" }));
   });
 
-  holds("who says what he reads next gets the same bytes, whatever he reads then", async ({ store, seed: put }) => {
+  holds("a read-ahead hint does not change the bytes of later reads", async ({ store, seed: put }) => {
     const random = new Random(seed);
     const bytes = random.bytes(200_000);
     await put("data.bin", bytes);

@@ -1,4 +1,4 @@
-/** What tests of moves between journals share: the command that moves, and what is asked of the clients' history afterwards. */
+/** Shared code of the journal migration tests: the migration command, and the checks of the clients' history. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

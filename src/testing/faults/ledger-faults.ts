@@ -1,8 +1,7 @@
 /**
- * Random loads into two regions while workers and leading masters are killed, as a program inside `runInNamespaces`: what the ledger says in the end is held against what
- * the kernel has counted on the links. Prints what it does; ends with 1 and the reason when they differ.
- *
- *   ledger-faults.ts SECONDS SEED DIRECTORY
+ * Fault test of the egress ledger, run inside `runInNamespaces`: random loads into two regions while workers and
+ * leaders are killed. Exits with 1 and the reason if the ledger differs from the kernel's link counters.
+ * Usage: `ledger-faults.ts SECONDS SEED DIRECTORY`
  */
 
 import assert from "node:assert/strict";
@@ -90,7 +89,7 @@ async function disturb({ cluster, random, paths }: Stage, seconds: number): Prom
   const kills = { workers: 0, leaders: 0 };
   for (let round = 1; performance.now() < endMs; round++) {
     const path = random.pick(paths);
-    // Some workers go on from what they have; else all of it comes anew.
+    // Some workers resume from their cache; otherwise everything is fetched again.
     if (random.chance(0.8)) await cluster.client.free(path);
     const load = await cluster.client.load(path, { to: "all" });
     await sleep(random.between(50, 1500));

@@ -1,9 +1,8 @@
 /**
- * Faults at masters on hosts of their own, one after the other or all at once, as a program inside `runInNamespaces`; clients
- * work all the time, and what they saw must be linearizable. Prints what it does and how long each fault kept changes from being
- * acknowledged; ends with 1 and the reason when a promise was broken.
- *
- *   masters-faults.ts SCENARIO SEED DIRECTORY
+ * Fault tests of Raft masters on separate hosts, run inside `runInNamespaces`. Clients work throughout, and their
+ * history must be linearizable. Prints how long each fault blocked writes, and exits with 1 and the reason on a
+ * violation.
+ * Usage: `masters-faults.ts SCENARIO SEED DIRECTORY`
  */
 
 import assert from "node:assert/strict";

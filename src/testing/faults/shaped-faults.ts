@@ -1,10 +1,8 @@
 /**
- * Loads over links of a given rate while something goes wrong, as a program inside `runInNamespaces`: one cluster of four
- * workers, one fault after the other, each with a file of its own. Whatever happens, every copy has the SHA-256 of the origin,
- * what is not done is not called done, and the origin's bytes are counted by the origin and at its link, not by us. Prints what it
- * does; ends with 1 and the reason when a promise was broken.
- *
- *   shaped-faults.ts SCENARIO SEED DIRECTORY
+ * Fault tests of loads over shaped links, run inside `runInNamespaces`: four workers, and one file per fault. Every
+ * copy must match the origin's SHA-256, and no incomplete load may be reported as done. Origin traffic is counted by
+ * the origin and at its link, not by Headpond. Exits with 1 and the reason on a violation.
+ * Usage: `shaped-faults.ts SCENARIO SEED DIRECTORY`
  */
 
 import assert from "node:assert/strict";
@@ -280,7 +278,7 @@ async function changedObject(stage: Stage, all: readonly string[]): Promise<void
   const { client, origin } = stage.cluster;
   await client.stat(path);
   const sentBefore = await stage.sent();
-  // Whoever reads already gets the old bytes to their end: some requests must come later.
+  // Reads in progress still get the old bytes, so some requests must start later.
   await origin.throttle({ status: 503, perSecond: 0.5 });
   const job = await stage.load(path);
   await stage.underWay(sentBefore, 0.1);

@@ -1,6 +1,6 @@
 /**
- * Workers that read from elsewhere all the time, and the masters' ledger of it: the real meters, reporters, recorder and state machine; reads, messages and the journal
- * are simulated, and fail. What really moved is counted beside.
+ * Simulates egress accounting with the real meters, reporters, recorder and state machine. Reads, messages and the
+ * journal are simulated and can fail. The true traffic is counted for comparison.
  */
 
 import type { EgressBudget } from "../../base/egress/budget.ts";

@@ -1,4 +1,4 @@
-/** Random troubles of a simulated fleet, from a seed, and how much may leave the origin twice in each. */
+/** Random fault cases for a simulated fleet, generated from a seed, each with its limit on duplicate origin traffic. */
 
 import { Prices } from "../../base/egress/prices.ts";
 import { Random } from "../../base/random.ts";

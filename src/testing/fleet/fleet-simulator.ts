@@ -1,10 +1,10 @@
 /**
- * Many workers that load one file: the claim service, sessions, members and block fetches of real workers (`fleet-worker.ts`) over a network of
- * links with rates. Time goes in steps; in a step the bytes of all transfers flow at max-min fair rates, limited by each worker's links,
- * the origin's, the link of its region, the machine's processors, and by what the source itself has: bytes that arrive in a step can leave in the
- * next, so a step is also the time per hop. Processes die, are starved of turns, or vanish with their hosts. A case and its seed are one history.
- *
- * Leaves out: packets, disks, and several files at once.
+ * Simulates many workers loading one file, with the real claim service, sessions, members and block fetches
+ * (`fleet-worker.ts`). In each time step, transfers run at max-min fair rates, limited by the worker, origin and region
+ * links, the CPUs, and the bytes that the source has. Bytes received in one step can be forwarded in the next, so a
+ * step is also the latency per hop. Processes die, are starved of CPU, or vanish with their hosts. A case and its seed
+ * determine the history.
+ * Packets, disks and concurrent files are not simulated.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -85,7 +85,7 @@ export type FleetOutcome = {
   /** Into each region, from the origin and from the others. */
   readonly intoRegionBytes: readonly number[];
   readonly steps: number;
-  /** The longest time in which no byte moved, though somebody had not got everything. */
+  /** The longest time without progress while some worker was incomplete. */
   readonly stillMs: number;
   /** Reports to coordinators, and how large they were, both ways. */
   readonly reports: number;
@@ -224,7 +224,7 @@ export class FleetSimulator implements FleetNetwork {
         isOver = true;
         timer.clear();
         signal?.removeEventListener("abort", onAbort);
-        gone.abort(new HeadpondError("cancelled", "the asker left"));
+        gone.abort(new HeadpondError("cancelled", "the requester left"));
         settle();
       };
       const timer = from.clock.timer(timeoutMs, () =>

@@ -1,6 +1,6 @@
 /**
- * Simulated time of many processes: what is due happens in order, and a process that gets no turn does its own later. Leaves out
- * promises: whoever runs it lets them settle between two moments.
+ * Simulated time for many processes: events run in order, and a starved process runs its events later. The caller must
+ * let promises settle between steps.
  */
 
 import { type Clock, sleepBy, type Timer } from "../../io/clock.ts";

@@ -1,6 +1,6 @@
 /**
- * A worker of a simulated fleet: the claim service, session, members and block fetches of the real one, with fills that hold no bytes, on the
- * clock of its process, over a network that is somebody else's matter.
+ * A simulated worker: the real claim service, session, members and block fetches, with fills that carry no data, on its
+ * process's clock and an injected network.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -54,7 +54,7 @@ export type FleetNetwork = {
   flow(to: FleetWorker, fill: FleetFill, source: WorkerId | undefined, signal: AbortSignal): Promise<void>;
   /** Whether the system of a worker's host takes a connection for it. */
   connect(from: FleetWorker, to: WorkerId): Promise<Exclude<Life, "answers">>;
-  /** Of the asker's region, or of the others. */
+  /** In the requester's region, or in the others. */
   holders(requester: FleetWorker, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
   /** Where the origin is, and the regions that load together. */
   readonly origin: PriceLocation;
@@ -229,7 +229,7 @@ export class FleetWorker {
       if (claimant !== undefined) this.session.view.hear(block, claimant);
       fill = this.#start(block);
     } else if (fill.asking === by) {
-      throw new HeadpondError("already-exists", "it comes from the asker itself");
+      throw new HeadpondError("already-exists", "it comes from the requester itself");
     }
     await fill.progress(from);
   }

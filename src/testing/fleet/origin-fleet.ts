@@ -1,7 +1,7 @@
 /**
- * Workers that share the budget of one under store, in simulated time: the leader's division (`master/origin/rate-limit.ts`) and the
- * workers' shares are the real ones; messages come late or not at all, workers are cut off, leaders change, and the store counts
- * what it is asked for.
+ * Simulates workers that share one origin rate limit, with the real quota code of the leader
+ * (`master/origin/rate-limit.ts`) and the workers. Messages are delayed or lost, workers are partitioned, leaders
+ * change, and the store counts requests.
  */
 
 import type { MountId, WorkerId } from "../../base/ids.ts";

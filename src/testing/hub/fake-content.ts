@@ -1,6 +1,6 @@
 /**
- * Files as the Hub keeps them: small ones in Git, known by their Git id, large ones in LFS, known by their SHA-256 and in Git
- * by a pointer. A file of any size can be made up, for tests of sizes that no test wants to hold.
+ * File contents of the fake Hub: small files in Git, and large ones in LFS, identified by SHA-256 with a pointer in
+ * Git. Files of any size can be generated without holding them in memory.
  */
 
 import { createHash } from "node:crypto";

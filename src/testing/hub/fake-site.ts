@@ -1,6 +1,6 @@
 /**
- * What the fake Hub and its CDN answer to a request that nothing harms: the API, files, signed addresses, and who may have which of them. Answers are those
- * that were seen of the real one in 2026, status, headers and words included.
+ * The fault-free responses of the fake Hub and its CDN: API, files, signed URLs and authorization. Statuses, headers
+ * and messages are those observed from the real Hub in 2026.
  */
 
 import type http from "node:http";
@@ -235,7 +235,7 @@ export class FakeSite {
       .end("Found");
   }
 
-  /** URL of a content on the CDN, for whoever has it. */
+  /** A signed CDN URL of a content, which needs no further authentication. */
   #sign(xetHash: string, path: string): string {
     const expires = Math.floor(Date.now() / 1000) + this.#settings.signedUrlSeconds;
     const filename = encodeURIComponent(`inline; filename="${path.split("/").at(-1)}"`);
@@ -291,7 +291,7 @@ function isOpenTo(repository: FakeRepository, request: http.IncomingMessage): bo
   return repository.traits.gated === false || mayRead(repository, request);
 }
 
-/** As `isOpenTo`; whoever may not has been told so. */
+/** Like `isOpenTo`, and sends the refusal if access is denied. */
 function passes(answer: Answer, repository: FakeRepository): boolean {
   if (isOpenTo(repository, answer.request)) return true;
   const { kind, name } = repository;

@@ -1,4 +1,4 @@
-/** Rate limits as the Hub has them: a budget for each caller and kind of request, whole again when a fixed window is over. */
+/** The Hub's rate limits: a quota per caller and request kind, in fixed windows. */
 
 export type BudgetName = "api" | "resolvers";
 

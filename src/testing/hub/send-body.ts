@@ -1,4 +1,4 @@
-/** Bytes of a file over HTTP: whole, in ranges, packed, or harmed as a test wants them. */
+/** Sends a file over HTTP: whole, in ranges, compressed, or with injected faults. */
 
 import type http from "node:http";
 import { gzipSync } from "node:zlib";

@@ -1,6 +1,6 @@
 /**
- * Ways to make a right history wrong: each takes one by chance where it can be applied and changes it so that no order explains it any
- * more. `undefined`: there is no place for it in this history.
+ * Mutations that make a linearizable history non-linearizable, each at a random applicable position. `undefined`: the
+ * history has no such position.
  */
 
 import type { Random } from "../../base/random.ts";
@@ -177,7 +177,7 @@ export const pathCorruptions: readonly Corruption<PathOperation>[] = [
         if (input.kind !== "set" || input.ifVersion === undefined || !hasReturned(one)) return undefined;
         const { output } = one.outcome;
         if (output.code !== "ok") return undefined;
-        // A path that came anew by a change that nobody saw may have any version.
+        // A path that an unobserved change recreated may have any version.
         if (history.some((other) => other.outcome.kind === "unknown" && touches(other, input.path))) return undefined;
         const twin = returning({ ...one, client: "twin", input: { ...input, value: "twin" } }, {
           code: "ok",
@@ -232,7 +232,7 @@ export const countCorruptions: readonly Corruption<CountOperation>[] = [
         const { counter } = one.input;
         if (!isRaise(one) || !hasReturned(one) || !certain(history, counter)) return undefined;
         const count = one.outcome.output;
-        // Everybody counts one more from there on, and somebody raised before.
+        // All later counts are one higher, and an increment came before.
         if (count < 2) return undefined;
         return history.map((other) => {
           const isLater = other.input.counter === counter && hasReturned(other) && other.outcome.output >= count;

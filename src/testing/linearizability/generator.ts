@@ -1,7 +1,4 @@
-/**
- * Histories that are right because they were made by one sequential execution with random overlaps, and ways to make a right
- * history wrong beyond doubt: what calibrates the checker.
- */
+/** Generates linearizable histories, from a sequential execution with random overlaps, to calibrate the checker. */
 
 import { Random } from "../../base/random.ts";
 import { EventQueue } from "../simulators/event-queue.ts";

@@ -1,9 +1,8 @@
 /**
- * Clients that work on a few shared paths through real masters and write down what they did for the linearizability checker:
- * exclusive creates, changes with and without a condition, renames, removals, and reads from the leader, from any master and from
- * a given one. Each value is written once, so what is read says who wrote it.
- *
- * Also notes when changes were acknowledged, for the time without service that a fault costs. Leaves out bytes and workers.
+ * Clients that work on a few shared paths through real masters and record a history for the linearizability checker:
+ * exclusive creates, conditional and unconditional changes, renames, removals, and reads from the leader, any master or
+ * a given one. Each value is written once, so a read identifies its write.
+ * They also record acknowledgement times, to measure unavailability. File data and workers are not involved.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";

@@ -1,4 +1,4 @@
-/** Writes down who called what, when it returned and with what, for the checker. One for all clients of a run. */
+/** Records the calls and results of all clients of a run, for the linearizability checker. */
 
 import { assert } from "../../base/assert.ts";
 import type { Operation, Outcome } from "./model.ts";

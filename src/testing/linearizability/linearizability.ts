@@ -1,11 +1,10 @@
 /**
- * Checks a history of concurrent operations for linearizability: is there an order of them, one after the other, that keeps who
- * was before whom in time and in which a sequential model gives every answer that was given? The search is that of Wing and
- * Gong (1993) with the memory of Lowe (2017), in parts by key: a history is linearizable if its part for each key is.
- *
- * An operation of unknown outcome may take effect at any time after its call, or never; a refused one must not. Promises: a
- * verdict is right, or it is `undecided` when the search met its limit. It leaves out models whose state after an operation
- * depends on more than the state before, the input and the output.
+ * Linearizability checker: searches for a sequential order of a history's operations that respects real time and in
+ * which the model gives every observed result. It uses the algorithm of Wing and Gong (1993) with the memoization of
+ * Lowe (2017), and checks each key separately.
+ * An operation with an unknown outcome may take effect at any time after its call, or never; a refused one must not. A
+ * verdict is correct, or `undecided` if the search reached its limit. Models must be deterministic in the previous
+ * state, the input and the output.
  */
 
 import type { Model, Operation } from "./model.ts";

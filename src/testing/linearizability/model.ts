@@ -1,4 +1,4 @@
-/** What a history is made of, and what a sequential model of the operations in it must tell: the words of the checker. */
+/** The checker's types: histories, and the interface of a sequential model. */
 
 export type Outcome<Output> =
   | { readonly kind: "returned"; readonly at: number; readonly output: Output }

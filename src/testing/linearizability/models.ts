@@ -1,9 +1,8 @@
 /**
- * What the histories of masters are checked against: paths that are created, changed, renamed and removed, and counters that
- * tell how often they were raised. A value is written at most once in a history, so what is read says who wrote it.
- *
- * The version of an inode is a number that only the masters know, and only grows; after a change of unknown outcome the model does not
- * know it either, until somebody is told.
+ * Sequential models for master histories: paths that are created, changed, renamed and removed, and counters. Each
+ * value is written at most once, so a read identifies its write.
+ * An inode's version is assigned by the masters and only grows. After a change with an unknown outcome, the model does
+ * not know the version until a client observes it.
  */
 
 import type { Model } from "./model.ts";

@@ -1,11 +1,9 @@
 /**
- * The search for an order, for one part of a history: depth first, one operation after the other, among those that nobody who
- * is not placed yet was before. What was tried from the same place is not tried again.
- *
- * Rules keep it short, none of which loses an order. An operation that changes nothing is placed as soon as it can be. Of what
- * failed with some operations of unknown outcome spent, the same with more of them spent fails too. Operations of unknown outcome are
- * placed only right before one that returned and could need them: a chain before a target, joined to it by keys. Chains are short at first
- * and become longer only if that does not do. Of equal ones the first is taken first.
+ * Depth-first search for a linearization of one partition of a history, memoizing the states that failed.
+ * Pruning rules shorten it without losing solutions. An operation that changes nothing is placed as early as possible.
+ * A state that failed also fails with more unknown-outcome operations used up. Such operations are placed only directly
+ * before a completed one that could need them, as a chain linked by keys; chains are lengthened only when short ones
+ * fail. Equal operations are taken in order.
  */
 
 import { present } from "../../base/assert.ts";
@@ -75,8 +73,8 @@ export class HistorySearch<State, Input, Output> {
   steps = 0;
 
   /**
-   * `usesShown`: operations of unknown outcome that somebody saw the effect of are placed as if they had returned by then. Where many are
-   * unknown at once that can be much shorter, else it is longer.
+   * `usesShown`: treats an unknown-outcome operation as completed by the time its effect was observed. This is much
+   * faster when many outcomes are unknown at once, and slower otherwise.
    */
   constructor(
     model: Model<State, Input, Output>,
@@ -159,7 +157,8 @@ export class HistorySearch<State, Input, Output> {
       const state = model.step(frame.state, input, output);
       if (state === undefined) continue;
       const fingerprint = state === frame.state ? frame.fingerprint : model.fingerprint(state);
-      // An unknown operation that does nothing here is as good as unspent, and one that somebody saw the effect of had one.
+      // An unknown-outcome operation without effect here counts as unused, and one whose effect was observed must have
+      // one.
       if (output === undefined && fingerprint === frame.fingerprint) continue;
       if (this.#isNeedless(frame, candidate, fingerprint)) continue;
       this.#put(candidate);
@@ -338,7 +337,7 @@ export class HistorySearch<State, Input, Output> {
   }
 }
 
-/** When somebody first had an answer that shows what an operation made. */
+/** The time of the first response that shows an operation's effect. */
 function firstShown<State, Input, Output>(
   model: Model<State, Input, Output>,
   part: readonly Operation<Input, Output>[],

@@ -1,6 +1,6 @@
 /**
- * A real master and real workers in one process: the journal, the caches and the under stores are in memory, the network is loopback.
- * Faults come from where they come in life: the under stores, the wires before the workers, a part that stops.
+ * A real master and real workers in one process, with journal, caches and under stores in memory and a loopback
+ * network. Faults are injected in the under stores, on the workers' connections, and by stopping nodes.
  */
 
 import type { WorkerId } from "../../base/ids.ts";

@@ -1,6 +1,6 @@
 /**
- * A network with a switch, for clients: cut, nothing gets through in either direction and nobody is told; deaf, what is sent arrives
- * and what is answered does not. A connection that lost bytes breaks when it is healed, as no real one goes on without them.
+ * A client network that can be partitioned silently: in both directions ("cut"), or for responses only ("deaf"). A
+ * connection that lost bytes breaks when the partition heals, as a real one would.
  */
 
 import type { Address } from "../../base/address.ts";

@@ -1,7 +1,6 @@
 /**
- * A shared store that misbehaves as told, around any other: calls that fail, whose answers are lost, that land later, that lie,
- * that hang; listings that are old. A fault is aimed by operation and name, may skip the first calls and strike a given number of
- * times; or chance decides, from a seed. Objects themselves it never harms: no storage that breaks that promise can keep a log.
+ * Fault injection around any shared store: calls that fail, lose their response, take effect late, lie or hang, and
+ * stale listings. Faults are selected by operation, name and count, or randomly from a seed. It never corrupts objects.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

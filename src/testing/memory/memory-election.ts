@@ -1,6 +1,6 @@
 /**
- * An election in memory, for tests and simulations: the masters that take part stand in line, and the first should lead. A test may tell any of
- * them what it likes, for nothing that an election says is to be relied upon.
+ * An in-memory election for tests and simulations: the first candidate in line should lead. A test may give any master
+ * any view, because the journal's safety must not depend on the election.
  */
 
 import { HeadpondError } from "../../base/errors.ts";

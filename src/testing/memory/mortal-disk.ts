@@ -1,6 +1,6 @@
 /**
- * The disk as one process sees it, for tests: once the process is dead it changes nothing any more, not even by what it
- * had begun. Without this a journal that a test has given up could go on beside its successor.
+ * One process's view of a disk, for tests. After the process "dies", even its pending operations change nothing, so an
+ * abandoned journal cannot interfere with its successor.
  */
 
 import type { Disk, DiskFile, DiskLock } from "../../io/disk/disk.ts";

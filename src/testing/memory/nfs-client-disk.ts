@@ -1,10 +1,9 @@
 /**
- * What a machine sees of a directory that an NFS server keeps: names and facts from caches that may be old, data that is written to the
- * server only when a file is flushed or closed, and there in any order. The server itself is a disk in memory that all clients
- * share, and makes changes of names durable before it answers. No NFS can be mounted where the tests run; this stands for it.
- *
- * Kept of the real one: close-to-open (opening asks the server about a file that it found), the three kinds of `lookupcache`, listings as old
- * as the cache allows, `ESTALE` for a cached name whose file is gone. Left out: locks, delegations, soft timeouts (a faulty disk around it has those).
+ * Simulates an NFS client, because the tests cannot mount NFS: names and attributes come from possibly stale caches,
+ * and data reaches the server, in any order, only on flush or close. The server is a shared in-memory disk that makes
+ * name changes durable before it responds.
+ * It models close-to-open consistency, the three `lookupcache` modes, stale listings, and `ESTALE` for a cached name
+ * whose file is gone. It does not model locks, delegations or soft timeouts.
  */
 
 import type { Random } from "../../base/random.ts";

@@ -1,4 +1,4 @@
-/** Who may what, as masters would tell the doors: changed by a test while they run. */
+/** An access policy as masters would send it to the gateways, which a test can change at run time. */
 
 import {
   anonymousCaller,
@@ -51,7 +51,7 @@ export class MemoryPolicy {
     this.asked++;
     if (this.trouble !== undefined) throw this.trouble;
     if (!this.isOn) return { isOn: false, caller: anonymousCaller, grants: [], version: this.#version };
-    // As a master has it: without any of them a door asks for itself.
+    // As on a master: without any of them, a gateway acts under its own identity.
     if (isNobody === true) return this.#told({ caller: anonymousCaller });
     if (token === undefined && accessKeyId === undefined)
       return this.#told({ caller: { name: "w1", groups: [], isPart: true } });

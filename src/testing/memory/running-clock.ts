@@ -1,6 +1,6 @@
 /**
- * A clock that runs as fast as the machine works: a millisecond passes whenever nothing else has a turn to take. Waits
- * cost nothing and time never runs ahead of the work, so a test with timeouts depends neither on the speed nor on the load of the machine.
+ * A virtual clock that advances one millisecond whenever the event loop is idle. Waits cost nothing and time never runs
+ * ahead of the work, so tests with timeouts do not depend on the machine's speed or load.
  */
 
 import { ManualClock } from "../../io/memory/manual-clock.ts";
@@ -28,7 +28,7 @@ export class RunningClock extends ManualClock {
       this.advance(1).then(
         () => this.#run(),
         (error: unknown) => {
-          // Nobody waits for it; a clock that stood still in silence would hang whoever waits for the time.
+          // Nothing awaits this loop, and a clock that stopped silently would hang every timer.
           setImmediate(() => {
             throw error;
           });

@@ -40,7 +40,7 @@ export async function propose({ journal }: Master, text: string): Promise<void> 
   await journal.propose(new TextEncoder().encode(text));
 }
 
-/** Does what must take effect, whoever leads meanwhile. */
+/** Proposes a command until it takes effect, across leader changes. */
 export async function proposeSomewhere(group: RaftGroup, text: string): Promise<void> {
   for (let n = 0; n < 50; n++) {
     try {

@@ -1,6 +1,5 @@
 /**
- * A forwarded port on loopback, before the data port of a worker: what readers send passes, what the worker answers passes until the wire is
- * told to break. It notes which bytes are asked for. Between readers and the worker's own sockets nothing is changed.
+ * A TCP proxy in front of a worker's data port. It records the requested ranges, and can break the responses on demand.
  */
 
 import net, { type AddressInfo } from "node:net";

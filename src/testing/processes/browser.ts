@@ -1,4 +1,4 @@
-/** A real browser without a window (Debian's chromium): loads a page, lets its scripts run, and tells what came of it. */
+/** Runs headless Chromium (Debian's package): loads a page, runs its scripts, and returns the result. */
 
 import { spawn } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";

@@ -45,7 +45,7 @@ export type ClusterOptions = {
   /** Settings of the section `master`, beside or instead of those that every test cluster has. */
   readonly master?: Readonly<Record<string, unknown>>;
   readonly worker?: (index: number, directory: string) => Readonly<Record<string, unknown>>;
-  /** Each worker has an S3 door, too. */
+  /** Each worker also runs the S3 gateway. */
   readonly s3?: boolean;
   /** Of all roles, beside that of this process; looked at whenever one starts. */
   readonly environment?: Readonly<Record<string, string>>;

@@ -1,8 +1,7 @@
 /**
- * A client that is meant to be killed: works on a directory of its own, some lanes at once, and says on its standard output
- * what it begins and what was answered, line by line and synchronously, so that a kill takes no answer with it.
- *
- *   node crash-client.ts MASTERS LIFE SEED
+ * A client for crash tests. It runs concurrent operations in its own directory, and prints each request and response
+ * synchronously, so that a kill loses no acknowledgement.
+ * Usage: `node crash-client.ts MASTERS LIFE SEED`
  */
 
 import { writeSync } from "node:fs";

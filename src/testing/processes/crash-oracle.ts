@@ -1,4 +1,4 @@
-/** What must be there after crashes, from what clients said they began and were answered. */
+/** Derives the expected state after crashes from the requests and responses that the clients printed. */
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,6 +1,6 @@
 /**
- * Servers for tests that are written in Go: taken from the PATH, from Go's own place for programs, or from the repository's cache, into which they are built once.
- * A cold build takes minutes of processor time. Without inlining and debug information it is a third less, and nobody measures these servers.
+ * Finds test servers written in Go: on the PATH, in Go's bin directory, or built once into the repository's cache. A
+ * cold build takes minutes of CPU time; disabling inlining and debug information saves a third.
  */
 
 import { execFile } from "node:child_process";

@@ -1,6 +1,6 @@
 /**
- * A server that speaks as Google Cloud Storage does, for tests: fake-gcs-server (BSD-2), found or built. It asks nobody for a token. It shows all
- * directories on each page of a listing; a server of our own before it turns pages as Google does.
+ * A Google Cloud Storage emulator for tests: fake-gcs-server (BSD-2), which requires no token. It repeats all
+ * directories on each page of a listing, so a proxy in front of it paginates as Google does.
  */
 
 import assert from "node:assert/strict";

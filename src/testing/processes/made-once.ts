@@ -1,6 +1,6 @@
 /**
- * What tests need and the repository does not hold (servers to build, clients to install) is made once, in `.cache/`, however many test
- * files ask for it at the same time: one makes it, the others wait. Whoever dies at it leaves the work to the next.
+ * Builds or installs a test dependency once, in `.cache/`. Concurrent test files wait for the one that does the work,
+ * and take over if it dies.
  */
 
 import fs from "node:fs";

@@ -1,6 +1,6 @@
 /**
- * A cluster of real masters on hosts of their own, and clients that never stop and whose history is checked at the end: what the
- * programs with scenarios of faults stand on (faults/masters-faults.ts, faults/shared-masters-faults.ts). Inside `runInNamespaces` only.
+ * The base of the master fault tests (faults/masters-faults.ts, faults/shared-masters-faults.ts): real masters on
+ * separate hosts, and continuous clients whose history is checked at the end. Inside `runInNamespaces` only.
  */
 
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-/** How the programs in examples/ tell what they do: steps, and commands as a person would type them, with what they print. */
+/** Narration for the programs in examples/: prints steps, commands as a user would type them, and their output. */
 
 import { spawn } from "node:child_process";
 import { headpondBin } from "../../cli/roles/role-process.ts";

@@ -1,4 +1,4 @@
-/** What the kernel knows of a process: for tests that nothing leaks. Linux only. */
+/** Kernel statistics of a process, for leak tests. Linux only. */
 
 import { readdir, readFile } from "node:fs/promises";
 

@@ -1,6 +1,6 @@
 /**
- * What really crossed the links between the regions of a `ShapedNetwork`: the payload of TCP from each place to each region, counted by the
- * kernel where it arrives in the region. What was lost on the way and sent again counts once, headers do not count. Inside `runInNamespaces` only.
+ * Kernel counters of the TCP payload that enters each region of a `ShapedNetwork`, by source. Retransmissions count
+ * once, and headers not at all. Inside `runInNamespaces` only.
  */
 
 import { spawnSync } from "node:child_process";

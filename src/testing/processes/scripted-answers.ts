@@ -1,4 +1,4 @@
-/** A web server for tests that gives answers in the order in which a test wrote them down, and keeps what it was asked. */
+/** A web server for tests that returns scripted responses in order and records the requests. */
 
 import http from "node:http";
 import type { AddressInfo } from "node:net";

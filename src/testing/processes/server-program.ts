@@ -1,4 +1,4 @@
-/** A server of somebody else's for tests, as a process on loopback with a directory of its own. */
+/** Runs a third-party server for tests, as a process on loopback with its own directory. */
 
 import { spawn } from "node:child_process";
 import fs from "node:fs";

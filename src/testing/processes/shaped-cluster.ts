@@ -1,8 +1,7 @@
 /**
- * A cluster of real processes on a `ShapedNetwork`: an origin with files of random bytes, masters, and workers `n1`, `n2`, ... on
- * hosts with links of a given rate; the origin is mounted at `/models`. Whoever measures or tests asks here for what can be told
- * from outside: bytes at the links, what the origin counted, CPU of processes, and the SHA-256 of every copy as its own worker
- * serves it. Inside `runInNamespaces` only.
+ * A cluster of real processes on a `ShapedNetwork`: an origin with random files, mounted at `/models`, masters, and
+ * workers `n1`, `n2`, ... on rate-limited hosts. Provides external measurements: link bytes, origin counters, CPU time,
+ * and the SHA-256 of every worker's copy. Inside `runInNamespaces` only.
  */
 
 import { spawn, spawnSync } from "node:child_process";

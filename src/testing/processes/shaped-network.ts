@@ -1,14 +1,12 @@
 /**
- * Hosts with links of a given rate, for what distribution is measured on: one network namespace a host, one bridge a region, and
- * regions that hang off the first one by a link of their own. Needs Linux and root; inside `runInNamespaces` only.
- *
- * Rates are of TCP payload: what Ethernet, IP and TCP add is added when shaping. A host's egress is shaped inside of it, so that
- * its sockets feel back pressure, and its ingress at the bridge's port, with a short queue that drops. As with a network card that cuts
- * segments itself, a few packets go through the machine as one: packet by packet, half of the processors' time would go into them. All addresses are resolved
- * beforehand: the kernel's table of neighbours is one for all namespaces, and three dozen hosts overflow it. Congestion control is
- * cubic. Links can be made slower or lossy, or be cut. Leaves out: delay, for which not every kernel has the queue (netem).
- *
- * The program itself is on the first bridge, without limits, and so are hosts without rates.
+ * Hosts with rate-limited links, for distribution tests: one network namespace per host, one bridge per region, and a
+ * link from each region to the first. Needs Linux and root; inside `runInNamespaces` only.
+ * Rates refer to TCP payload; shaping adds the header overhead. Egress is shaped inside the host, so that sockets see
+ * backpressure, and ingress at the bridge port, with a short queue that drops. As with segmentation offload, several
+ * packets travel as one, or they would take half of the CPU time. Addresses are resolved in advance, because all
+ * namespaces share the kernel's neighbor table and three dozen hosts overflow it. Congestion control is cubic. Links
+ * can be slowed, made lossy or cut, but not delayed: not every kernel has netem.
+ * The program itself, and hosts without a rate, are on the first bridge without limits.
  */
 
 import { spawnSync } from "node:child_process";

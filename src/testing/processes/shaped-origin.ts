@@ -1,10 +1,8 @@
 /**
- * An origin for what distribution is tested and measured with: a web server as a process on a host of its own, with files of new
- * random bytes that it can name the SHA-256 of, and that counts the payload that it sent by itself. It can change a file while it
- * is read, answer that it is asked too much, and give little on each connection as object stores do. `ShapedOrigin` starts it and talks to it over its standard input, so that the
- * network that is measured carries nothing else.
- *
- *   shaped-origin.ts PORT FILE_BYTES...
+ * An origin for distribution tests: a web server on its own host that serves random files with known SHA-256 and counts
+ * its payload. It can change a file during a read, throttle requests, and limit the rate per connection as object
+ * stores do. `ShapedOrigin` controls it over stdin, to keep other traffic off the measured network.
+ * Usage: `shaped-origin.ts PORT FILE_BYTES...`
  */
 
 import { createHash, randomFillSync } from "node:crypto";

@@ -1,4 +1,4 @@
-/** The bytes of a model, in a directory, behind a port, or as a Hub names them: compared by digest. */
+/** Computes and compares the digests of a model in a directory, over HTTP, or as a Hub lists them. */
 
 import { createHash } from "node:crypto";
 import { createReadStream } from "node:fs";

@@ -33,7 +33,7 @@ export async function withFleet(
   const roles: Role[] = [];
   let failed = true;
   try {
-    step(`A master and ${workerCount} workers, each a process of its own, below ${directory}`);
+    step(`Start a master and ${workerCount} workers as separate processes in ${directory}`);
     await startRoles(directory, hub, roles);
     const [master, ...workers] = roles as [Role, ...Role[]];
     const masters = master.ready.masters?.[0] ?? "";
@@ -77,14 +77,14 @@ export async function showResult(
   const loadMs = Math.max(1, (job.finishedMs ?? job.createdMs) - (job.startedMs ?? job.createdMs));
   step("Done");
   say(
-    `  origin / unique bytes  ${job.originAmplification.toFixed(2)}  (${formatBytes(job.originBytes)} left the under store for ${workerCount} workers)`,
+    `  origin / unique bytes  ${job.originAmplification.toFixed(2)}  (${formatBytes(job.originBytes)} read from the under store for ${workerCount} workers)`,
   );
   say(
-    `  efficiency             ${job.efficiency.toFixed(2)} of what links of the assumed speed allow (here all share one machine)`,
+    `  efficiency             ${job.efficiency.toFixed(2)} of the assumed link bandwidth (all workers share this machine)`,
   );
-  say(`  load                   ${formatDuration(loadMs)}, ${formatBytes(job.bytesDone / (loadMs / 1000))}/s in all`);
+  say(`  load                   ${formatDuration(loadMs)}, ${formatBytes(job.bytesDone / (loadMs / 1000))}/s in total`);
   say(`  verified               ${verified}`);
-  say(`  in all                 ${formatDuration(performance.now() - beganMs)}`);
+  say(`  total time             ${formatDuration(performance.now() - beganMs)}`);
   say("");
   say(`  master    rpc ${masters}   status page ${statusPage}`);
   for (const { name, hf, files } of workers) say(`  ${name}  HF_ENDPOINT=${hf}   files ${files}`);
@@ -96,7 +96,7 @@ export async function showResult(
   } else {
     say("\nTry next:  npm run quickstart -- --keep           (leaves it running)");
     say("           npm run quickstart -- --model DIR      (your own model)");
-    say("           npm run quickstart -- --hub org/name   (a model of the Hub, fetched once for all)");
+    say("           npm run quickstart -- --hub org/name   (a Hub model, downloaded once for all workers)");
   }
 }
 
@@ -145,7 +145,7 @@ async function lastJob(masters: string): Promise<JobStatus> {
   let text = "";
   for await (const chunk of child.stdout) text += String(chunk);
   const [job] = JSON.parse(text) as JobStatus[];
-  if (job === undefined) throw new Error("the master knows no job");
+  if (job === undefined) throw new Error("the master has no job");
   return job;
 }
 

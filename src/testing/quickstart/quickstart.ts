@@ -1,9 +1,8 @@
 /**
- * The main job on real bytes, by one command: a master and three workers as processes of their own on loopback, a model loaded onto every
- * worker, read back through the Hugging Face mirror with a stock client and through plain HTTP, and compared by digest with the source.
- *
- * The model is real weights in a directory that is mounted; `--model DIR` takes your own; `--hub org/name` one of the Hub, which the fleet
- * fetches by itself. `--keep` leaves everything running.
+ * The quickstart: starts a master and three workers on loopback, loads a model onto every worker, reads it back through
+ * the Hugging Face mirror and plain HTTP, and compares digests with the source.
+ * By default it mounts a directory of real weights. `--model DIR` uses your own, `--hub org/name` fetches a model from
+ * the Hub, and `--keep` leaves the cluster running.
  */
 
 import { mkdir } from "node:fs/promises";
@@ -58,7 +57,7 @@ async function runFromHub(name: string, options: Options): Promise<void> {
   if (hub === undefined) throw new Error("HEADPOND_HUB_ENDPOINT is off: there is no Hub to take a model from");
   const beganMs = performance.now();
   await withFleet({ hub }, async (fleet) => {
-    step(`Load ${name} of ${hub} onto every worker: each byte is fetched once`);
+    step(`Load ${name} from ${hub} onto every worker: each byte is fetched once`);
     await fleet.headpond("load", `hf://${name}`, "--to", "all");
     await fleet.headpond("models", "ls");
     const files = await digestsOfHub(fleet.workers[0]?.hf ?? "", name);

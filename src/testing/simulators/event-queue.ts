@@ -1,4 +1,4 @@
-/** What happens when, in simulated time: a heap of callbacks by time, and by the order of their making at the same time. */
+/** The event queue of simulated time: a heap of callbacks, ordered by time and then by insertion. */
 
 type Event = { readonly atMs: number; readonly sequence: number; readonly run: () => void };
 

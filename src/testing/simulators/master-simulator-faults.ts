@@ -1,7 +1,6 @@
 /**
- * What goes wrong in a simulated cluster of masters, when, and the operator who puts it right: starts what ended, and replaces members
- * whose disks were lost by new ones. No more is broken at once than the product promises to survive: of the voters that
- * count, a majority keeps its disks.
+ * Fault injection for a simulated master cluster, and a simulated operator that restarts processes and replaces members
+ * with lost disks. Faults stay within what the product must survive: a majority of the voters keeps its disks.
  */
 
 import type { HeadpondError } from "../../base/errors.ts";
@@ -81,7 +80,7 @@ export class MasterFaults {
     often(p.stopMs, () => {
       const machine = this.#any(0.5);
       this.counts.stops++;
-      // Whoever stops a computer stops its processes first.
+      // A machine's processes are stopped before the machine.
       const losesPower = random.chance(0.3);
       machine.stop(() => {
         if (losesPower) void machine.losePower().then(() => this.#startLater(machine));
@@ -360,7 +359,7 @@ export class MasterFaults {
         oracle.wiped(machine);
         this.#startLater(machine);
       });
-    // The operator notices, and does what the masters tell him.
+    // The operator notices, and follows the masters' advice.
     if (isMistaken) world.events.after(this.#random.between(500, 3000), () => this.#giveNewName(machine));
   }
 
@@ -380,7 +379,7 @@ export class MasterFaults {
       });
   }
 
-  /** A bit changes on a disk, in what was durable long ago: whoever reads it must notice. */
+  /** Flips a bit in long-durable data, which any reader must detect. */
   #rot(): void {
     const machine = this.#any(0.3);
     if (!this.#mayLose(machine)) return;
@@ -393,7 +392,7 @@ export class MasterFaults {
     });
   }
 
-  /** The operator adds, removes or demotes somebody for no reason. */
+  /** The operator adds, removes or demotes a random member. */
   #change(): void {
     const random = this.#random;
     const { machines, profile } = this.#options;
@@ -420,7 +419,7 @@ export class MasterFaults {
     this.counts.changes++;
     world.note(`${leader.id} is asked to ${change.kind} ${change.id}`);
     const patience = new AbortController();
-    world.events.after(patienceMs, () => patience.abort(new Error("the operator lost patience")));
+    world.events.after(patienceMs, () => patience.abort(new Error("the operator timed out")));
     let isOver = false;
     const end = (text: string): void => {
       if (isOver) return;

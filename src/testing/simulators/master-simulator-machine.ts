@@ -300,7 +300,7 @@ export class Machine {
     this.#life = undefined;
   }
 
-  /** The master is told to stop: it hands over, ends what is under way, and exits. Whoever waits for too long kills it. */
+  /** Graceful stop: the master hands over, finishes pending work and exits. It is killed after a timeout. */
   stop(onStopped: () => void): void {
     const life = this.#life;
     if (life === undefined || !life.isOpen) return;

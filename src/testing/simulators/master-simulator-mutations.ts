@@ -170,7 +170,7 @@ export const masterMutations: readonly MasterMutation[] = [
     profile: { ...checkpointsAreSent, checkpointEveryEntries: 100_000, checkpointMs: 150, wipeMs: 500, downMs: 100 },
   },
   {
-    name: "a checkpoint is installed without beginning the log anew",
+    name: "a checkpoint is installed without restarting the log",
     edits: [edit("journal/state/checkpointer", "await wal.restart(index, term);", "")],
     profile: checkpointsAreSent,
   },

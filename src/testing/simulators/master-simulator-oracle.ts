@@ -1,7 +1,7 @@
 /**
- * What must hold in a simulated cluster at every moment: states are equal where their indexes are, what was applied was durable, reads
- * without a round are a privilege of one, and no proposer is left waiting by a master that leads no more. What clients saw is
- * judged at the end, by the linearizability checker.
+ * Invariants of a simulated master cluster: equal indexes have equal states, applied entries were durable, only one
+ * master at a time reads by lease, and a former leader leaves no proposal pending. The linearizability checker verifies
+ * the clients' history at the end.
  */
 
 import type { Machine, MasterLife } from "./master-simulator-machine.ts";

@@ -1,4 +1,4 @@
-/** How hard a simulated history of masters is: drawn from its seed. */
+/** The fault rates and sizes of a master simulation, derived from its seed. */
 
 import type { Random } from "../../base/random.ts";
 import { defaultRaftJournalLimits, type RaftJournalLimits } from "../../journal/raft/limits.ts";

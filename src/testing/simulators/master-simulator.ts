@@ -247,7 +247,7 @@ class MasterSimulation {
     this.#oracle.check(this.#machines);
   }
 
-  /** Ends all faults; then everybody agrees, and whoever asks is answered. */
+  /** Ends all faults. All masters must then converge, and every request must get a response. */
   async #heal(): Promise<void> {
     this.#world.note("everything heals");
     this.#faults.heal();

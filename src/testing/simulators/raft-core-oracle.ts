@@ -1,7 +1,7 @@
 /**
- * Knows what really happened in a simulated cluster, and compares every member with it: one leader per term, equal logs
- * where terms are equal, nothing committed that is not durable on a quorum, nothing committed that changes, leaders that
- * have all of it, states that are the same, reads that are not stale, and no trace of what was refused.
+ * The Raft simulator's oracle. It checks every member against the true history: one leader per term, log matching,
+ * committed entries durable on a quorum and never changed, leader completeness, equal states, no stale reads, and no
+ * effect of refused proposals.
  */
 
 import { isJoint } from "../../raft/membership.ts";

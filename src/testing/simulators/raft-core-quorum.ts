@@ -1,4 +1,4 @@
-/** Majorities, written once more and differently: the oracle of a simulation must not believe the code it checks. */
+/** An independent implementation of majorities, so that the oracle does not rely on the code that it checks. */
 
 import type { Configuration, NodeId } from "../../raft/types.ts";
 

@@ -34,7 +34,7 @@ export type SimulationResult = {
   readonly counts: Counts;
 };
 
-/** A message that may end somebody's leadership. */
+/** Messages that may depose a leader. */
 const challenges: ReadonlySet<Message["type"]> = new Set(["pre-vote", "vote", "timeout-now"]);
 
 const healTicksMax = 15_000;
@@ -69,7 +69,7 @@ function drawProfile(random: Random) {
     changeMs: every(0.6, 300, 1500),
     transferMs: every(0.5, 300, 2000),
     checkpointMs: every(0.7, 60, 300, 1500),
-    /** How often the leader is cut off just when somebody tries to take its place, or a voter crashes when it has voted. */
+    /** How often the leader is partitioned just as a candidate challenges it, or a voter crashes after voting. */
     malice: random.pick([0, 0.2, 1]),
     /** How often a voter restarts just before it is asked for a pre-vote. Only for those who look for what it then forgets. */
     forgetful: 0,
@@ -186,7 +186,7 @@ class Simulation {
     return this.#random.pick([...this.#nodes.values()]);
   }
 
-  /** Whoever thinks that it leads; several may. */
+  /** All members that consider themselves leader; there may be several. */
   #leaders(): SimulatedNode[] {
     return [...this.#nodes.values()].filter((node) => node.isUp && node.raft.role === "leader");
   }
@@ -261,7 +261,7 @@ class Simulation {
     this.#cut.clear();
     const leader = this.#leaders()[0]?.id;
     const ids = random.shuffle([...this.#nodes.keys()]);
-    // Somebody who does not hear the leader, though others do.
+    // A member that cannot reach the leader, although others can.
     if (leader !== undefined && random.chance(0.5)) ids.sort((a, b) => Number(b === leader) - Number(a === leader));
     const kind = random.pick(["none", "halves", "leader", "one-way", "pair", "pair", "pair"]);
     const size = kind === "halves" ? random.between(1, ids.length - 1) : 1;

@@ -1,4 +1,4 @@
-/** How hard a simulated history of shared journals is: drawn from its seed. */
+/** The fault rates and sizes of a shared journal simulation, derived from its seed. */
 
 import type { Random } from "../../base/random.ts";
 import type { SharedJournalLimits } from "../../journal/shared/limits.ts";

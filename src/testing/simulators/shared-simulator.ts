@@ -245,7 +245,7 @@ class SharedSimulation {
         const { index } = life.machine.applied;
         if (index < before)
           this.#fail(
-            `a read at ${life.process.name} sees ${index} entries, ${before} were known to somebody before it`,
+            `a read at ${life.process.name} sees ${index} entries, ${before} were already visible before it`,
           );
         this.#highestSeen = Math.max(this.#highestSeen, index);
       },

@@ -160,7 +160,7 @@ function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
     });
   return {
     isAlive: () => process.isAlive,
-    // Effects on the page cache come at once, whoever hears of them.
+    // The page cache changes at once, even if the process never sees the result.
     quick: (operation) => (process.isAlive ? heard(operation()) : new Promise(() => {})),
     flush: (operation) =>
       new Promise((resolve, reject) => {

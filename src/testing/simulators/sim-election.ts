@@ -1,6 +1,6 @@
 /**
- * An election among simulated processes: sessions end when nothing is heard of their process for a time, news takes time, the service is away now and
- * then, and sometimes somebody is told to lead who should not. Nothing that it says is to be relied upon.
+ * A simulated, unreliable election: sessions expire, notifications are delayed, the service has outages, and sometimes
+ * the wrong master is told to lead.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -74,7 +74,7 @@ export class SimElections {
     this.tell();
   }
 
-  /** Somebody is told that it should lead, for no reason. */
+  /** Tells a random master that it should lead. */
   mislead(): void {
     if (this.#line.length === 0 || this.isDown) return;
     const { member } = this.#world.random.pick(this.#line);
@@ -105,7 +105,7 @@ export class SimElections {
     }
     for (const member of this.#members) if (!member.isSilent && member.isIn) this.enter(member);
     for (const member of this.#members) if (!member.isThere) this.#members.delete(member);
-    // News that somebody missed comes again.
+    // Missed notifications are sent again.
     if (this.#world.random.chance(0.2)) this.tell();
   }
 }

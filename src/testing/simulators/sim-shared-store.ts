@@ -124,7 +124,7 @@ export class SimSharedStore implements SharedStore {
     });
   }
 
-  /** What takes effect does so once, whoever is left to hear the answer. */
+  /** A call takes effect once, even if its process dies before the response. */
   #call<T>(name: string, signal: AbortSignal | undefined, effect: () => T): Promise<T> {
     const { process } = this.#options;
     const { world } = process;

@@ -197,7 +197,7 @@ export class SimClock implements Clock {
     return this.#options.monotonicOffsetMs + this.#process.world.nowMs * this.#options.rate;
   }
 
-  /** Somebody sets the wall clock. */
+  /** Steps the wall clock. */
   jumpWall(byMs: number): void {
     this.#wallJumpMs += byMs;
   }

@@ -1,6 +1,6 @@
 /**
- * Some histories of a soak, one after the other, in a process of their own: what a simulated machine that was killed leaves behind is never
- * freed, some 40 MB a history. Tells its parent of each. `soak-batch.ts NAME FIRST_SEED SEEDS`
+ * Runs a batch of soak seeds in a child process and reports each to the parent. Killed simulated machines leak about 40
+ * MB per history. Usage: `soak-batch.ts NAME FIRST_SEED SEEDS`
  */
 
 import { simulateMasters } from "./master-simulator.ts";
