@@ -1,9 +1,11 @@
 /**
  * Benchmark of distributing a cold model to N workers: load time and origin traffic. Real workers run in network
  * namespaces with shaped links, compared with one curl per node and with BitTorrent in the same run.
+ *
  * Timing starts when all processes run and nothing of the file is fetched. Headpond's workers first load a smaller
  * file, to exclude JIT compilation. A node is done when the leader reports it READY (BitTorrent: all pieces; curl:
  * exit). Each run uses new random bytes, and verifies the SHA-256 of every copy afterwards.
+ *
  * Efficiency = minimum load time / time of the slowest node. The minimum is max(S/origin, S/link, N S/(origin + sum of
  * links), S/link between regions). The origin counts its payload, and the kernel the bytes on its link. The node rates
  * total at most 160 MB/s, because beyond that the machine is the bottleneck; each result includes its CPU load.

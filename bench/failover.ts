@@ -2,6 +2,7 @@
  * Benchmark of write unavailability when the leader of three masters dies, freezes, is partitioned, has a hung disk or
  * hands over: from the fault to the first acknowledged write that started after it. Compared with etcd, ZooKeeper and
  * Alluxio in the same run. Also counts stale reads from a returning leader, which must be zero.
+ *
  * Conditions: all nodes and clients share this machine; 16 clients write continuously, plus one write every 5 ms.
  * Clients of the other systems contact only the survivors, whereas Headpond's client must find the new leader itself.
  */
@@ -18,8 +19,7 @@ import { zookeeperFailover } from "./lib/zookeeper-failover.ts";
 
 export const failover: Benchmark = {
   name: "failover",
-  description:
-    "failover time after a kill, freeze, partition, hung disk or handover, vs. etcd, ZooKeeper and Alluxio",
+  description: "failover time after a kill, freeze, partition, hung disk or handover, vs. etcd, ZooKeeper and Alluxio",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

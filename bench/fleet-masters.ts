@@ -1,6 +1,7 @@
 /**
  * Benchmark of fleet recovery after `kill -9` of the leader, and of all three masters: the time until a new leader
  * knows every worker and every worker has the full list, and the cost to that leader.
+ *
  * Conditions: simulated workers with 500 files each, many per process, use the real master connections and share this
  * machine with the masters. With thousands of workers, they are the bottleneck.
  */

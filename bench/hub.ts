@@ -25,8 +25,7 @@ type Model = Record<string, Uint8Array>;
 
 export const hub: Benchmark = {
   name: "hub",
-  description:
-    "Hub mirror: 50 cold clients, a second revision, a fork, and a warm download vs. nginx",
+  description: "Hub mirror: 50 cold clients, a second revision, a fork, and a warm download vs. nginx",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

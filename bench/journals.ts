@@ -1,6 +1,7 @@
 /**
  * Compares the journals (Raft, ZooKeeper with a directory, ZooKeeper with a bucket) and Alluxio's two: throughput,
  * latency, bytes written and sent per operation, failover time and recovery time. `--report FILE` writes a page.
+ *
  * Conditions: all masters, servers and clients share this machine. The systems run in sequence, each after a warm-up.
  */
 
@@ -25,8 +26,7 @@ import { type JournalKind, journalKinds, whyNoJournal, withJournal } from "./lib
 
 export const journals: Benchmark = {
   name: "journals",
-  description:
-    "journal throughput, bytes, failover and recovery, vs. Alluxio (--report FILE writes a page)",
+  description: "journal throughput, bytes, failover and recovery, vs. Alluxio (--report FILE writes a page)",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

@@ -3,6 +3,7 @@
  * origin over loopback. The baseline is a chain of three plain relays that receive, hash, write and forward the same
  * bytes. In both, two of three nodes forward, and all write new files. The first load is reported separately and the
  * next few are discarded, because of JIT compilation.
+ *
  * Also measures one worker that fetches over HTTPS, compared with curl. Metrics ending in `_tls` use TLS between the
  * workers; the relays never do.
  */

@@ -1,6 +1,7 @@
 /**
  * Metadata through one master with the local journal: durable creates and stats over RPC, compared with etcd on the
  * same disk.
+ *
  * Conditions: master and client are two processes that share the machine; every create is one inode, one request,
  * fsynced before it is acknowledged, with a parent drawn at random from 1,000 directories; 256 outstanding on one
  * connection.

@@ -1,6 +1,7 @@
 /**
  * Metadata through three masters with the Raft journal: durable creates, their latency, and linearizable stats,
  * compared with three nodes each of etcd, ZooKeeper and Alluxio's embedded journal in the same run.
+ *
  * Conditions: all nodes of a system and their clients share this machine; systems run one after the other, each after a
  * warm-up that is long enough for JIT compilation. A create is one inode, one request, fsynced by a majority before it
  * is acknowledged; etcd puts a key, ZooKeeper creates a node, Alluxio makes a directory (one request, one flush),

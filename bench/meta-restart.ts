@@ -1,6 +1,7 @@
 /**
  * Benchmark of a master with a large namespace: restart time after a clean stop and after kill -9, memory per inode,
  * and the effect of a checkpoint on creates.
+ *
  * `open_s` runs from process start to the first stat response, so it includes Node's startup.
  */
 

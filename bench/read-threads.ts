@@ -18,8 +18,7 @@ import { type ThreadSeconds, threadSeconds } from "./lib/thread-seconds.ts";
 
 export const readThreads: Benchmark = {
   name: "read-threads",
-  description:
-    "main-thread CPU time per GB for cold, verified and warm reads, with and without receive threads",
+  description: "main-thread CPU time per GB for cold, verified and warm reads, with and without receive threads",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

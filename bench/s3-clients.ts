@@ -28,8 +28,7 @@ import { rangeRequests, readRanges, signedHead } from "./lib/range-readers.ts";
 
 export const s3Clients: Benchmark = {
   name: "s3-clients",
-  description:
-    "S3 gateway reads with boto3, s5cmd and the Run:ai streamer, vs. versitygw and nginx",
+  description: "S3 gateway reads with boto3, s5cmd and the Run:ai streamer, vs. versitygw and nginx",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

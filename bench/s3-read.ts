@@ -27,8 +27,7 @@ import { threadSeconds } from "./lib/thread-seconds.ts";
 
 export const s3Read: Benchmark = {
   name: "s3-read",
-  description:
-    "S3 gateway reads, whole and in 8 MiB ranges, vs. nginx and a bare Node server",
+  description: "S3 gateway reads, whole and in 8 MiB ranges, vs. nginx and a bare Node server",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 

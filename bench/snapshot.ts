@@ -1,6 +1,7 @@
 /**
  * Benchmark of an empty master joining under a steady create load: it receives the newest checkpoint and the later log,
  * and becomes a voter. Measures the effect on create latency.
+ *
  * The load is open-loop: latency counts from each create's scheduled time. All masters and clients share this machine,
  * the new master at the lowest priority. The log is kept short, so that the checkpoint must always be sent.
  */

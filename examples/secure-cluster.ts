@@ -3,6 +3,7 @@
  * access to one model. The reader gets it through the SDK, the files gateway and the Hub mirror. Then forbidden
  * requests are tried at every port: without TLS, without credentials, and as the reader. Exits with 0 only if all are
  * refused.
+ *
  * Usage: `node scripts/run.mjs examples/secure-cluster.ts`
  */
 

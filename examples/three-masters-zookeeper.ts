@@ -2,6 +2,7 @@
  * Example of three masters with a shared journal: a shared directory, and a real ZooKeeper ensemble (Debian's
  * `zookeeper`, three servers). While a client creates files, the primary is killed (SIGKILL), ZooKeeper is restarted,
  * and leadership is transferred. No acknowledged write is lost. Stops all processes at the end.
+ *
  * Usage: `node scripts/run.mjs examples/three-masters-zookeeper.ts`
  */
 

@@ -2,6 +2,7 @@
  * Example of failover with three Raft masters on one machine. While a model loads onto two workers and a client creates
  * files, the leader is killed (SIGKILL). The others elect a new one, the client pauses briefly, the load continues, and
  * no acknowledged write is lost. Stops all processes at the end.
+ *
  * Usage: `node scripts/run.mjs examples/three-masters.ts`
  */
 

@@ -1,8 +1,10 @@
 /**
  * Builds `dist`, the content of the npm package, from scratch. Runs on Node 18 or later, and does not check types.
+ *
  * - `dist/client`: the SDK, file by file, with declarations.
  * - `dist/cli`: the program and its dependencies, bundled, because loading hundreds of modules dominates a short
  *   command. Tests use the bundle too (`buildProgram`).
+ *
  * npm runs this script as `prepack`. `--if-packing` is for `prepare`, the only script that runs when a git URL is
  * installed. `prepare` also runs after `npm ci` in a checkout, which needs no build, so the option builds only when npm
  * names a folder to pack.

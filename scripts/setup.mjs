@@ -1,6 +1,7 @@
 /**
  * Installs the dependencies with `npm ci` if node_modules is missing or does not match package-lock.json. Runs on Node
  * 18 or later. The pinned Node for everything else is one of the packages.
+ *
  * `await setup()` returns the path of that Node. Run as a program, this script prints it.
  */
 

@@ -1,5 +1,6 @@
 /**
  * Preloaded into each test process by `test-runner.mjs`, to make promises cheaper under node:test.
+ *
  * To attribute uncaught errors to tests, node:test tracks every promise with `createHook`, which takes a sixth of the
  * simulators' CPU time. V8's async context has the same information, so this module gives node:test a replacement for
  * `node:async_hooks`. If node:test ever loads it differently, tests become slower but stay correct.

@@ -1,8 +1,10 @@
 /**
  * Runs test files with node:test in the given order, one process each. At least `atOnceMin` run at a time, and up to
  * `atOnceMax` while CPUs are idle, because many tests mostly wait.
+ *
  * A failed file is rerun alone at the end. If it then passes, it is reported as flaky ("unsteady") with its first
  * output: still a bug, but not of the change under test. If many files fail, none is rerun.
+ *
  * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000 }' FILE...`
  */
 

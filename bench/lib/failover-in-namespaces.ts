@@ -1,6 +1,7 @@
 /**
  * The failover cases that need separate hosts and disks, run inside `runInNamespaces`: a leader partitioned from the
  * other masters (not from its clients) or also from ZooKeeper, and a leader with a hung disk. One JSON line per round.
+ *
  * Usage: `failover-in-namespaces.ts cut|cut-zookeeper|hang ROUNDS DIRECTORY`
  */
 

@@ -1,6 +1,7 @@
 /**
  * Many simulated workers in one process. They use the real master connections, but have no data and no ports. Prints a
  * JSON line whenever the number of workers that know the leader and have its full worker list changes.
+ *
  * Usage: `fleet-workers.ts FIRST COUNT TOTAL MASTERS FILES`. FILES lists the ids of the files that they report.
  */
 

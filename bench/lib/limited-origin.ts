@@ -2,6 +2,7 @@
  * A rate-limited HTTP origin that stands in for an object store. Serves ranges of one pseudo-random file from memory,
  * prints its port, and reports the body bytes sent at `GET /count`. For names that start with `late`, one response in
  * 40 slows to a crawl halfway.
+ *
  * Usage: `node limited-origin.ts FILE_BYTES BYTES_PER_SECOND [CERTIFICATE KEY]`. The rate may be `Infinity`.
  */
 

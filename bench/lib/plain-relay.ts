@@ -2,6 +2,7 @@
  * Baseline for a worker's unavoidable work: receives ranges of a file, hashes them (xxh64), writes them with direct I/O
  * and forwards them as they arrive. A client sends one GET for a range of whole blocks, which is passed upstream. With
  * the prefix `LAST ` nothing is forwarded, and the connection closes when all has arrived (`take-from-relay.ts`).
+ *
  * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST]`. Prints its port.
  */
 

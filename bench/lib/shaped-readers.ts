@@ -1,6 +1,7 @@
 /**
  * Concurrent readers of one URL, in a process on their worker's host. Prints one JSON line: each reader's completion
  * time, and how many got wrong bytes.
+ *
  * Usage: `shaped-readers.ts URL READERS SHA256`
  */
 

@@ -1,6 +1,7 @@
 /**
  * The journal interface, which makes the masters' commands durable and ordered. The local, Raft and shared journals
  * implement it, and each passes `testing/contracts/journal.ts`.
+ *
  * A command changes the state only after it is committed, and every master applies commands in index order. Losing
  * leadership therefore never requires a rollback.
  */

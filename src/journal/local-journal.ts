@@ -1,8 +1,10 @@
 /**
  * The default journal: a single master with a write-ahead log (`log/wal.ts`) and no replication.
+ *
  * Group commit is pipelined: one batch accumulates while the previous one is flushed and the one before is applied. A
  * proposal is acknowledged only when it is durable and applied. Its index is fixed when its batch is written; until
  * then it can be refused without effect.
+ *
  * The state on disk never runs ahead of the log, and `state/trust.ts` decides whether it can be used. A trusted state
  * that is ahead of the log proves that the log lost entries, which is reported as damage (docs/formats/wal.md).
  */

@@ -1,6 +1,7 @@
 /**
  * Index of the files created since the last freeze and unchanged since, by id, by directory and name, and by directory.
  * Their rows wait in the ring and contain their names, so they need no entries in the name maps.
+ *
  * Ids are sequential, so a file is identified by its ordinal: its id minus the base id. Ordinal 0 means none.
  */
 

@@ -2,9 +2,11 @@
  * Inodes and names in three layers: dirty, frozen (being flushed), and stored. Apply changes objects in memory and
  * never waits. A flush freezes all changes at one applied index, encodes them in slices, and commits one atomic batch.
  * A frozen object is encoded before it changes again.
+ *
  * New files are numerous and rarely read again soon, so each is an object only while it is created. It then becomes an
  * off-heap row (row-ring.ts) that waits for its flush (fresh-rows.ts) and serves reads until it is overwritten. If an
  * inode has an object, the object takes precedence over its rows.
+ *
  * Eight inodes share one store row (a page). Ids are sequential, so flushing new inodes takes a few appends.
  */
 

@@ -1,6 +1,7 @@
 /**
  * Off-heap ring buffer of encoded inode rows: a million inode objects would cost more in garbage collection than the
  * requests do. Chunks are allocated on first use. New rows overwrite the oldest, except those not yet flushed.
+ *
  * A lookup returns the newest row of an id that was not dropped, or nothing.
  */
 

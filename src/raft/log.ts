@@ -1,6 +1,7 @@
 /**
  * The Raft core's view of the log: the durable part in `LogStorage`, and the unstable tail in memory. Several writes
  * may be in flight; each has a token, and they complete in order.
+ *
  * `stableIndex` never includes an entry whose latest write is incomplete, even if it was written, overwritten and
  * written again (a truncation shortens what earlier tokens cover). Overwriting an entry at or below `commit` is fatal.
  */

@@ -1,8 +1,10 @@
 /**
  * The leader's replication progress and flow control for one member.
+ *
  * - `probe`: the point where the logs diverge is unknown. One append is sent until it or a heartbeat gets a response.
  * - `replicate`: appends are pipelined, within a window of messages and bytes.
  * - `snapshot`: the needed entries were compacted. Only heartbeats are sent until the snapshot ends or times out.
+ *
  * The leader can leave every state without the member's help. `match` never decreases: a lower response is stale.
  */
 

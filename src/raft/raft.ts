@@ -1,6 +1,7 @@
 /**
  * The Raft protocol of one member, as a deterministic, synchronous state machine without clock or I/O (docs/raft.md).
  * Inputs are messages, ticks and completed work; `ready` returns what to send, write, apply and respond.
+ *
  * Guarantees: at most one leader per term; committed entries are never lost or changed while a majority keeps its
  * disks; a read index covers everything committed before the read; a refused proposal never takes effect. Transport,
  * storage, disk identity and the meaning of entries are left to the journal.

@@ -2,6 +2,7 @@
  * Linearizable reads. A leader grants a read at once while its lease is valid; otherwise it confirms its leadership
  * with a heartbeat round that starts after the read arrived. A follower asks the leader. The result is a read index: a
  * state that has applied it reflects everything acknowledged before the read.
+ *
  * A new leader does not know the commit index yet, so its reads wait for the first commit of its term.
  */
 

@@ -2,6 +2,7 @@
  * A small ZooKeeper client for elections, which follows the Java client's rules (session.ts). Neither client on npm is
  * safe for fencing: one turns `check(path, 0)` into "any version" and never notices a dead session, and the other has
  * no `multi`.
+ *
  * One object is one session. After expiry its ephemeral nodes are gone and the object is unusable. Reconfiguration,
  * quotas and read-only servers are not supported.
  */

@@ -1,5 +1,6 @@
 /**
  * The election's nodes in ZooKeeper (docs/formats/zookeeper.md), and the candidate ranking derived from them. No I/O.
+ *
  * A *mark* is a random string that identifies one candidacy. It finds a node whose create got no response, and lets a
  * candidacy continue in a new session. A candidate that steps back takes a new mark.
  */

@@ -1,6 +1,7 @@
 /**
  * Elects the shared journal's primary through ZooKeeper (docs/shared-journal.md, docs/formats/zookeeper.md). This
  * provides liveness only: the elected master tries to lead, and the store decides whose writes commit.
+ *
  * Each candidate watches its predecessor, so a failure wakes only one. The list is reread, after a `sync`, on every
  * event and reconnection. A candidacy survives a lost connection. After a session expires, a new one starts at once
  * with the same mark. While ZooKeeper is down, the leader stays leader and no other master is elected.

@@ -1,5 +1,6 @@
 /**
  * Scans a WAL directory for damage, read-only. Recovery stops at the first finding; `journal verify` lists them all.
+ *
  * A crash may leave two things at the end of the log: part of an unacknowledged batch (a torn tail), or a new segment
  * that is not in use yet (an unfinished roll). Every other irregularity is damage.
  */

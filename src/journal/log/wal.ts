@@ -1,6 +1,7 @@
 /**
  * The write-ahead log of the local and Raft journals: entries, Raft's hard state and tail truncations, stored in
  * segments (docs/formats/wal.md).
+ *
  * When `append` resolves, the records are durable. A read returns what was appended or throws `corrupt`. The first
  * failed write or flush is fatal: the kernel forgets which pages failed, so a second flush would falsely succeed. A
  * full disk is not fatal. Preallocation detects it before anything is written, and on copy-on-write file systems

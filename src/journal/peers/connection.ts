@@ -1,6 +1,7 @@
 /**
  * One framed connection between two masters. Coalesces the writes of an event-loop turn, and closes on corruption or
  * silence. It does not interpret frames.
+ *
  * Silence is counted in timer ticks, not by the clock: after this process pauses, the first tick fires before pending
  * input is read. TCP keep-alive is too slow, at half a minute.
  */

@@ -1,6 +1,7 @@
 /**
  * Framing between masters (docs/formats/peers.md): a small head and a bulk body. No I/O. Header, head and body each
  * have a checksum and frames are numbered, so a flipped bit or a lost or duplicated frame closes the connection.
+ *
  * The separate body checksum is computed once for all peers. Input is copied exactly once; the receiver owns the body.
  */
 

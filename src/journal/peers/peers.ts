@@ -1,6 +1,7 @@
 /**
  * The Raft journal's transport interface: Raft messages, checkpoint transfers, identities and progress reports.
  * `tcp-peers.ts` implements it over the network, and the simulator in memory (docs/raft-journal.md).
+ *
  * Messages may be lost. One connection never duplicates or reorders them, although Raft would tolerate that.
  */
 

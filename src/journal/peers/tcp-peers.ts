@@ -1,6 +1,7 @@
 /**
  * The network transport between masters (docs/formats/peers.md). Each master dials every other one twice: for control
  * messages and for entries. It replies to an unknown (joining) master over that master's inbound connection.
+ *
  * Messages arrive intact, in connection order, from the peer that they name. A broken or silent connection is reported
  * at once and redialed. Memory is bounded: messages that cannot be sent are dropped. Encryption is left to the
  * `Network`.

@@ -1,6 +1,7 @@
 /**
  * Raft member identity. `raft.json` (docs/formats/wal.md) binds a master id to a disk through a random incarnation. A
  * wiped disk gets a new incarnation, so it cannot pass for the member that voted or acknowledged entries.
+ *
  * Bootstrap: an initial member ("founder") does not vote until it knows that no other disk has voted or acknowledged
  * under a founder's id. That is certain when all founders report the same disks while those are still unused. A founder
  * that has established this informs the others (docs/raft-journal.md).

@@ -1,6 +1,7 @@
 /**
  * The log as the Raft core reads it: the WAL, with its tail cached in memory. Terms are known for the whole log. Older
  * entries are loaded from disk on demand, and the core retries when they are ready.
+ *
  * It exposes only acknowledged writes: `wrote` is called before `Raft.appended`. `writer.ts` does the writing.
  */
 

@@ -1,6 +1,7 @@
 /**
  * Sends the Raft core's messages to peers, attaching the checkpoint to snapshot messages. Only commit notifications are
  * delayed.
+ *
  * No client waits for those, and the next append nearly always carries the commit index, so a separate message would
  * wake every follower once more per batch. A delayed notification leaves with the next append, heartbeat or tick, or as
  * soon as a read on the follower waits for it.

@@ -1,6 +1,7 @@
 /**
  * Opens a Raft journal: identity, log, checkpoints and a usable state. Entries in the state are committed; later log
  * entries are applied once the cluster confirms them.
+ *
  * A state or checkpoint that is ahead of the log proves that the disk lost acknowledged entries. Rebuilding the state
  * cannot restore them, so this is reported as damage and the master must rejoin as a new member.
  */

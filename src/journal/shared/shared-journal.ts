@@ -1,6 +1,7 @@
 /**
  * The journal on shared storage (docs/shared-journal.md). An election picks the master that tries to lead, and the
  * store decides whose writes commit. One loop alternates between following the log and leading.
+ *
  * When `propose` resolves, the command is in the store, and all masters apply it in the same order. A deposed primary
  * can neither acknowledge writes nor serve reads, regardless of clocks, sessions and watches. The store is in
  * stores/shared-store.ts, the election in election/election.ts, and the meaning of commands in the state machine.

@@ -1,6 +1,7 @@
 /**
  * Checkpointing for the local and Raft journals. Each master writes its own checkpoints and compacts its log, or
  * installs a checkpoint from the leader. These operations run one at a time.
+ *
  * The log is retained from the older of two checkpoints, and at least `logKeepBytes` for lagging followers. It never
  * grows beyond `logMaxBytes` for them: a follower that needs compacted entries gets the checkpoint.
  */

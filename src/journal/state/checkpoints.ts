@@ -1,6 +1,7 @@
 /**
  * Checkpoint files (docs/formats/checkpoint.md). A checkpoint is a state file and a manifest with its checksum. It
  * counts, and allows log compaction, only once the manifest has its final name.
+ *
  * The newest two are retained with the log from the older one, so a damaged newest checkpoint loses nothing. Each is
  * verified in full before use.
  */

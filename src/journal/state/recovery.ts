@@ -1,6 +1,7 @@
 /**
  * Recovers the state machine after the log: reuses the local state if it is trusted and matches the log, else loads the
  * best checkpoint. The caller applies later entries once it knows that they are committed.
+ *
  * A trusted state or local checkpoint that is ahead of the log proves that the log lost its tail, which is damage.
  */
 

@@ -1,6 +1,7 @@
 /**
  * Timeouts and retries for bucket requests, independent of the protocol. Errors say whether the call may have taken
  * effect.
+ *
  * Conflicts and transient errors are retried only briefly; the caller decides how long to persist. After a lost
  * response, "exists" may refer to an earlier attempt of the same call, so the caller reads the object back.
  */

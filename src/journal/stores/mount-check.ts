@@ -2,6 +2,7 @@
  * Checks that a file system is safe for a shared store: a name created on one machine must be visible to all others at
  * once. Negative lookup caching breaks this. With NFS's default `lookupcache=all`, a deposed primary could miss a new
  * epoch for seconds and keep acknowledging.
+ *
  * The check reads the kernel's mount table. Without one (other systems, simulations), nothing is refused.
  */
 

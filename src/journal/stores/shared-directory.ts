@@ -1,5 +1,6 @@
 /**
  * A directory as a journal's shared store: a local disk, or a network file system that all masters mount.
+ *
  * An object is written to a temporary file, flushed, and named by a hard link, which is exclusive and atomic. The
  * directory is flushed before the create resolves; concurrent creates share a flush. Objects that this store has read
  * become durable before anything that it creates later, so a crash cannot leave a hole in the log. A name is reported

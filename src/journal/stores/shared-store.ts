@@ -1,8 +1,10 @@
 /**
  * The storage interface of the shared journal (docs/shared-journal.md): immutable objects, created atomically and
  * exclusively. `shared-directory.ts` and `bucket.ts` implement it, and pass `testing/contracts/shared-store.ts`.
+ *
  * The protocol relies on two guarantees: exactly one `create` of a name ever returns "created", and every later `read`
  * on any machine sees that object. It does not rely on listings.
+ *
  * Names are `/`-separated parts of `[a-z0-9.-]`, at most 200 bytes.
  */
 

@@ -2,6 +2,7 @@
  * Journal backups (docs/formats/backup.md): a directory with one checkpoint and the committed entries after it. A
  * backup can start a new cluster at any index in that range. It is complete once `backup.json` exists, and is fully
  * verified when read.
+ *
  * A backup contains the mounts' secrets, encrypted or not as in the journal. Protect it accordingly.
  */
 

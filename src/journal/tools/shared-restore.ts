@@ -1,6 +1,7 @@
 /**
  * Creates a new cluster's log in an empty store from a backup, a surviving master's directory or another shared log.
  * The cluster gets a new id. Its log starts with the checkpoint, in a sealed epoch above all earlier terms.
+ *
  * The `cluster` object is written last, and only then does the store count as a journal. The next attempt reports what
  * a crash left.
  */

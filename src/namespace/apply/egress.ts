@@ -2,6 +2,7 @@
  * Adds meter reports to the egress ledger, exactly once. The number of rows per period is limited, and the excess goes
  * into rows named `other`. Each command also rolls some old hours up into days, and old days into months, preserving
  * the totals.
+ *
  * All masters must apply the same limits, so changing one requires a new feature level.
  */
 

@@ -1,6 +1,7 @@
 /**
  * Fast path for the most common command: creating an empty file outside mounts, in a cached directory, under a free
  * name. It builds the row directly from the log bytes, without the intermediate objects that were half of the cost.
+ *
  * It either does exactly what `applyCreate` does (files.ts), or changes nothing and falls back to it.
  */
 

@@ -1,6 +1,7 @@
 /**
  * The state machine's storage interface: three ordered byte tables with synchronous reads and atomic background
  * batches. `LmdbStore` is the real one; `MemoryStore` can crash on demand for simulations.
+ *
  * A batch need not be durable, because the journal's log is. It must never be partly visible.
  */
 

@@ -1,6 +1,7 @@
 /**
  * Fault test of the egress ledger, run inside `runInNamespaces`: random loads into two regions while workers and
  * leaders are killed. Exits with 1 and the reason if the ledger differs from the kernel's link counters.
+ *
  * Usage: `ledger-faults.ts SECONDS SEED DIRECTORY`
  */
 

@@ -2,6 +2,7 @@
  * Fault tests of Raft masters on separate hosts, run inside `runInNamespaces`. Clients work throughout, and their
  * history must be linearizable. Prints how long each fault blocked writes, and exits with 1 and the reason on a
  * violation.
+ *
  * Usage: `masters-faults.ts SCENARIO SEED DIRECTORY`
  */
 

@@ -2,6 +2,7 @@
  * Fault tests of loads over shaped links, run inside `runInNamespaces`: four workers, and one file per fault. Every
  * copy must match the origin's SHA-256, and no incomplete load may be reported as done. Origin traffic is counted by
  * the origin and at its link, not by Headpond. Exits with 1 and the reason on a violation.
+ *
  * Usage: `shaped-faults.ts SCENARIO SEED DIRECTORY`
  */
 

@@ -4,6 +4,7 @@
  * links, the CPUs, and the bytes that the source has. Bytes received in one step can be forwarded in the next, so a
  * step is also the latency per hop. Processes die, are starved of CPU, or vanish with their hosts. A case and its seed
  * determine the history.
+ *
  * Packets, disks and concurrent files are not simulated.
  */
 

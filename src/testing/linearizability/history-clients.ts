@@ -2,6 +2,7 @@
  * Clients that work on a few shared paths through real masters and record a history for the linearizability checker:
  * exclusive creates, conditional and unconditional changes, renames, removals, and reads from the leader, any master or
  * a given one. Each value is written once, so a read identifies its write.
+ *
  * They also record acknowledgement times, to measure unavailability. File data and workers are not involved.
  */
 

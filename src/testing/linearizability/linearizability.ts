@@ -2,6 +2,7 @@
  * Linearizability checker: searches for a sequential order of a history's operations that respects real time and in
  * which the model gives every observed result. It uses the algorithm of Wing and Gong (1993) with the memoization of
  * Lowe (2017), and checks each key separately.
+ *
  * An operation with an unknown outcome may take effect at any time after its call, or never; a refused one must not. A
  * verdict is correct, or `undecided` if the search reached its limit. Models must be deterministic in the previous
  * state, the input and the output.

@@ -1,6 +1,7 @@
 /**
  * Sequential models for master histories: paths that are created, changed, renamed and removed, and counters. Each
  * value is written at most once, so a read identifies its write.
+ *
  * An inode's version is assigned by the masters and only grows. After a change with an unknown outcome, the model does
  * not know the version until a client observes it.
  */

@@ -1,5 +1,6 @@
 /**
  * Depth-first search for a linearization of one partition of a history, memoizing the states that failed.
+ *
  * Pruning rules shorten it without losing solutions. An operation that changes nothing is placed as early as possible.
  * A state that failed also fails with more unknown-outcome operations used up. Such operations are placed only directly
  * before a completed one that could need them, as a chain linked by keys; chains are lengthened only when short ones

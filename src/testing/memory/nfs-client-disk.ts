@@ -2,6 +2,7 @@
  * Simulates an NFS client, because the tests cannot mount NFS: names and attributes come from possibly stale caches,
  * and data reaches the server, in any order, only on flush or close. The server is a shared in-memory disk that makes
  * name changes durable before it responds.
+ *
  * It models close-to-open consistency, the three `lookupcache` modes, stale listings, and `ESTALE` for a cached name
  * whose file is gone. It does not model locks, delegations or soft timeouts.
  */

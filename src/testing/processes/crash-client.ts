@@ -1,6 +1,7 @@
 /**
  * A client for crash tests. It runs concurrent operations in its own directory, and prints each request and response
  * synchronously, so that a kill loses no acknowledgement.
+ *
  * Usage: `node crash-client.ts MASTERS LIFE SEED`
  */
 

@@ -1,11 +1,13 @@
 /**
  * Hosts with rate-limited links, for distribution tests: one network namespace per host, one bridge per region, and a
  * link from each region to the first. Needs Linux and root; inside `runInNamespaces` only.
+ *
  * Rates refer to TCP payload; shaping adds the header overhead. Egress is shaped inside the host, so that sockets see
  * backpressure, and ingress at the bridge port, with a short queue that drops. As with segmentation offload, several
  * packets travel as one, or they would take half of the CPU time. Addresses are resolved in advance, because all
  * namespaces share the kernel's neighbor table and three dozen hosts overflow it. Congestion control is cubic. Links
  * can be slowed, made lossy or cut, but not delayed: not every kernel has netem.
+ *
  * The program itself, and hosts without a rate, are on the first bridge without limits.
  */
 

@@ -2,6 +2,7 @@
  * An origin for distribution tests: a web server on its own host that serves random files with known SHA-256 and counts
  * its payload. It can change a file during a read, throttle requests, and limit the rate per connection as object
  * stores do. `ShapedOrigin` controls it over stdin, to keep other traffic off the measured network.
+ *
  * Usage: `shaped-origin.ts PORT FILE_BYTES...`
  */
 

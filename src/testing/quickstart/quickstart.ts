@@ -1,6 +1,7 @@
 /**
  * The quickstart: starts a master and three workers on loopback, loads a model onto every worker, reads it back through
  * the Hugging Face mirror and plain HTTP, and compares digests with the source.
+ *
  * By default it mounts a directory of real weights. `--model DIR` uses your own, `--hub org/name` fetches a model from
  * the Hub, and `--keep` leaves the cluster running.
  */

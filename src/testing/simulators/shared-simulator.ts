@@ -244,9 +244,7 @@ class SharedSimulation {
         this.#counts[isStandby ? "standbyReads" : "reads"]++;
         const { index } = life.machine.applied;
         if (index < before)
-          this.#fail(
-            `a read at ${life.process.name} sees ${index} entries, ${before} were already visible before it`,
-          );
+          this.#fail(`a read at ${life.process.name} sees ${index} entries, ${before} were already visible before it`);
         this.#highestSeen = Math.max(this.#highestSeen, index);
       },
       (thrown: unknown) => {
