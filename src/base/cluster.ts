@@ -92,6 +92,8 @@ export const WorkerStatus = Type.Object({
   showsModels: Type.Optional(Type.Boolean()),
   /** Its current bottleneck. Absent if it is mostly idle or nothing is saturated. */
   limit: Type.Optional(WorkerLimit),
+  /** Its release. Absent if the responding master runs 0.1.0. */
+  version: Type.Optional(Type.String()),
 });
 export type WorkerStatus = Static<typeof WorkerStatus>;
 
@@ -121,6 +123,8 @@ export const MasterStatus = Type.Object({
   problems: Type.Optional(Type.Array(Type.String())),
   /** It was added but has never joined. Removing it frees its id. */
   awaited: Type.Optional(Type.Boolean()),
+  /** Its release. Absent if unknown. */
+  version: Type.Optional(Type.String()),
 });
 export type MasterStatus = Static<typeof MasterStatus>;
 

@@ -172,6 +172,7 @@ function showStatus(status: ClusterStatus, output: Output): void {
     { title: "WORKER", value: (row) => row.id },
     { title: "PLACE", value: (row) => row.place },
     { title: "STATE", value: (row) => output.state(row.state) },
+    { title: "VERSION", value: (row) => row.version ?? "unknown" },
     { title: "USED", value: (row) => formatBytes(row.usedBytes), align: "right" },
     { title: "CAPACITY", value: (row) => formatBytes(row.capacityBytes), align: "right" },
     { title: "FILES", value: (row) => String(row.files), align: "right" },
@@ -230,6 +231,7 @@ export function memberColumns(output: Output): readonly Column<MasterStatus>[] {
     { title: "APPLIED", value: (row) => String(row.appliedIndex), align: "right" },
     { title: "LAG", value: (row) => String(row.lagEntries), align: "right" },
     { title: "DIGEST", value: digestOf },
+    { title: "VERSION", value: (row) => row.version ?? "unknown" },
     { title: "PROBLEMS", value: ({ notReady, problems = [] }) => [notReady ?? [], problems].flat().join("; ") },
   ];
 }

@@ -94,13 +94,13 @@ export type {
   AttributeChanges,
   ChangeOptions,
   CreateOptions,
-  HeadpondClient,
   ListOptions,
   LoadOptions,
   MakeDirectoryOptions,
   MountOptions,
   RemoveOptions,
 } from "./client.ts";
+export { HeadpondClient } from "./client.ts";
 export type { ByteSink, FileRange } from "./data-port.ts";
 export type { Egress, EgressQuestion } from "./egress.ts";
 export type { HeadpondFile, ReadRequest, StreamRequest } from "./file.ts";

@@ -49,7 +49,7 @@ export class LoadJob {
 
   /** Cancels the job. Data that it has already loaded stays cached. */
   cancel(options?: CallOptions): Promise<JobStatus> {
-    return this.#masters.call(masterService.methods.cancelJob, { id: this.id }, options);
+    return this.#masters.call(masterService.methods.cancelJob, { id: this.id }, { ...options, retryUnknown: true });
   }
 }
 
@@ -65,6 +65,7 @@ export async function* watchJob(
   const { intervalMs, signal } = options;
   const request = intervalMs === undefined ? { id } : { id, intervalMs };
   for (let attempt = 0; attempt < watchAttemptsMax; attempt++) {
+    let hasStatus = false;
     try {
       for await (const status of masters.openStream(
         masterService.methods.watchJob,
@@ -72,11 +73,14 @@ export async function* watchJob(
         signal === undefined ? {} : { signal },
       )) {
         attempt = 0;
+        hasStatus = true;
         yield status;
         if (isJobOver(status)) return;
       }
     } catch (error) {
-      if (signal?.aborted === true || !(error instanceof HeadpondError) || !error.retryable) throw error;
+      if (signal?.aborted === true || !(error instanceof HeadpondError)) throw error;
+      // A master of 0.1.0 ends the stream with `not-found` when it loses leadership. The next stream has the truth.
+      if (!error.retryable && !(hasStatus && error.code === "not-found")) throw error;
     }
   }
   throw new HeadpondError(

@@ -95,6 +95,8 @@ export type JournalMember = {
   readonly digest: string | undefined;
   /** Highest feature level that its software understands; `undefined`: not heard yet. */
   readonly featureLevel: number | undefined;
+  /** Its release, as of its last report. Absent if unknown. */
+  readonly software?: string | undefined;
   /** What its wall clock showed when the monotonic clock of this machine was 0, by its last report. Absent: not known. */
   readonly clockEpochMs?: number | undefined;
   /** Added, but no disk has joined under this id yet, so the id can be reused after removal. */

@@ -20,14 +20,16 @@ export class MasterQuestions {
   }
 
   /** Returns the applied index and wall clock of the master at `rpc`. Rejects if it does not respond. */
-  async about(rpc: string): Promise<{ readonly appliedIndex: number; readonly wallMs: number }> {
+  async about(
+    rpc: string,
+  ): Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software: string }> {
     const client = this.#client(rpc);
     const options = { timeoutMs: askTimeoutMs };
-    const [{ appliedIndex }, { wallMs }] = await Promise.all([
+    const [{ appliedIndex }, { wallMs, version }] = await Promise.all([
       client.journalStatus(options),
       client.serverInfo(options),
     ]);
-    return { appliedIndex, wallMs };
+    return { appliedIndex, wallMs, software: version };
   }
 
   async close(): Promise<void> {

@@ -109,6 +109,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
         digestIndex: hasDigest ? report.digestIndex : undefined,
         digest: hasDigest ? report.digest : undefined,
         featureLevel: report?.featureLevel,
+        software: known(report?.software),
         clockEpochMs: heard?.report.wallMs === undefined ? undefined : heard.report.wallMs - heard.atMs,
         refused: this.#refusalOf(id, nowMs),
         awaited: !isSelf && described?.incarnation === "" && !this.#connected.has(id),

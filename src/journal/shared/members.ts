@@ -19,9 +19,16 @@ export type SharedMembersOptions = {
 };
 
 /** Asks a master by its RPC address how far its state is, and what its wall clock shows. */
-export type AskMember = (rpc: string) => Promise<{ readonly appliedIndex: number; readonly wallMs: number }>;
+export type AskMember = (
+  rpc: string,
+) => Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software?: string }>;
 
-type Answer = { readonly appliedIndex: number; readonly clockEpochMs: number; readonly atMs: number };
+type Answer = {
+  readonly appliedIndex: number;
+  readonly clockEpochMs: number;
+  readonly atMs: number;
+  readonly software: string | undefined;
+};
 
 /** Minimum interval between status requests to the members, and how long a response is shown. */
 const askEveryMs = 500;
@@ -82,6 +89,7 @@ export class SharedMembers {
         digestIndex: self?.digestIndex,
         digest: self?.digest,
         featureLevel,
+        software: answer?.software,
         clockEpochMs: answer?.clockEpochMs,
         reachable: id === ownId || (connected && isThere),
       };
@@ -108,9 +116,9 @@ export class SharedMembers {
     if (askMember === undefined || rpc === "" || nowMs - (this.#askedAtMs.get(id) ?? -askEveryMs) < askEveryMs) return;
     this.#askedAtMs.set(id, nowMs);
     askMember(rpc).then(
-      ({ appliedIndex, wallMs }) => {
+      ({ appliedIndex, wallMs, software }) => {
         const atMs = clock.monotonicMs();
-        this.#answers.set(id, { appliedIndex, clockEpochMs: wallMs - atMs, atMs });
+        this.#answers.set(id, { appliedIndex, clockEpochMs: wallMs - atMs, atMs, software });
       },
       // Then it is not known.
       () => {},

@@ -72,11 +72,12 @@ ${(cluster.warnings ?? []).map((warning) => `<p class="bad">${text(warning)}</p>
 ${data.notReady === undefined ? "" : `<p class="bad">Not ready: ${text(data.notReady)}</p>`}
 ${table(
   "Masters",
-  ["id", "address", "role", "applied", "behind", "digest", "trouble"],
+  ["id", "address", "role", "version", "applied", "behind", "digest", "trouble"],
   cluster.masters.map((master) => [
     text(master.id),
     master.http === undefined ? text(master.address) : link(master.http, master.address),
     masterRole(master),
+    text(master.version ?? "unknown"),
     number(master.appliedIndex),
     number(master.lagEntries),
     text(master.digest.slice(0, 16)),
@@ -85,11 +86,12 @@ ${table(
 )}
 ${table(
   "Workers",
-  ["id", "place", "state", "used", "capacity", "files", "read from stores", "trouble"],
+  ["id", "place", "state", "version", "used", "capacity", "files", "read from stores", "trouble"],
   cluster.workers.map((worker) => [
     text(worker.id),
     text(worker.place),
     coloured(worker.state, worker.state === "live" ? "good" : worker.state === "lost" ? "bad" : "some"),
+    text(worker.version ?? "unknown"),
     bytes(worker.usedBytes),
     bytes(worker.capacityBytes),
     number(worker.files),

@@ -265,8 +265,9 @@ export class Jobs {
     return running ?? this.#ended.get(id) ?? this.#planning.get(id)?.status;
   }
 
-  /** Throws `not-found`. */
+  /** Throws `not-found`, or `not-leader` if this master has lost leadership since the request arrived. */
   status(id: JobId): JobStatus {
+    this.#leading();
     const status = this.find(id);
     if (status === undefined) throw new HeadpondError("not-found", `there is no job ${id}: see headpond jobs ls`);
     return status;
@@ -274,18 +275,20 @@ export class Jobs {
 
   /** The newest first. */
   list(limit: number): JobStatus[] {
+    this.#leading();
     const ids = [...this.#running.keys(), ...this.#planning.keys(), ...this.#ended.keys()].sort((a, b) => b - a);
     return ids.slice(0, limit).map((id) => this.status(id));
   }
 
-  /** Ends with the job's last status. */
+  /** Ends with the job's last status, or with `not-leader`: the client then watches at the next leader. */
   async *watch(id: JobId, intervalMs: number, signal: AbortSignal): AsyncGenerator<JobStatus> {
     const waitMs = Math.max(this.#limits.watchIntervalMinMs, intervalMs);
     for (;;) {
       const status = this.status(id);
+      const wakes = AbortSignal.any([signal, this.#ending.signal, this.#leading()]);
       yield status;
       if (status.state !== "running" && status.state !== "planning") return;
-      await this.#deps.clock.sleep(waitMs, AbortSignal.any([signal, this.#ending.signal])).catch(() => {});
+      await this.#deps.clock.sleep(waitMs, wakes).catch(() => {});
       signal.throwIfAborted();
     }
   }
@@ -329,12 +332,17 @@ export class Jobs {
     return this.status(id);
   }
 
+  /** Returns the signal that ends this master's leadership. Only the leader knows the jobs, so others throw. */
+  #leading(): AbortSignal {
+    if (this.#stopping === undefined) throw new HeadpondError("not-leader", "this master is no longer the leader");
+    return this.#stopping.signal;
+  }
+
   /** Plans and starts a requested job. Single-flight; a new leader repeats it. */
   #planAndBegin(id: JobId, seed: JobSeed): Promise<JobDocument> {
     const known = this.#planning.get(id);
     if (known !== undefined) return known.document;
-    const stopping = this.#stopping?.signal;
-    if (stopping === undefined) return Promise.reject(new HeadpondError("not-leader", "this master does not lead"));
+    const stopping = this.#leading();
     const status = endedStatus(id, unplanned(seed, this.#deps.proposer.nowMs()));
     const cancelling = new AbortController();
     const document = this.#planNow(id, seed, { stopping, cancelling: cancelling.signal }).finally(() => {

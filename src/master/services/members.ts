@@ -220,6 +220,7 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     digestIndex,
     reachable,
     awaited,
+    software,
   } = member;
   return {
     id: id as MasterId,
@@ -234,5 +235,6 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     ...(http === undefined ? {} : { http }),
     ...(awaited === true ? { awaited } : {}),
     reachable,
+    ...(software === undefined ? {} : { version: software }),
   };
 }

@@ -33,7 +33,7 @@ export class StatusService {
 
   clusterStatus(): ClusterStatus {
     const { leadership, registry, members, clocks } = this.#deps;
-    const { clusterId, clusterName, life } = this.#deps.master;
+    const { id, version, clusterId, clusterName, life } = this.#deps.master;
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
     const leader = role === "leader" ? life.addresses().rpc : leadership.journal.leaderAddress;
@@ -43,7 +43,7 @@ export class StatusService {
       journal: type,
       ...(leader === undefined ? {} : { leader }),
       term,
-      masters: members.statuses(),
+      masters: members.statuses().map((master) => (master.id === id ? { ...master, version } : master)),
       workers: registry.statuses().map((worker) => {
         const problem = clocks.workerProblem(worker.id);
         return problem === undefined ? worker : { ...worker, problems: [...worker.problems, problem] };

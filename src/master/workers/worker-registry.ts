@@ -97,6 +97,8 @@ export type RegisteredWorker = {
   incarnation: string;
   state: WorkerState;
   sink: OrderSink | undefined;
+  /** Its release. */
+  version: string;
   /** It understands the order `workers-changed`. */
   takesChanges: boolean;
   /** It can store `workers://` files. */
@@ -232,6 +234,7 @@ export class WorkerRegistry {
       const sameIncarnation = known.incarnation === attach.incarnation && known.state !== "lost";
       known.sink?.end(new HeadpondError("cancelled", `worker ${id} has attached again, at ${attach.address.data}`));
       known.sink = sink;
+      known.version = attach.version;
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
       known.isReporting = true;
@@ -266,6 +269,7 @@ export class WorkerRegistry {
       incarnation: attach.incarnation,
       state: "registering",
       sink,
+      version: attach.version,
       takesChanges: attach.takesChanges === true,
       keeps: attach.keeps === true,
       seenMonotonicMs: this.#clock.monotonicMs(),
@@ -395,6 +399,7 @@ export class WorkerRegistry {
         problems: [...worker.problems],
         ...(worker.shown === undefined ? {} : { showsModels: true }),
         ...(worker.limit === undefined ? {} : { limit: worker.limit }),
+        version: worker.version,
       }),
     );
     return result.sort((a, b) => (a.id < b.id ? -1 : 1));
