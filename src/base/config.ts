@@ -62,7 +62,7 @@ export const settings = {
     "Host name or address by which clients, workers and other masters reach this master. Default: the listen host, or its host in `journal.raft.members`.",
   ),
   "master.secretsFile": optionalText(
-    "File with the keys that encrypt the cluster's secrets, identical on all masters. Default: `secrets.key` in `master.dir` (docs/security.md).",
+    "File with the keys that encrypt the cluster's secrets, identical on all masters. Default: `secrets.key` in `master.dir` (docs/operations/security.md).",
   ),
   "master.inodeCache": size(
     "256MiB",
@@ -153,12 +153,12 @@ export const settings = {
   "worker.loads": choice(
     "claims",
     ["claims", "owners"],
-    "Distribution strategy for loads. `claims`: faster workers fetch more blocks and pass them round a ring. `owners`: each block comes from its owner (docs/distribution.md).",
+    "Distribution strategy for loads. `claims`: faster workers fetch more blocks and pass them round a ring. `owners`: each block comes from its owner (docs/internals/distribution.md).",
   ),
   "worker.files": choice(
     "off",
     ["off", "ready"],
-    "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/files.md).",
+    "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/guides/model-files.md).",
   ),
   "worker.threads": integerOrAuto(
     1,
@@ -172,7 +172,7 @@ export const settings = {
   "worker.writeBehind": optionalSize(
     "Additional memory for blocks that have been served but not yet written to a slow disk. Allocated on demand and released afterwards. Default: 1/16 of the machine's memory, at most 1 GiB.",
   ),
-  "gateways.s3": optionalAddress("Listen address of the S3 gateway (docs/s3.md)."),
+  "gateways.s3": optionalAddress("Listen address of the S3 gateway (docs/reference/s3-api.md)."),
   "gateways.s3Keys": secrets(
     "Secret access keys by key id: `{ AKEXAMPLE: secret }`. If none is set, a gateway on loopback accepts the key `headpond` with the secret `headpond`.",
   ),
@@ -208,7 +208,7 @@ export const settings = {
   "hub.path": text("/hub", "Directory at which the mirror mounts the Hub on first use."),
   "artifacts.path": text(
     "/artifacts",
-    "Directory for compile caches (docs/artifacts.md). Must be below a writable mount.",
+    "Directory for compile caches (docs/guides/compile-caches.md). Must be below a writable mount.",
   ),
   "access.requestsPerSecond": integer(
     0,
@@ -220,10 +220,10 @@ export const settings = {
     "File with a secret shared by all masters and workers. They authenticate each other with it if access control is on and they have no certificates.",
   ),
   "access.issuers": issuers(
-    "External token (JWT) issuers that masters trust while access control is on: OpenID Connect for people, Kubernetes for pods (docs/security.md).",
+    "External token (JWT) issuers that masters trust while access control is on: OpenID Connect for people, Kubernetes for pods (docs/operations/security.md).",
   ),
   "audit.dir": optionalText(
-    "Directory of the audit log. Default: `audit` in `master.dir` or in the first of `worker.dirs` (docs/security.md).",
+    "Directory of the audit log. Default: `audit` in `master.dir` or in the first of `worker.dirs` (docs/operations/security.md).",
   ),
   "audit.size": size(
     "64MiB",
@@ -231,7 +231,7 @@ export const settings = {
   ),
   "tls.mode": optionalChoice(
     ["off", "accept", "require"],
-    "TLS on all ports of masters and workers (docs/security.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set, else `off`.",
+    "TLS on all ports of masters and workers (docs/operations/security.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set, else `off`.",
   ),
   "tls.ca": optionalText("File with the CA certificates (PEM) that verify masters, workers and clients."),
   "tls.certificate": optionalText(

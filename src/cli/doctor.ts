@@ -224,7 +224,7 @@ async function checkMaster(context: Context, master: MasterStatus, count: number
   const { signal, clock } = context;
   const name = count === 1 ? "master" : `master ${master.id}`;
   if (master.reachable === false) {
-    const message = `${master.address} does not answer: start it, or replace it (docs/operations.md)`;
+    const message = `${master.address} does not answer: start it, or replace it (docs/operations/high-availability.md)`;
     return [{ check: name, state: "problem", message }];
   }
   const client =

@@ -1,4 +1,4 @@
-/** `hooks`: incoming webhooks, by which stores report changes, and outgoing ones (docs/webhooks.md). */
+/** `hooks`: incoming webhooks, by which stores report changes, and outgoing ones (docs/guides/webhooks.md). */
 
 import { randomBytes } from "node:crypto";
 import type { Command } from "commander";
@@ -102,7 +102,7 @@ function addIncoming(add: Command, signal: AbortSignal): void {
             ["URL", kind === "generic" || kind === "hub" ? url : whole],
             ["secret", secret],
           ]);
-          context.output.note("the secret is shown once; docs/webhooks.md says where each store wants it");
+          context.output.note("the secret is shown once; docs/guides/webhooks.md says where each store wants it");
           if (kind === "generic" && isHashOnly) {
             context.output.note("messages cannot be signed with it before `headpond secrets rotate` has made a key");
           }

@@ -72,7 +72,7 @@ export type ChangeOptions = CallOptions & {
 export type MountOptions = ChangeOptions & {
   /** Nothing below the mount can be written, renamed or removed. Default false. */
   readonly readOnly?: boolean;
-  /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/under-stores.md). */
+  /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/reference/mount-options.md). */
   readonly options?: Readonly<Record<string, string>>;
 };
 /** Options of `list`. */

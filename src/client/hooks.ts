@@ -1,4 +1,4 @@
-/** SDK for webhooks (docs/webhooks.md). */
+/** SDK for webhooks (docs/guides/webhooks.md). */
 
 import type { HookStatus, HookTest, NewHook } from "../rpc/hook-schemas.ts";
 import { masterService } from "../rpc/master-service.ts";

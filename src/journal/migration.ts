@@ -1,5 +1,5 @@
 /**
- * Types and metadata files for online migration ("move") between journals (docs/migration.md): the mark that ends the
+ * Types and metadata files for online migration ("move") between journals (docs/internals/migration.md): the mark that ends the
  * old journal, each master's status, and the files that record progress. `move/moving-journal.ts` migrates.
  */
 

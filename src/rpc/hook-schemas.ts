@@ -1,6 +1,6 @@
 /**
  * Wire schemas of webhooks: incoming ones that stores call, and outgoing ones that the cluster calls
- * (docs/webhooks.md).
+ * (docs/guides/webhooks.md).
  */
 
 import { Count, oneOf, type Static, TimeMs, Type } from "../base/schema.ts";

@@ -44,7 +44,7 @@ export const MoveReportSchema = Type.Object({
 });
 export type MoveReport = Static<typeof MoveReportSchema>;
 
-/** A step of a journal migration (docs/migration.md). `settings` and `members` are JSON objects. */
+/** A step of a journal migration (docs/internals/migration.md). `settings` and `members` are JSON objects. */
 export const JournalMoveSchema = Type.Object({
   step: oneOf("report", "prepare", "commit", "abort"),
   move: Type.Optional(Type.String({ maxLength: 64 })),

@@ -653,7 +653,7 @@ export const masterService = service("headpond.master", 1, {
   journalStatus: unary("journalStatus", Empty, JournalStatusSchema),
   journalCheckpoint: unary("journalCheckpoint", Empty, CheckpointResult),
   journalVerify: unary("journalVerify", Empty, JournalVerification),
-  /** Runs one step of a journal migration on the responding master (docs/migration.md). */
+  /** Runs one step of a journal migration on the responding master (docs/internals/migration.md). */
   journalMove: unary("journalMove", JournalMoveSchema, MoveReportSchema),
   /** Any master. */
   journalBackup: stream("journalBackup", BackupRequest, BackupItem),
@@ -675,7 +675,7 @@ export const masterService = service("headpond.master", 1, {
   /** Any master. Its newest `limit` audit entries, oldest first. */
   audit: unary("audit", AuditRequest, Type.Object({ entries: Type.Array(AuditedEntry) })),
   /**
-   * Runs one step of a secret key rotation on the responding master (docs/security.md).
+   * Runs one step of a secret key rotation on the responding master (docs/operations/security.md).
    * - `make`: generate a key, not yet active.
    * - `share`: wrap all keys for the master with address `to`. `take`: import such wrapped keys.
    * - `use`: make key `id` the active key.

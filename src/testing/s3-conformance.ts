@@ -1,7 +1,7 @@
 /**
  * A public suite against the S3 gateway: versitygw's own tests, in a program of ours (`processes/go/versitygw-suite`). Each runs in a process of its
  * own, because one that fails may take the others with it. Which of them hold here is in gateway/s3/testdata/conformance.txt, why the others
- * do not in docs/s3.md.
+ * do not in docs/reference/s3-api.md.
  */
 
 import { spawn } from "node:child_process";

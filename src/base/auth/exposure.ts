@@ -12,10 +12,10 @@ export type Exposure = {
 export function exposureWarning({ isReachable, isTlsRequired, isAccessOn }: Exposure): string | undefined {
   if (!isReachable || isTlsRequired) return undefined;
   if (isAccessOn) {
-    return "TOKENS AND BYTES TRAVEL IN PLAIN TEXT: an eavesdropper on the network can read both. Turn TLS on (docs/security.md)";
+    return "TOKENS AND BYTES TRAVEL IN PLAIN TEXT: an eavesdropper on the network can read both. Turn TLS on (docs/operations/security.md)";
   }
   return (
     "THIS CLUSTER IS OPEN: everybody who reaches its ports may read, change and delete everything. " +
-    "Keep them on a private network, or turn on TLS and access control (docs/security.md)"
+    "Keep them on a private network, or turn on TLS and access control (docs/operations/security.md)"
   );
 }

@@ -1,4 +1,4 @@
-/** `journal migrate` without `--dir`: moves a running cluster to another journal (docs/migration.md). */
+/** `journal migrate` without `--dir`: moves a running cluster to another journal (docs/internals/migration.md). */
 
 import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";

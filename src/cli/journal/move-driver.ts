@@ -1,5 +1,5 @@
 /**
- * Drives the journal migration of a running cluster (docs/migration.md) by sending each master its steps in order. All
+ * Drives the journal migration of a running cluster (docs/internals/migration.md) by sending each master its steps in order. All
  * state is in the masters, so it can be killed at any point and run again.
  */
 

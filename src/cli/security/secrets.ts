@@ -1,5 +1,5 @@
 /**
- * `secrets ls|rotate|share|seal`: manages the keys that encrypt mount secrets (docs/security.md). The commands send
+ * `secrets ls|rotate|share|seal`: manages the keys that encrypt mount secrets (docs/operations/security.md). The commands send
  * each master its step in turn. All state is in the masters and keys pass through only wrapped, so an interrupted
  * command can be run again.
  */

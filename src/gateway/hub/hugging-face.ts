@@ -1,6 +1,6 @@
 /**
  * The Hugging Face mirror. Stock clients with `HF_ENDPOINT` set to it see the cluster's models as repositories, and all
- * other repositories as on the Hub. The protocol was captured from the clients (docs/hugging-face.md).
+ * other repositories as on the Hub. The protocol was captured from the clients (docs/reference/hub-api.md).
  *
  * No response mentions Xet, which would make clients bypass the mirror. A busy mirror returns 429 with `Retry-After` to
  * downloads. Every response comes in bounded time. Listings are not paginated by default, because a client behind a

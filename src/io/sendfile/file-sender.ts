@@ -4,7 +4,7 @@
  * to send and does no work per piece.
  *
  * Needs Linux, the optional package `koffi`, and a plain-text socket (for TLS, see `tls/tls-threads.ts`).
- * docs/worker.md describes the hazards and their mitigations.
+ * docs/internals/worker.md describes the hazards and their mitigations.
  */
 
 import { Worker } from "node:worker_threads";

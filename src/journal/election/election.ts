@@ -1,6 +1,6 @@
 /**
  * The leader election interface of the shared journal. Election provides liveness only: the store decides which writes
- * commit and which reads are current (docs/shared-journal.md). `zookeeper-election.ts` implements it.
+ * commit and which reads are current (docs/internals/shared-journal.md). `zookeeper-election.ts` implements it.
  */
 
 /** A master that takes part. */

@@ -1,4 +1,4 @@
-/** A move from one journal to another by a master that dies at each of its steps, with the power (docs/migration.md). */
+/** A move from one journal to another by a master that dies at each of its steps, with the power (docs/internals/migration.md). */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,5 @@
 /**
- * Keeps the old journal open after a migration, for masters that have not reached the mark (docs/migration.md). It
+ * Keeps the old journal open after a migration, for masters that have not reached the mark (docs/internals/migration.md). It
  * stays open briefly in any case, and much longer while a member of the new journal is known to lag.
  */
 

@@ -1,5 +1,5 @@
 /**
- * Delegates to the active journal and migrates to another one online (docs/migration.md). The mark, an entry of the old
+ * Delegates to the active journal and migrates to another one online (docs/internals/migration.md). The mark, an entry of the old
  * journal, commits the migration: later entries of the old journal are void (`gate.ts`), and the new journal continues
  * with the same state.
  */

@@ -1,5 +1,5 @@
 /**
- * Migration target for a shared journal (docs/migration.md): a checkpoint of the old journal, then one epoch of slots
+ * Migration target for a shared journal (docs/internals/migration.md): a checkpoint of the old journal, then one epoch of slots
  * with the later entries. All masters write the same committed entries with exclusive creates, so any survivor can
  * finish the copy. The `cluster` object is written last, and only then does the store count as a journal.
  */

@@ -1,6 +1,6 @@
 /**
  * Reads the shared log slot by slot, with adaptive read-ahead. It checks the checkpoint records after each read, so it
- * never returns a slot that a deposed primary wrote under a garbage-collected name (docs/shared-journal.md, rule 3). A
+ * never returns a slot that a deposed primary wrote under a garbage-collected name (docs/internals/shared-journal.md, rule 3). A
  * missing slot does not end an epoch; only a seal does.
  */
 

@@ -24,7 +24,7 @@ export type SharedRecord = {
   /** Whose. */
   readonly id: string;
   readonly createdMs: number;
-  /** The log begins here: it goes on where another journal ended (docs/migration.md). Only of the first record. */
+  /** The log begins here: it goes on where another journal ended (docs/internals/migration.md). Only of the first record. */
   readonly begins?: boolean;
 };
 

@@ -1,5 +1,5 @@
 /**
- * Writes the slots of one epoch (docs/shared-journal.md, rule 4), batched and pipelined. A slot is committed when it
+ * Writes the slots of one epoch (docs/internals/shared-journal.md, rule 4), batched and pipelined. A slot is committed when it
  * and all earlier slots are stored, and an epoch read that started afterwards finds no later epoch.
  */
 

@@ -1,4 +1,4 @@
-/** Runs the steps of a journal migration (docs/migration.md) that the migrating client requests from each master. */
+/** Runs the steps of a journal migration (docs/internals/migration.md) that the migrating client requests from each master. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalMoves } from "../../journal/journal.ts";

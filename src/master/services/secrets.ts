@@ -1,5 +1,5 @@
 /**
- * Steps of a secret key rotation (docs/security.md): report keys, generate one, transfer wrapped keys between masters
+ * Steps of a secret key rotation (docs/operations/security.md): report keys, generate one, transfer wrapped keys between masters
  * so that the client cannot read them, and re-encrypt the secrets of mounts, access keys and webhooks. Every step can
  * be repeated.
  */

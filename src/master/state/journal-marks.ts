@@ -1,4 +1,4 @@
-/** Encodes the marks of a journal migration as two settings, and reads them from the state (docs/migration.md). */
+/** Encodes the marks of a journal migration as two settings, and reads them from the state (docs/internals/migration.md). */
 
 import type { MoveArrival, MoveMark, MoveMarks } from "../../journal/migration.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";

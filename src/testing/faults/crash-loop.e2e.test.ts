@@ -262,7 +262,7 @@ async function assertNothingLeaks(cluster: TestCluster, store: string): Promise<
     assert.deepEqual(data, indexes);
     assert.equal(held.length, data.length * 2, held.join(" "));
   }
-  // A killed writer may leave its temporary file (docs/under-stores.md): one for each write on its way at most.
+  // A killed writer may leave its temporary file (docs/reference/mount-options.md): one for each write on its way at most.
   const left = (await readdir(store, { recursive: true })).filter((name) => name.includes(".headpond-"));
   console.log(`${left.length} temporary files of killed workers in the store`);
   assert.ok(left.length <= kills * 4, `${left.length} temporary files`);

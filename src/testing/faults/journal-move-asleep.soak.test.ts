@@ -1,4 +1,4 @@
-/** A master that is ready for a move of the journal, sleeps through it and far longer than others wait, and wakes up: it goes along by itself (docs/migration.md). */
+/** A master that is ready for a move of the journal, sleeps through it and far longer than others wait, and wakes up: it goes along by itself (docs/internals/migration.md). */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";

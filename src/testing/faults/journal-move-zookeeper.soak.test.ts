@@ -1,4 +1,4 @@
-/** Three masters go through all journals that can have several, by a real ZooKeeper ensemble, with clients at work (docs/migration.md). */
+/** Three masters go through all journals that can have several, by a real ZooKeeper ensemble, with clients at work (docs/internals/migration.md). */
 
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";

@@ -1,5 +1,5 @@
 /**
- * Moves of a running cluster from one journal to another (docs/migration.md), on real processes, with clients at work all the time: nothing that
+ * Moves of a running cluster from one journal to another (docs/internals/migration.md), on real processes, with clients at work all the time: nothing that
  * was acknowledged is lost, their history is linearizable, and whoever is killed finds the way.
  */
 

@@ -6,7 +6,7 @@ import { type FleetTrouble, randomFleet } from "./fleet-cases.ts";
 import { FleetSimulator } from "./fleet-simulator.ts";
 
 const roundsEach = 40;
-/** Fixed: about one random case of 200 with every kind of trouble still breaks a bound (docs/distribution.md). `SEED=` runs others. */
+/** Fixed: about one random case of 200 with every kind of trouble still breaks a bound (docs/internals/distribution.md). `SEED=` runs others. */
 const first = Number(process.env["SEED"] ?? 1000);
 
 /** Blocks that may leave the origin twice in one case, the mean over all cases, and how long no byte may move. */

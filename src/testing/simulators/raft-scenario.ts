@@ -9,7 +9,7 @@
  *   1 role pre-candidate term=0 leader=nobody
  *   1→2 pre-vote term=1 last=0/0
  *
- * The commands are explained in docs/raft.md.
+ * The commands are explained in docs/internals/raft.md.
  */
 
 import { present } from "../../base/assert.ts";

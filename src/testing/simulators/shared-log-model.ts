@@ -1,5 +1,5 @@
 /**
- * A bounded, exhaustive model of the log in shared storage (docs/shared-journal.md): writers that claim epochs, walk, seal, write ahead and
+ * A bounded, exhaustive model of the log in shared storage (docs/internals/shared-journal.md): writers that claim epochs, walk, seal, write ahead and
  * acknowledge, a standby that follows and makes checkpoints, garbage collection, and writes that land long after their writer was deposed. Every
  * order of steps within the bounds is tried.
  *
