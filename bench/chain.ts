@@ -125,7 +125,7 @@ async function startCluster(directory: string, workerCount: number): Promise<Clu
   };
 }
 
-/** Seconds until so many bytes of a file have come from one worker of the cluster. */
+/** Seconds to read the given number of bytes of a file from one worker of the cluster. */
 async function readThrough(
   http: HttpClient,
   { client }: Cluster,

@@ -22,7 +22,10 @@ import { cpuSeconds, withDirectory } from "./lib/processes.ts";
 const workersPerProcess = 1000;
 const filesInAll = 5000;
 const filesEach = 500;
-/** The fleet must be known to the state before all masters go, and the machine quiet: who has just come is written down after 5 s. */
+/**
+ * Waits until the fleet is journaled and the machine is idle before killing all masters. New workers are recorded after
+ * 5 s.
+ */
 const restMs = 10_000;
 const patienceMs = 900_000;
 const smokePatienceMs = 120_000;

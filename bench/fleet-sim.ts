@@ -61,7 +61,7 @@ async function fleet(context: BenchmarkContext): Promise<void> {
     { metric: `aggregate_bytes_per_s_${workers}`, value: (workers * given.fileBytes) / seconds, unit: "B/s" },
     { metric: `bound_ratio_${workers}`, value: slowestMs / boundMs(given), unit: "1" },
     { metric: `origin_amplification_${workers}`, value: originBytes / given.fileBytes, unit: "1" },
-    // Of the one worker that coordinates the file; the masters hear of a load only when it begins and ends.
+    // Counted at the worker that coordinates the file; the masters see only the start and end of a load.
     { metric: `coordinator_reports_per_s_${workers}`, value: reports / seconds, unit: "1/s" },
     { metric: `coordinator_bytes_per_s_${workers}`, value: reportBytes / seconds, unit: "B/s" },
   ];

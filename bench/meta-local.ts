@@ -175,7 +175,7 @@ async function statRates(
   });
 }
 
-/** What a slow machine shows in: nothing of these is the master's doing, save what an entry costs those who only apply it. */
+/** Baselines that reveal a slow machine. Only the apply cost of an entry depends on the master's code. */
 async function limits({ size, emit, note }: BenchmarkContext): Promise<void> {
   note("empty requests");
   const echoes = bySize(size, { full: 1_000_000, quick: 400_000, smoke: 2000 });

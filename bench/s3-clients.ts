@@ -156,7 +156,7 @@ function startReader(
 ): { readonly read: (from: Server) => Promise<number>; readonly stop: () => Promise<void> } {
   const running = startS3Client(join(bin, "python"), [script, way, bucket, key], first.endpoint);
   const lines = createInterface({ input: running.stdout })[Symbol.asyncIterator]();
-  // That it has ended is told by its output.
+  // Its output shows when it has ended.
   running.child.stdin?.on("error", () => {});
   const read = async ({ endpoint, keys }: Server): Promise<number> => {
     const limit = setTimeout(() => running.child.kill("SIGKILL"), readTimeoutMs);

@@ -36,7 +36,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     for (const client of [clients[0], admin]) await fill(client);
     await turnOn(admin);
     const rates: [number[], number[]] = [[], []];
-    // The first round warms up, and who goes first changes.
+    // The first round is a warm-up, and the order alternates.
     for (let i = 0; i <= runs; i++) {
       note(`stats, run ${i} of ${runs}`);
       for (const which of i % 2 === 0 ? ([0, 1] as const) : ([1, 0] as const)) {

@@ -34,8 +34,8 @@ export type Benchmark = {
 };
 
 /**
- * Nobody judges a figure of this run (`run.ts --smoke`), and tests run beside it: whatever asks without end does so alone, and with pauses. Programs that a
- * benchmark starts for its load are told by the same word.
+ * A smoke run (`run.ts --smoke`): results are not judged and tests run alongside, so load generators use one client
+ * with pauses. Child programs get the same flag.
  */
 export const isSmoke = process.argv.includes("--smoke");
 const smokePauseMs = 10;

@@ -75,7 +75,7 @@ async function strikeOften(
   }
 }
 
-/** A disk of its own, which can be made to hang: nobody's write or flush ends while a file system is frozen. */
+/** A separate file system, which hangs all writes and flushes while it is frozen. */
 async function mountImage(path: string, image: string): Promise<void> {
   await mkdir(path);
   for (const command of [

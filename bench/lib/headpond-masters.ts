@@ -21,7 +21,7 @@ const directories = isSmoke ? 100 : 1000;
 const smokeSegmentBytes = 16 * MiB;
 /** A follower that far behind is not waited for any longer before the next blow. */
 const levelTimeoutMs = 60_000;
-/** So long a successor goes on before its predecessor comes back, and so long that one is then watched. */
+/** How long a successor runs before its predecessor returns, and how long the predecessor is then watched. */
 const usefulMs = 500;
 const attemptsMax = 5;
 
@@ -92,7 +92,7 @@ export class HeadpondMasters {
     return measureLoad({ outstanding, seconds, task: () => this.create(), servers: this.#processes() });
   }
 
-  /** So many creates, whatever time they take. */
+  /** Makes `count` creates, without a time limit. */
   async writeMany(count: number, outstanding: number): Promise<void> {
     await runOutstanding(count, outstanding, () => this.create());
   }
@@ -232,7 +232,7 @@ export class HeadpondMasters {
     return measureFailover({ write: () => this.create(), ...usualFailoverLoad }, strike, prepare);
   }
 
-  /** Resolves when all masters that run know as much as who leads did at the call. */
+  /** Resolves when all running masters have caught up with the leader's state at the call. */
   async level(): Promise<void> {
     const endMs = performance.now() + levelTimeoutMs;
     const leader = await this.group.leader();

@@ -8,7 +8,7 @@ import { type BenchmarkContext, median, type Result, round } from "./benchmark.t
 /** Of the normal distribution, for 95 %; few turns get more (`widthOf`). */
 const normalWidth = 1.96;
 
-/** Each system once, in an order that changes with `turn`: nobody always follows the same one. */
+/** Runs each system once. The order varies with `turn`, so that no system always follows the same one. */
 export function inTurn<T>(systems: Iterable<T>, turn: number): T[] {
   const all = [...systems];
   const first = turn % all.length;
@@ -30,7 +30,9 @@ function ratioOfTurns(own: readonly number[], peer: readonly number[]): Pick<Res
   return { ratio, ratioBetween: [ratioOf(mean - width), ratioOf(mean + width)] };
 }
 
-/** For each system the median of its turns: a line for each of `peers` that it is compared with. Peers themselves are compared with nobody. */
+/**
+ * Reports each system's median, with one line for each baseline in `peers`. Baselines are not compared with each other.
+ */
 export function emitTurns(
   emit: BenchmarkContext["emit"],
   common: Pick<Result, "metric" | "unit" | "conditions">,

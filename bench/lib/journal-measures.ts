@@ -72,8 +72,8 @@ export async function measureLoads(
 }
 
 /**
- * What the journal depends on beside the masters goes away for `awayMs` and comes back: how long nobody could write. Of Raft that is a
- * majority of the disks: a standby is killed, which changes nothing, and then the second, which stops everything.
+ * Measures write unavailability when the journal's external dependency is down for `awayMs`. For Raft that is a
+ * majority of the disks: one standby is killed, which has no effect, and then the second, which stops all writes.
  */
 export async function loseDependency(
   masters: HeadpondMasters,

@@ -39,7 +39,7 @@ export class LostWriteProbe {
     this.#directory = directory;
   }
 
-  /** `client` follows who leads, `pinned` is the RPC address of the master that will be struck. */
+  /** `client` follows the leader. `pinned` is the RPC address of the master that will get the fault. */
   static async start(client: HeadpondClient, pinned: string, directory: string): Promise<LostWriteProbe> {
     await client.mkdir(directory);
     const own = connect({ masters: [pinned], follow: false, timeoutMs: pinnedTimeoutMs });

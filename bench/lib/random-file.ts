@@ -9,7 +9,7 @@ export function writeRandomFile(directory: string, name: string, bytes: number):
   return write(directory, name, Buffer.alloc(0), bytes);
 }
 
-/** A file of safetensors with `count` tensors of so many bytes: the length of its header, the header, the tensors. */
+/** Writes a safetensors file with `count` random tensors: header length, header, data. */
 export async function writeRandomTensors(
   directory: string,
   name: string,

@@ -6,7 +6,9 @@ import type { ConnectionPace } from "../../src/testing/processes/shaped-origin.t
 /** `chain`: plain relays, one behind the other. */
 export type ShapedSystem = "headpond" | "chain" | "direct" | "bittorrent";
 
-/** Where a new file comes from that nobody asks for: it appears in the origin, or is written through the first node. `hook`: the origin says so. */
+/**
+ * How the unrequested new file appears: in the origin, or written through the first node. `hook`: the origin notifies.
+ */
 export type Publisher = "origin" | "hook" | "worker";
 
 const publishers: Readonly<Record<Publisher, string>> = {
@@ -25,18 +27,18 @@ export type ShapedCase = {
   readonly fileBytes: number;
   /** The last node's link, if it is another one. */
   readonly slowBytesPerSecond?: number;
-  /** Nodes are divided among so many; the origin is in the first. */
+  /** The number of regions. The origin is in the first. */
   readonly regions?: number;
   readonly regionLinkBytesPerSecond?: number;
   /** The origin is in none of them, and costs as much as a region does: they take blocks from each other. */
   readonly together?: boolean;
-  /** The last region is cut off when half of the bytes have left the origin, for so long. */
+  /** How long the last region is partitioned, once the origin has sent half of the bytes. */
   readonly cutSeconds?: number;
-  /** Workers have loaded another file of so many bytes before: a process that has just started compiles its program while it works. */
+  /** Size of a warm-up file that the workers load first, to exclude JIT compilation. */
   readonly warmBytes?: number;
   /** One node is killed when half of the bytes have left the origin, and comes back two seconds later. */
   readonly kill?: boolean;
-  /** So many readers on each node's host ask its worker for the file at once; nothing is loaded. */
+  /** Concurrent readers per node, which read the file from their worker without a load. */
   readonly readers?: number;
   /** Nothing is loaded by hand: the file is published under a replica target of all nodes. */
   readonly publisher?: Publisher;
@@ -55,7 +57,7 @@ export type ShapedResult = {
   readonly crossRegionBytes: number;
   /** Payload into each region that has a link. */
   readonly intoRegionBytes: readonly number[];
-  /** CPU of each node's process in the timed part; empty where nobody counted. */
+  /** CPU time of each node's process in the timed section; empty if not measured. */
   readonly cpuSeconds: readonly number[];
   /** Resident memory of each node's process at the end. */
   readonly memoryBytes?: readonly number[];

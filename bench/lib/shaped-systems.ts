@@ -16,7 +16,7 @@ import { digestOf, layOut, nodesOf, Timed } from "./shaped-timing.ts";
 
 const loadTimeoutMs = 300_000;
 const backAfterMs = 2000;
-/** Workers hear of prices by a heartbeat. */
+/** Workers receive prices with a heartbeat. */
 const pricesKnownMs = 2500;
 const torrentPort = 6881;
 const python = process.env["SHAPED_PYTHON"] ?? "python3";
@@ -208,7 +208,7 @@ export async function runDirect(given: ShapedCase, directory: string): Promise<S
   }
 }
 
-/** One seed at the origin, everybody else fetches and feeds the others. */
+/** One seed at the origin; all other nodes download and share. */
 export async function runBitTorrent(given: ShapedCase, directory: string): Promise<ShapedResult> {
   const { network, names } = layOut(given);
   const seeded = join(directory, "origin");

@@ -19,7 +19,7 @@ const kind: JournalKind = "zookeeper-directory";
 const system = `headpond-${kind}`;
 /** Standbys start a few at a time: each takes a second of a core. */
 const startedAtOnce = 4;
-/** Requests to ZooKeeper are counted over so long, once while nothing happens and once from the kill on. */
+/** The window for counting ZooKeeper requests: once while idle, and once from the kill on. */
 const countedMs = 4000;
 const agreeMs = 15_000;
 
@@ -101,7 +101,7 @@ async function manyStandbys({ size, note, emit }: BenchmarkContext, directory: s
   await withJournal(kind, directory, async ({ options, ensemble }) => {
     const { zookeeper } = options;
     if (ensemble === undefined || zookeeper === undefined) throw new Error("a journal with ZooKeeper has an ensemble");
-    // What masters say of it comes late, or not at all, where so many share two cores.
+    // With this many masters on two cores, their own reports come late or not at all.
     const claims = async (): Promise<number> => (await readdir(join(fileURLToPath(zookeeper.store), "epochs"))).length;
     note(`${system}: one primary and ${standbys} standbys are starting`);
     const masters = await HeadpondMasters.start(options, 1);

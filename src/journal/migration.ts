@@ -22,7 +22,7 @@ export type MoveMark = {
   readonly to: JournalType;
   /** The leader when the mark was proposed, which should also lead the new journal. */
   readonly leader: string;
-  /** With whom the new journal begins. */
+  /** The initial members of the new journal. */
   readonly members: Readonly<Record<string, MoveMember>>;
 };
 

@@ -142,7 +142,7 @@ export class ByteReader {
   varint(): number {
     const { buffer } = this;
     let at = this.position;
-    // What is read beyond the end does not count: that is looked at afterwards.
+    // A read past the end is detected afterwards.
     let byte = buffer[at++] as number;
     let value = byte & 0x7f;
     let factor = 128;

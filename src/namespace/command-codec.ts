@@ -1,9 +1,8 @@
 /**
- * Commands as bytes (docs/formats/command.md): a version, the kind, the stamp, then the fields. The frequent kinds are
- * positional; the others are a JSON object, which is easy to extend and rare enough.
- *
- * The fields stand behind the stamp so that `bodyOffset` can find them: their hash tells a retry from another request
- * under the same sequence. Bytes that this software does not understand throw: to skip them would let masters diverge.
+ * Binary encoding of commands (docs/formats/command.md): version, kind, stamp, then the fields. Frequent kinds are
+ * positional; the others are JSON, which is easy to extend.
+ * The fields come last, at `bodyOffset`: their hash distinguishes a retry from another request with the same sequence.
+ * Unknown bytes throw, because skipping them would let masters diverge.
  */
 
 import { HeadpondError } from "../base/errors.ts";

@@ -1,9 +1,8 @@
 /**
- * The commands that change the namespace, and what each one answers. A command is what the journal records: the leader
- * checks only its form, stamps the time and proposes it; whether it succeeds is decided when it is applied, the same way
- * on every master. Their encoding is in command-codec.ts (docs/formats/command.md).
- *
- * A command never fails by throwing: its result is `{ ok: true, ... }` or `{ ok: false, error }`.
+ * The namespace commands and their results. The leader checks only a command's form, timestamps it and proposes it;
+ * success is decided when it is applied, identically on every master. Encoding: command-codec.ts
+ * (docs/formats/command.md).
+ * A command never throws: its result is `{ ok: true, ... }` or `{ ok: false, error }`.
  */
 
 import type { Grant } from "../base/auth/access.ts";
@@ -16,8 +15,8 @@ import type { Path } from "../base/path.ts";
 import type { StoredCredential } from "./policy.ts";
 
 /**
- * Who asked, for exactly-once: the state keeps the results of a session above `acknowledged` (the highest sequence up
- * to which the client has every answer), and a sequence that comes again gets the first result.
+ * The requester, for exactly-once execution. The state stores a session's results above `acknowledged` (the sequence up
+ * to which the client has every response), and a repeated sequence gets its first result.
  */
 export type Origin = {
   readonly sessionId: SessionId;
@@ -184,12 +183,12 @@ export type Mount = Stamp & {
 };
 
 /**
- * The mount shows another directory of its store: at once and as a whole, and nothing of it is known yet. What was there before can be read by
- * those who know it for `pastRootMs`. The same root: that it was looked at.
+ * Switches the mount atomically to another, not yet listed directory of its store. The previous tree stays readable by
+ * id for `pastRootMs`. With an unchanged root, it only records the check.
  */
 export type MoveRoot = Stamp & { readonly kind: "move-root"; readonly mountId: MountId; readonly root: string };
 
-/** Secret options of a mount, sealed by the present key: they say the same as before, and nothing else of the mount changes. */
+/** A mount's secret options, re-encrypted with the current key. Nothing else changes. */
 export type SealMount = Stamp & {
   readonly kind: "seal-mount";
   readonly mountId: MountId;
@@ -230,7 +229,7 @@ export type SyncEnd = Stamp & {
   readonly finished: boolean;
 };
 
-/** The under store has been changed (`done`), or was not and will not be (`undone`, with the reason for the asker). */
+/** The under store was changed (`done`), or was not and will not be (`undone`, with a reason for the client). */
 export type FinishIntent = Stamp & {
   readonly kind: "finish-intent";
   readonly intentId: number;
@@ -288,7 +287,7 @@ export type RecordRevision = Stamp & {
   /** 40 hexadecimal digits. */
   readonly commit: string;
   readonly files: readonly RevisionFile[];
-  /** JSON for whoever records it. */
+  /** JSON, opaque to the namespace. */
   readonly metadata: string;
 };
 
@@ -310,7 +309,7 @@ export type SetFeatureLevel = Stamp & { readonly kind: "set-feature-level"; read
 /** `madeMs` is the time of the command. */
 export type NamedCredential = Omit<StoredCredential, "madeMs">;
 
-/** All of it or nothing: what is taken back goes first. Refused if nobody could change the policy any more. */
+/** Atomic; revocations apply first. Refused if it would leave no administrator. */
 export type ChangeAccess = Stamp & {
   readonly kind: "change-access";
   readonly isOn?: boolean;
@@ -323,7 +322,7 @@ export type ChangeAccess = Stamp & {
   readonly sealAgain?: Readonly<Record<string, string>>;
 };
 
-/** What a meter may spend of a budget, in the budget's own unit, and has not told of yet. It counts as spent. */
+/** A meter's reservation of a budget, in the budget's unit. It counts as spent until the meter reports it. */
 export type SetAside = {
   readonly budget: string;
   readonly meter: string;

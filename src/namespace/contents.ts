@@ -1,11 +1,10 @@
 /**
- * Files with the same bytes are one content for the caches. The first file that has a digest gives the content its id; files of the same
- * repository that come with the same digest and size later are cached under it, too, and keep it when the first one has gone. A content is
- * forgotten with its last name: a file, or a kept revision.
- *
- * A digest is only as good as who vouches for it. So files of different repositories are joined by the leader alone (`share-contents`), which
- * can ask their stores. It also joins files whose own blocks may be in the caches already: it knows whether they are. A mount is one repository,
- * unless its store has several (`repositoryDepth`).
+ * Content deduplication. The first file with a digest gives the content its id. Later files of the same repository with
+ * the same digest and size are cached under that id, even after the first file is gone. A content is removed with its
+ * last reference: a file or a retained revision.
+ * A digest is only as trustworthy as its source, so only the leader joins files of different repositories
+ * (`share-contents`), after asking their stores. It also joins files that may already be cached under their own id. A
+ * mount is one repository, unless its store has several (`repositoryDepth`).
  */
 
 import type { ContentDigest } from "../base/file.ts";
@@ -20,7 +19,7 @@ import type { State } from "./state.ts";
 /** The version of a file that names a content. */
 export type ContentKey = { readonly inodeId: InodeId; readonly contentVersion: number };
 
-/** Whose listing told a digest. */
+/** The scope within which a listed digest is trusted. */
 export type Repository = {
   readonly mountId: MountId;
   /** Of a mount with several: the repository's directory; else 0. */
@@ -44,7 +43,7 @@ export class Contents {
     this.#registry = registry;
   }
 
-  /** A file has got a content that nobody can have cached yet. */
+  /** Registers a file's new content, which cannot be cached yet. */
   join(inode: Inode): void {
     const first = this.#found(inode, false);
     if (first !== undefined) this.#point(inode, first);
@@ -112,7 +111,7 @@ export class Contents {
     const { repositoryDepth = 0 } = this.#registry.mount(mountId) ?? {};
     if (repositoryDepth === 0) return { mountId, directoryId: 0 };
     for (; at !== undefined && at.mountId === 0; at = inodes.parentOf(at)) directories.push(at.id);
-    // A file beside the repositories has nothing in common with anybody.
+    // A file outside all repositories shares nothing.
     return { mountId, directoryId: directories.at(-repositoryDepth) ?? file.id };
   }
 
@@ -162,7 +161,7 @@ export class Contents {
     this.#forgetUnnamed(inode.digest as ContentDigest, inode.sizeBytes, id, inode);
   }
 
-  /** Most contents have one file, ever: of those nobody looks for others. */
+  /** Most contents only ever have one file, which saves the search for others. */
   #forgetUnnamed(digest: ContentDigest, sizeBytes: number, id: ContentKey, leaving: Inode | undefined): void {
     const own = this.#rowsOf(digest, sizeBytes, id);
     const hasOthers = own.some(({ value }) => mayHaveOthers(value)) && this.#isNamed(id, leaving);

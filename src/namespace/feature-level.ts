@@ -1,7 +1,7 @@
 /**
- * Feature levels let masters of two versions run together while a cluster is updated. The state has a level, which all masters
- * understand; what only newer software knows needs a higher one, and is not proposed before the state's level is that high. The leader
- * raises it when all masters say that they understand the next one. It never goes down: from then on older software cannot join.
+ * Feature levels let masters of two versions run together during an upgrade. The state has a level that all masters
+ * support, and a newer feature is not proposed until the level allows it. The leader raises the level when all masters
+ * report support for the next one. It never decreases, so older software can then no longer join.
  */
 
 import { isSealed } from "../base/auth/sealed.ts";
@@ -21,16 +21,16 @@ export const contentsLevel = 2;
 
 /** From this level on secrets of mounts may be sealed. */
 export const sealedLevel = 3;
-/** From this level on the state knows who may do what. */
+/** From this level on the state has access control. */
 export const accessLevel = 3;
-/** From this level on the state has a ledger of what moved between places, and masters know aliases, policies, webhooks and budgets. */
+/** From this level on the state has the egress ledger, and masters support aliases, policies, webhooks and budgets. */
 export const egressLevel = 4;
-/** From this level on masters know of files that are on workers alone. Older ones would let go of them. */
+/** From this level on masters support `workers://` files. Older masters would evict them. */
 export const keptLevel = 5;
 /** From this level on, writes are staged and committed (docs/internals/writes.md). */
 export const stagedWritesLevel = 6;
 
-/** Kinds that came after the first release, with the level that brought them. A new field of an old kind needs a look at the command. */
+/** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
   "move-root": contentsLevel,
@@ -42,7 +42,7 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "abort-write": stagedWritesLevel,
 };
 
-/** Settings that masters act by (aliases, policies, webhooks, budgets). Older ones would keep them and know nothing of them: where they lead, nobody would get there. */
+/** Settings that masters act on (aliases, policies, webhooks, budgets). An older leader would store but ignore them. */
 const newerSettings = /^(?:alias|policy|hook|budget)\//;
 
 /** The level that the state must have before `command` may be proposed. */

@@ -6,13 +6,13 @@
 import type { State } from "./state.ts";
 
 export type FlushLimits = {
-  /** A flush begins when so many rows wait, ... */
+  /** A flush starts when this many rows are dirty. */
   readonly rowsTarget: number;
-  /** ... or so long after the first of them. */
+  /** A flush starts at most this long after the first change. */
   readonly delayMs: number;
   /** Rows encoded between two turns of the event loop. */
   readonly sliceRows: number;
-  /** With so many rows waiting, `pressure` is 1: nothing more should be proposed until `drained()`. */
+  /** Dirty rows at which `pressure` reaches 1, and proposals should wait for `drained()`. */
   readonly rowsMax: number;
   /** Wait between attempts after the store refused a batch. */
   readonly retryMs: number;

@@ -7,7 +7,7 @@ export const rowHeaderBytes = 3;
 const keyBytes = 6;
 const key = Buffer.alloc(keyBytes);
 
-/** A page's key in the store, for a look at once: the next call uses the same buffer. */
+/** A page's key in the store, for immediate use: the next call reuses the buffer. */
 export function pageKey(page: number): Buffer {
   key.writeUIntBE(page, 0, keyBytes);
   return key;

@@ -22,11 +22,11 @@ export const detachedPrefix = Buffer.from("D");
 export const pastRootPrefix = Buffer.from("O");
 export const settingPrefix = Buffer.from("C");
 export const requestIdPrefix = Buffer.from("Q");
-/** Whether access is limited, and since when the policy is as it is. */
+/** Whether access control is on, and the policy's version. */
 export const policyKey = Buffer.from("A");
 export const grantPrefix = Buffer.from("G");
 export const credentialPrefix = Buffer.from("W");
-/** The ledger of what moved between places (`ledger.ts`). */
+/** The egress ledger (`ledger.ts`). */
 export const egressPrefix = Buffer.from("E");
 /** Request ids by time. */
 export const requestTimePrefix = Buffer.from("q");

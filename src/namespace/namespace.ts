@@ -39,7 +39,7 @@ import { Tree } from "./tree.ts";
 export type NamespaceLimits = {
   /** Clean inodes kept in memory, about 450 bytes each. */
   readonly cachedInodesMax: number;
-  /** Names whose inodes need no look into the store, 8 to 16 bytes each. */
+  /** Names cached to avoid store lookups, 8 to 16 bytes each. */
   readonly cachedNamesMax: number;
   /** Rows of inodes outside the heap: those that wait for their flush, and those read or made last. */
   readonly cachedRowsBytesMax: number;
@@ -166,7 +166,7 @@ export class Namespace {
     this.#onReset();
   }
 
-  /** Hears of every command that is carried out, as `ApplyObserver`, and when the whole state was replaced. One at most. */
+  /** Sets the single observer, which is notified of every executed command and when the state is replaced. */
   observe(observer: ApplyObserver & { reset(): void }): void {
     this.#observer = observer;
     this.#onReset = () => observer.reset();
@@ -181,7 +181,7 @@ export class Namespace {
     return this.#flusher.drained();
   }
 
-  /** What whoever applies awaits before more; undefined: nothing. Rejects when the store refuses to be written. */
+  /** A promise to await before applying more, or undefined. Rejects when the store cannot be written. */
   backPressure(): Promise<void> | undefined {
     return this.pressure >= 1 ? this.drained() : undefined;
   }
@@ -238,7 +238,7 @@ export class Namespace {
     return this.#state.header.featureLevel;
   }
 
-  /** `cachedBytes` is 0: the state does not know who holds what. Throws `not-found`, `not-a-directory`. */
+  /** `cachedBytes` is 0, because the state does not track cached data. Throws `not-found`, `not-a-directory`. */
   stat(path: Path): FileStatus {
     const status = this.find(path);
     if (status !== undefined) return status;
@@ -407,7 +407,7 @@ export class Namespace {
     return digest === undefined ? [] : this.#tree.contents.known(digest, sizeBytes);
   }
 
-  /** Of a file that somebody has the descriptor of; undefined when there is none at its path any more. */
+  /** The repository of a descriptor's file; undefined if its path no longer has a file. */
   repositoryOf({ path }: Pick<FileDescriptor, "path">): Repository | undefined {
     const inode = this.#tree.resolve(path);
     return inode === undefined || inode.isDirectory ? undefined : this.#tree.contents.repositoryOf(inode);
@@ -430,12 +430,12 @@ export class Namespace {
     return [...paths].filter((path) => !isBelowAny(path, paths));
   }
 
-  /** What moved between places. */
+  /** The egress ledger. */
   get ledger(): Ledger {
     return new Ledger(this.#state.rows);
   }
 
-  /** Who may do what: another object after each change. */
+  /** The access policy; a new object after each change. */
   get policy(): Policy {
     return this.#tree.policies.current;
   }
@@ -454,7 +454,7 @@ export class Namespace {
     return mount === undefined ? undefined : withoutSecrets(mount);
   }
 
-  /** With the values of secrets: for those who open the under store, never for an answer. */
+  /** Includes the secret values: for opening the under store, never for a response. */
   mountWithSecrets(id: number): MountRow | undefined {
     return this.#tree.registry.mount(id);
   }

@@ -30,7 +30,7 @@ export type MountRow = {
   readonly revisionsId?: InodeId;
 };
 
-/** The tree of a root that a mount has left: whoever has begun to read there can go on until then. */
+/** A mount's previous root, which stays readable for a while for reads in progress. */
 export type PastRoot = {
   readonly inodeId: InodeId;
   readonly mountId: MountId;
@@ -39,7 +39,7 @@ export type PastRoot = {
   readonly untilMs: number;
 };
 
-/** The key of a path in the store of its mount. Nobody else makes one. */
+/** The under store key of a path. All keys are derived here. */
 export function keyOf({ path: mountPath, root = "" }: Pick<MountRow, "path" | "root">, path: Path): string {
   const below = relativePath(path, mountPath);
   if (root === "" || below === "") return root + below;

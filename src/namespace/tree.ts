@@ -1,6 +1,6 @@
 /**
- * Paths, and the elementary changes of the tree that all commands are made of: add, move, detach, free. They keep parents'
- * versions, counts and times, and the cache of resolved paths.
+ * Path resolution, and the primitive tree changes that all commands use: add, move, detach and free. They maintain the
+ * parents' versions, counts and times, and the path cache.
  */
 
 import type { InodeId, MountId } from "../base/ids.ts";
@@ -48,7 +48,7 @@ export class Tree {
     return parent === undefined ? undefined : this.state.inodes.child(parent, path.slice(slash + 1));
   }
 
-  /** As `resolve`, to be looked at at once (`InodeTable.peek`). */
+  /** Like `resolve`, for immediate read-only use (`InodeTable.peek`). */
   peek(path: Path): Inode | undefined {
     if (path === rootPath) return this.state.root;
     const slash = lastSlash(path);
@@ -108,7 +108,7 @@ export class Tree {
     return at === undefined ? undefined : (path as Path);
   }
 
-  /** Where an inode is in a mount; or was, and can still be read by those who know it: its mount has another root now. */
+  /** An inode's location in a mount, including a previous root that is still readable. */
   placeOf(inode: Inode): Place | undefined {
     let at = inode;
     let below = "";

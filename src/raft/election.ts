@@ -90,7 +90,7 @@ export class Election {
     this.#leader = this.#options.id;
   }
 
-  /** The leader of this term was heard. */
+  /** Records contact from the leader of this term. */
   heardLeader(nowMs: number): void {
     this.#silentMs = 0;
     this.#heardAtMs = nowMs;

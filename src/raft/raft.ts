@@ -117,7 +117,7 @@ export class Raft {
     return this.#leadership?.propose(payloads) ?? { accepted: false, reason: "not-leader", leader: this.leader };
   }
 
-  /** Changes who takes part. Takes effect with the entry that is appended; done when that is applied and no longer joint. */
+  /** Changes the membership. Takes effect when the entry is appended; done when it is applied and no longer joint. */
   changeMembership(changes: readonly MembershipChange[], nowMs: number): ChangeOutcome {
     this.#observe(nowMs);
     return this.#leadership?.change(changes) ?? this.#notLeading();
@@ -300,7 +300,7 @@ export class Raft {
     return describeStatus(this.status);
   }
 
-  // Terms, and who speaks for them.
+  // Term rules.
 
   #observe(nowMs: number): void {
     this.#nowMs = Math.max(this.#nowMs, nowMs);

@@ -40,7 +40,7 @@ export type Configuration = {
   readonly outgoing: readonly NodeId[];
   /** Receive the log and decide nothing. */
   readonly learners: readonly NodeId[];
-  /** Descriptions, also of those who were removed. */
+  /** Descriptions of all members, including removed ones. */
   readonly members: Readonly<Record<NodeId, MemberDescription>>;
 };
 

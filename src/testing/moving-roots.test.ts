@@ -150,7 +150,7 @@ test("the leader follows by itself; readers do not wait, and a store that fails 
   });
 });
 
-test("a root that cannot be listed is not shown, and whoever syncs hears why", async () => {
+test("a root that cannot be listed is not shown, and a sync reports why", async () => {
   await withRepository({ sync: "never" }, async ({ cluster, client }) => {
     await commitAt(client, "/m/config.json");
     move(cluster, 1);

@@ -39,7 +39,7 @@ const names = [
   "n".repeat(255),
 ];
 
-test("names of every kind are kept as they are or refused by name, through every door", {
+test("names of every kind are kept as they are or refused by name, through every gateway", {
   timeout: 150_000,
 }, async (t) => {
   await withCluster(1, async (cluster) => {

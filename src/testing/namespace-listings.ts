@@ -125,7 +125,7 @@ export function problemsOfContents({ namespace }: NamespaceHarness): string[] {
     const id = cachedAs(status);
     const content = `${status.sizeBytes} ${status.digest?.value ?? status.path}`;
     const other = known.get(id);
-    // Of a file whose digest is not known, nobody else can have the bytes.
+    // A file with an unknown digest shares its bytes with no other.
     if (other !== undefined && other !== content) problems.push(`${id} is ${content} and ${other}`);
     known.set(id, content);
     const places = namespace.places(id, 1000);

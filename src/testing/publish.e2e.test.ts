@@ -82,7 +82,7 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
   }
 }
 
-test("a publish is seen at once at every door of every worker, and outlives its worker", {
+test("a publish is seen at once at every gateway of every worker, and outlives its worker", {
   timeout: 280_000,
 }, async (t) => {
   await withCluster(

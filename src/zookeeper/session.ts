@@ -168,7 +168,7 @@ export class Session {
     }
   }
 
-  /** So long after the last connection the session may still be alive at the servers. */
+  /** How long after the last connection the session may still be alive on the servers. */
   get #graceMs(): number {
     return (4 / 3) * this.#negotiatedMs;
   }

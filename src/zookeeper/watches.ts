@@ -60,7 +60,7 @@ export class Watches {
       this.#listeners[kind].delete(event.path);
     }
     for (const listener of this.#listeners.persistent.get(event.path) ?? []) heard.add(listener);
-    // Recursive ones hear of everything at and below their path, but not separately that children come and go.
+    // Recursive watches fire for everything at and below their path, except for children-changed events.
     if (event.type !== "children") {
       for (const [path, listeners] of this.#listeners.recursive) {
         if (event.path !== path && !event.path.startsWith(path === "/" ? path : `${path}/`)) continue;

@@ -29,7 +29,7 @@ import type { WatchListener } from "./watches.ts";
 export type CreateOptions = {
   readonly mode?: CreateMode;
   readonly acl?: readonly Acl[];
-  /** The node goes when it was not changed for so long and has no children; only for persistent ones. */
+  /** For persistent nodes: the node is deleted when it has no children and was unchanged for this long. */
   readonly ttlMs?: number;
 };
 
@@ -192,8 +192,8 @@ export class ZooKeeper {
   }
 
   /**
-   * Hears of changes at a path, or at and below it, until the returned function is called or the session is over. One path is watched
-   * in one of the two ways: the servers replace one by the other.
+   * Watches a path, or its subtree, until the returned function is called or the session ends. A path can have only one
+   * of the two kinds, because the servers replace one with the other.
    */
   async addWatch(path: string, kind: "persistent" | "recursive", listener: WatchListener): Promise<() => void> {
     checkNodePath(path);

@@ -391,13 +391,13 @@ export class ZooKeeperElection implements Election {
     return true;
   }
 
-  async #stepBack(records: ElectionRecords, wish: Yield): Promise<void> {
-    const { id } = wish;
+  async #stepBack(records: ElectionRecords, request: Yield): Promise<void> {
+    const { id } = request;
     const nodes = id === undefined ? [] : await records.list(false);
     const leader = id === undefined ? undefined : await records.leader();
     const target = nodes.find((node) => node.id === id);
     if (id !== undefined && target === undefined) {
-      this.#settleYield(wish, new HeadpondError("not-found", `${id} does not take part in the election now`));
+      this.#settleYield(request, new HeadpondError("not-found", `${id} does not take part in the election now`));
       return;
     }
     this.#mark = this.#options.newMark();
@@ -407,18 +407,18 @@ export class ZooKeeperElection implements Election {
     const data = target === undefined ? undefined : { ...before, successor: target.mark };
     try {
       await records.stepBack(this.#mark, self, data);
-      this.#settleYield(wish);
+      this.#settleYield(request);
     } catch (error) {
       // A yield without a successor stays pending until done. With a successor, the caller must retry.
-      if (id !== undefined) this.#settleYield(wish, toHeadpondError(error));
+      if (id !== undefined) this.#settleYield(request, toHeadpondError(error));
       else if (isHeadpondError(error, "not-found")) return;
       throw error;
     }
   }
 
-  #settleYield(wish: Yield, error?: HeadpondError): void {
-    if (this.#yield === wish) this.#yield = undefined;
-    wish.settle(error);
+  #settleYield(request: Yield, error?: HeadpondError): void {
+    if (this.#yield === request) this.#yield = undefined;
+    request.settle(error);
   }
 
   /** The next candidate probes the leader. */

@@ -57,7 +57,7 @@ export function recordBytes(payloadBytes: number): number {
   return recordOverheadBytes + Math.ceil(payloadBytes / 8) * 8;
 }
 
-/** Differs between segments, so that what a recycled segment still holds of its former life never matches. */
+/** Differs between segments, so that stale records in a recycled segment never match. */
 export function segmentSalt(sequence: number): number {
   return Math.imul(sequence, 0x9e3779b1) >>> 0;
 }

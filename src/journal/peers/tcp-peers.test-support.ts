@@ -75,7 +75,7 @@ export class TestMaster implements PeerEvents {
     return this;
   }
 
-  /** Whom it is to be connected with; it may be told of itself, too. */
+  /** Sets its peers. The list may include itself. */
   meet(others: readonly { readonly id: NodeId; readonly address: Address }[]): void {
     this.peers.setMembers(new Map(others.map(({ id, address }) => [id, address])));
   }

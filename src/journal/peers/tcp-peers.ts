@@ -96,7 +96,7 @@ export class TcpPeers implements Peers {
     readonly logger: Logger;
     readonly random: Random;
     readonly listen: Address;
-    /** Checkpoints are read from this disk, and received into this directory, which is nobody else's. */
+    /** Checkpoints are read from this disk, and received into this dedicated directory. */
     readonly snapshots: { readonly disk: Disk; readonly directory: string };
     /** Tried where members are not found and say nothing themselves: all may have moved at once. */
     readonly hearsay?: ReadonlyMap<NodeId, Address>;

@@ -138,7 +138,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     return known(this.#reports.get(id)?.report.rpc) ?? core.configuration.configuration.members[id]?.rpc;
   }
 
-  /** Whether so many voters have full disks that nothing could be committed. */
+  /** Whether too many voters have full disks for anything to commit. */
   get isShortOfSpace(): boolean {
     return this.#isShortOfSpace;
   }
@@ -173,7 +173,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     if (before?.rpc !== rpc || before.http !== http || before.featureLevel !== featureLevel) this.#notify();
   }
 
-  /** After every turn of the core: connects whom it has as members now, and looks whether changes are done. */
+  /** After every turn of the core: connects to the current members, and checks whether pending changes are done. */
   turn(): void {
     const { core } = this.#options;
     const { configuration } = core.configuration;

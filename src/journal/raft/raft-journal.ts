@@ -98,7 +98,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     freshnessMs: () => (this.mayRead ? 0 : this.#barriers.freshnessMs(this.#options.clock.monotonicMs())),
   };
 
-  /** Who the members are, committed or not. */
+  /** The current membership, committed or not. */
   get configuration(): Configuration {
     return this.#open().core.configuration.configuration;
   }

@@ -127,7 +127,7 @@ function baseOf(
       return { index, configuration };
     }
   }
-  // The log of a single master that became a member of several: its checkpoints name nobody.
+  // A local journal that was converted to Raft: its checkpoints have no membership.
   const isConverted = checkpoints.some(({ configuration }) => configuration === undefined);
   if (isConverted && identity.founders !== undefined) return { index: wal.firstIndex - 1, configuration: founders };
   throw new HeadpondError(

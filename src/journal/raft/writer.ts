@@ -161,7 +161,7 @@ export function toHardState({ term, vote }: RecordedHardState): HardState {
   return { term, vote: vote.length === 0 ? undefined : new TextDecoder().decode(vote) };
 }
 
-/** Throws `invalid`: the log keeps the name of whom a member voted for. */
+/** Throws `invalid` for an id that does not fit the log's vote field. */
 export function checkNodeId(id: string): void {
   const bytes = new TextEncoder().encode(id).length;
   if (bytes === 0 || bytes > 63) {

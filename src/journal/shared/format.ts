@@ -24,7 +24,7 @@ export type FormatSharedJournalOptions = {
   readonly clusterId: ClusterId;
 };
 
-/** Whose journal is in the store; `undefined`: nobody's. Throws `corrupt`, and what the store throws. */
+/** The cluster whose journal is in the store, if any. Throws `corrupt`, and the store's errors. */
 export async function readSharedCluster(store: SharedStore, signal?: AbortSignal): Promise<ClusterId | undefined> {
   const bytes = await store.read(clusterName, signal);
   return bytes === undefined ? undefined : decodeObject(clusterName, bytes, undefined).head.cluster;

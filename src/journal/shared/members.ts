@@ -125,7 +125,7 @@ export class SharedMembers {
     );
   }
 
-  /** How many masters make the next checkpoint rather than this one: standbys in the order of their candidacy, then who leads. */
+  /** How many masters rank before this one for the next checkpoint: standbys in candidate order, then the leader. */
   get checkpointRank(): number {
     const { leaderId } = this;
     const order = this.candidates.map(({ id }) => id).filter((id) => id !== leaderId);
@@ -143,7 +143,7 @@ export class SharedMembers {
   }
 
   notLeader(): HeadpondError {
-    // One that is handing over sends nobody to itself.
+    // A master that is handing over does not redirect clients to itself.
     const leader = this.#options.isLeading() ? undefined : this.leaderAddress;
     const where = leader === undefined ? "no master leads at the moment: ask again" : `ask ${leader}`;
     return new HeadpondError(
@@ -200,5 +200,5 @@ export class SharedMembers {
   }
 }
 
-/** The signal is looked at so often. */
+/** Polling interval for the signal. */
 const pollMs = 50;

@@ -37,7 +37,7 @@ export type SharedWriterOptions = {
   readonly signal: AbortSignal;
   /** In order. */
   readonly onCommitted: (slots: readonly CommittedSlot[]) => void;
-  /** Slots became durable, after so long. */
+  /** Reports durable slots and their write latency. */
   readonly onDurable: (entries: number, durationMs: number) => void;
   /** Something else is where a slot was to be: another master ended this epoch. */
   readonly onDeposed: (by: string) => void;

@@ -13,7 +13,7 @@ export type ApplierOptions<Result> = {
   readonly clock: Clock;
   /** Maximum entries per `apply` call. */
   readonly sliceEntries: number;
-  /** Of several masters: the digest of the state at every multiple of so many entries. */
+  /** With several masters: reports the state digest at every multiple of this many entries. */
   readonly digests?: { readonly everyEntries: number; readonly onDigest: (index: number, digest: string) => void };
   /**
    * A leader limits its own intake, but a standby must apply backpressure here. `retryMs`: the retry delay when the

@@ -59,7 +59,7 @@ export class Barriers {
     return context;
   }
 
-  /** As `takeQuestion`, when nobody waits and the last answer has become old; a leader is there to be asked. */
+  /** Like `takeQuestion`, when no read waits, the last response is old, and there is a leader. */
   takeRefresh(nowMs: number, hasLeader: boolean): number | undefined {
     const lastMs = Math.max(this.#refreshedAtMs, this.#freshAtMs ?? Number.NEGATIVE_INFINITY);
     if (!hasLeader || nowMs - lastMs < refreshEveryMs) return undefined;

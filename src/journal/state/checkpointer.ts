@@ -61,7 +61,7 @@ export class Checkpointer {
     return this.#options.checkpoints.known.findLast(({ configuration }) => configuration !== undefined);
   }
 
-  /** Of the newest, for whoever needs a snapshot. */
+  /** The newest checkpoint, for members that need a snapshot. */
   get point(): SnapshotPoint | undefined {
     const { newest } = this;
     return newest?.configuration === undefined ? undefined : { ...newest, configuration: newest.configuration };

@@ -18,7 +18,7 @@ type Batch<Result> = {
   readonly term: number;
   readonly firstIndex: number;
   readonly pending: readonly Pending<Result>[];
-  /** So many at its beginning are answered, and of those from `end` on the fate is told. */
+  /** The number of settled proposals at its start. Those from `end` on are settled too. */
   answered: number;
   end: number;
 };

@@ -337,7 +337,7 @@ export function objectsAtRest(store: SharedStore, clusterId: ClusterId, clock: C
   return new SharedObjects({ store, clusterId, clock, random, limits: defaultRetryLimits, onTrouble: () => {} });
 }
 
-/** Of a log without checkpoints the last so many epochs are looked at for leftovers. */
+/** In a log without checkpoints, the number of recent epochs that are searched for leftovers. */
 const leftoverEpochs = 100;
 
 function behind({ at, content }: Step): Cursor {

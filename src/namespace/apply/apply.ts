@@ -1,6 +1,6 @@
 /**
- * Applies one command: who asks, whether it was asked before, what it does. Deterministic: it knows no clock, no chance and no
- * order of arrival but the log's. A user's mistake is a result; a throw is a defect of ours or damage of the store.
+ * Applies one command: deduplicates it by session or request id, then dispatches it. Deterministic: it uses no clock or
+ * randomness. A user error is a result; an exception means a bug or a damaged store.
  */
 
 import { unreachable } from "../../base/assert.ts";
@@ -40,7 +40,7 @@ import { applyAbortWrite, applyBeginWrite, applyCommitWrite } from "./writes.ts"
 export const requestIdsMax = 1_000_000;
 const sequenceMax = 2 ** 48 - 1;
 
-/** Hears of every command that was carried out, once: not of those that were answered with the result of the first time. */
+/** Notified once for each executed command, but not for retries that get the stored result. */
 export interface ApplyObserver {
   /** `intent`: of `finish-intent`, the intent as it was before. */
   applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void;
@@ -57,7 +57,7 @@ export function applyPayload(tree: Tree, payload: Uint8Array, observer?: ApplyOb
   if (plainCreate.read(payload)) return applyPlainCreate(tree, payload);
   const { command, bodyOffset } = decode(payload);
   const { header } = tree.state;
-  // Before anything is changed: whoever cannot follow ends with the state as it was.
+  // Checked before any change, so that a master with older software stops with its state intact.
   if (command.kind === "set-feature-level" && command.level <= featureLevelLimit) {
     requireUnderstood(command.level, tree.state.featureLevelMax, "a command");
   }
@@ -112,7 +112,7 @@ function applyInSession(tree: Tree, command: Command, origin: Origin, low: numbe
   return result;
 }
 
-/** What a request is answered without being carried out: as the first time, or a refusal. Undefined: it is new, and noted as heard. */
+/** The stored result of a retried request, or a refusal. Undefined: the request is new, and its session is updated. */
 function answerOf(
   tree: Tree,
   session: Session | undefined,
@@ -157,7 +157,7 @@ function applyWithRequestId(tree: Tree, command: Command, requestId: string, low
   const bytes = Buffer.byteLength(requestId);
   if (bytes === 0 || bytes > requestIdBytesMax)
     return fail("invalid", `a request id has ${bytes} bytes, not 1 to ${requestIdBytesMax}`);
-  // Two for one, so that old ones dwindle even if nobody reclaims.
+  // Removes two for each one added, so that old ids shrink even without `reclaim`.
   forgetRequestIds(tree, 2);
   const key = textKey(requestIdPrefix, requestId);
   const known = rows.get(key);

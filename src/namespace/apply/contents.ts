@@ -35,7 +35,7 @@ export function isCounting(tree: Tree): boolean {
   return tree.state.rows.get(uncountedPrefix) !== undefined;
 }
 
-/** Notes the digests of up to `limit` inodes; returns how many it has looked at. */
+/** Indexes the digests of up to `limit` inodes, and returns how many it visited. */
 export function countContents(tree: Tree, limit: number): number {
   const { rows, inodes } = tree.state;
   const row = rows.get(uncountedPrefix);

@@ -126,7 +126,7 @@ export function applyComplete(tree: Tree, command: CommandOf<"complete">): Resul
   inode.digest = command.digest;
   inode.modifiedMs = command.modifiedMs;
   inode.version = state.header.version;
-  // Whoever wrote it may have it in the caches.
+  // The writer may have cached it.
   tree.contents.note(inode);
   const intent = registry.intentAt(path);
   if (intent?.kind === "create" && intent.inodeId === inodeId) registry.removeIntent(intent);
@@ -344,7 +344,7 @@ export function directoryInTheWay(path: Path, exclusive: boolean): Failed {
     : fail("is-a-directory", `${quote(path)} is a directory`);
 }
 
-/** Parents that a create makes on the way can be entered by whoever can read the file. */
+/** The mode of implicitly created parents: searchable by all who can read the file. */
 function directoryMode(fileMode: number): number {
   return fileMode | ((fileMode & 0o444) >> 2);
 }
@@ -356,7 +356,7 @@ export function frozenAttributes(attributes: Readonly<Record<string, string>>): 
 
 type BeginningIntent = Omit<Intent, "id" | "startedMs" | "origin" | "requestId">;
 
-/** Returns the id of the new intent, which remembers who asked: its end decides the answer. */
+/** Returns the new intent's id. The intent records the requester, because its end decides the result. */
 export function beginIntent(
   tree: Tree,
   command: CommandOf<"create" | "mkdir" | "remove" | "rename" | "commit-write">,

@@ -1,4 +1,4 @@
-/** Ends of changes under mounts: the under store has them, or never will. */
+/** Finishes intents: changes under mounts that the under store has now applied, or never will. */
 
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { CommandOf, CommandResult, Failed, ResultOf } from "../command.ts";
@@ -42,7 +42,7 @@ export function applyFinishIntent(
 export function giveUpIntent(tree: Tree, intent: Intent, error: ErrorDocument, amend: Amend): void {
   tree.registry.removeIntent(intent);
   if (intent.publish !== undefined) tree.writes.abort(intent.publish.id);
-  // A create was answered when it began; whoever writes the content learns its end from `complete`.
+  // A create returned its result when it began; the writer learns the outcome from `complete`.
   if (intent.kind === "create") undoContent(tree, intent);
   else amend(intent, { ok: false, error });
 }
@@ -84,7 +84,7 @@ function finishRemove(tree: Tree, intent: Intent): ResultOf<"remove"> {
     version,
     removed: intent.isDirectory ? ("directory" as const) : ("file" as const),
   };
-  // Gone already when a sync saw the under store without it: then the wish is fulfilled, too.
+  // A sync may already have removed it, which also fulfills the request.
   if (inode !== undefined) tree.detach(inode, false);
   return done;
 }

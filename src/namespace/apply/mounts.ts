@@ -1,4 +1,4 @@
-/** Mounting, and taking listings of under stores into the namespace. */
+/** Applies mount commands, and merges under store listings into the namespace. */
 
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
@@ -63,7 +63,7 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
   return { ok: true, inodeId: point.id, version: point.version, mountId: id };
 }
 
-/** What is in a mount without a store would be lost if it were taken away to be made anew. So its options may be changed. */
+/** Remounting would lose the files of a mount without an under store, so its options may be changed in place. */
 function changeMount(tree: Tree, mount: MountRow, command: CommandOf<"mount">): ResultOf<"mount"> {
   const { options, readOnly, uri } = command;
   const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount);
@@ -163,8 +163,8 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   const { state, registry } = tree;
   const child = state.inodes.child(directory, row.name);
   const underWay = registry.intentAbove(path);
-  // A file that is being written over keeps its content until then: the one that its store shows. The writer may be dead,
-  // or its bytes may be in the store already and its word not here.
+  // A file that is being overwritten keeps the content that its store shows. The writer may be dead, or may have
+  // uploaded without completing yet.
   const isWrittenOver = underWay?.kind === "create" && underWay.path === path && child?.complete === true;
   // What else is being changed right now is described by its intent, not by a listing.
   if (underWay !== undefined && !isWrittenOver) return "dropped";

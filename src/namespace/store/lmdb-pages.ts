@@ -77,7 +77,9 @@ export async function readFreePages(read: ReadPages, meta: Meta): Promise<PageSe
     return first.subarray(headerBytes);
   }
 
-  /** A count, and so many numbers: a page; or minus a length, then the first page of so many; 0 is a gap. */
+  /**
+   * A record is a count and that many numbers: a page, a negated length followed by a run's first page, or 0 for a gap.
+   */
   function take(record: Buffer): boolean {
     const count = signed(record, 0);
     if (count < 0 || 8 * (count + 1) > record.length) return false;

@@ -1,10 +1,8 @@
 /**
- * The store on LMDB: one file, three tables, batches written by LMDB's own thread. Pages are not synced at a commit, because the
- * journal's log owns durability: a killed process loses nothing (the kernel holds the pages), but after a crash of the
- * machine the file may be inconsistent. The boot that wrote last is noted in it; a file that was in use when another boot ended is
- * discarded, and the journal rebuilds the state from its checkpoint and log.
- *
- * The only file that knows LMDB. Its own damage is `corrupt`, naming the file.
+ * The store on LMDB: one file with three tables, written by LMDB's writer thread. Commits are not synced, because the
+ * journal provides durability. A killed process loses nothing, but a machine crash may corrupt the file. The file
+ * therefore records the boot id; if it was in use when another boot ended, it is discarded and the journal rebuilds it.
+ * This is the only module that imports LMDB. Damage is reported as `corrupt`, naming the file.
  */
 
 import { open as openLmdb, type RootDatabaseOptionsWithPath } from "lmdb";
@@ -24,7 +22,7 @@ export type LmdbStoreOptions = {
   readonly copier?: StoreCopier;
 };
 
-/** So little is nothing: a commit writes whole pages, many at a time. */
+/** Less free space than this counts as a full disk, because a commit writes many whole pages. */
 const fullDiskBytes = 1024 * 1024;
 const fileName = "state.mdb";
 const newFileName = "state-new.mdb";
@@ -60,7 +58,7 @@ export class LmdbStore implements Store {
   #committing: Promise<unknown> | undefined;
   /** Nothing was written since the last `sync`. */
   #isDurable = false;
-  /** The file notes that all is well. */
+  /** The file is marked clean. */
   #isNotedClean = false;
   #commits = 0;
   /** Whether the state of before was thrown away, because the machine had crashed with it open. */
@@ -163,7 +161,7 @@ export class LmdbStore implements Store {
     const { root } = this.#environment;
     const commits = this.#commits;
     try {
-      // The note that all is well must not reach the disk before what it vouches for.
+      // The clean mark must not reach the disk before the data.
       await sync(root);
       // What was committed meanwhile is not vouched for.
       if (commits !== this.#commits) return;
@@ -181,7 +179,7 @@ export class LmdbStore implements Store {
     if (!isHeadpondError(known, "corrupt") || !/Input\/output error|EIO/.test(known.message)) return known;
     const { freeBytes } = await this.#options.disk.space(this.#options.directory);
     if (freeBytes < fullDiskBytes) {
-      const message = `no space for ${this.#path}: ${freeBytes} bytes free: make room, it then goes on by itself`;
+      const message = `no space for ${this.#path}: ${freeBytes} bytes free: make room, and writes resume automatically`;
       return new HeadpondError("no-space", message, { cause: error });
     }
     const message = `cannot write ${this.#path}: input/output error: check the disk; the journal has everything`;
@@ -209,7 +207,7 @@ export class LmdbStore implements Store {
     const from = await this.#options.disk.open(this.#path, "write");
     try {
       while (this.#committing !== undefined) await this.#committing.catch(ignore);
-      // In this turn nobody commits: transaction, meta pages and counts belong together.
+      // No commit can run in this turn, so the transaction, meta pages and counts are consistent.
       const { root, tables } = this.#environment;
       root.resetReadTxn();
       const transaction = root.useReadTransaction();
@@ -228,7 +226,7 @@ export class LmdbStore implements Store {
           sizeBytes: pageCount * pageSizeBytes,
           head,
           runs: inBytes(runs, pageSizeBytes),
-          // What was removed or written over, a secret perhaps, leaves the cluster with no backup.
+          // Deleted or overwritten data, such as a secret, must not end up in a backup.
           ...(isSound ? { amend: eraser(free, meta, isExact) } : {}),
           ...(signal === undefined ? {} : { signal }),
         });
@@ -311,7 +309,9 @@ export class LmdbStore implements Store {
     }
   }
 
-  /** A full disk keeps nobody from reading: until the first commit the file is as it was, and the note can wait for that. */
+  /**
+   * A full disk must not block reads. The file is unchanged until the first commit, so the mark can wait until then.
+   */
   #noteUse(): void {
     try {
       this.#noteBoot(false);
@@ -356,7 +356,7 @@ function* inBytes(
 async function openEnvironment(path: string, disk: StoreDisk, readOnly: boolean): Promise<Environment> {
   try {
     await checkFile(path, disk, readOnly);
-    // LMDB would let everybody read what it makes; who may is the disk's to say.
+    // LMDB would make the file world-readable; the disk layer sets the permissions.
     if (!readOnly) for (const name of [path, `${path}-lock`]) await (await disk.open(name, "open-or-create")).close();
     const root = openLmdb({
       path,
@@ -366,7 +366,7 @@ async function openEnvironment(path: string, disk: StoreDisk, readOnly: boolean)
       noMemInit: true,
       readOnly,
       encoding: "binary",
-      // With it, a failed commit rejects a promise that nobody but lmdb can reach, which would end the process.
+      // With it, a failed commit rejects an internal promise of lmdb, and the unhandled rejection ends the process.
       eventTurnBatching: false,
     } as RootDatabaseOptionsWithPath);
     try {

@@ -171,7 +171,7 @@ async function faultsOfFive(stage: Stage): Promise<void> {
   );
   leader = (await stage.leader()).id;
   others = (await stage.followers()).map(({ id }) => id);
-  // Each hears its two neighbours only: nobody hears all, and everybody hears a majority with itself.
+  // Each master reaches only its two neighbors: none reaches all, but each forms a majority with them.
   const ring = [leader, ...others];
   const apart = ring.flatMap((one, i) =>
     ring.slice(i + 1).flatMap((other, k) => (k === 0 || (i === 0 && k === 3) ? [] : [[one, other] as const])),
@@ -191,7 +191,7 @@ async function faultsOfFive(stage: Stage): Promise<void> {
   );
 }
 
-/** Whatever comes to mind, a majority or not, for so long; then all is healed, and it must go on. */
+/** Random faults, with or without a majority. Then all are healed, and the cluster must recover. */
 async function allAtOnce(stage: Stage, durationMs: number): Promise<void> {
   const { network, group, random } = stage;
   const endMs = performance.now() + durationMs;

@@ -27,7 +27,7 @@ const rate = 16e6;
 const slowRate = 64e3;
 const fileBytes = 16 * MiB;
 const blockBytes = 4 * MiB;
-/** A machine that runs much else stops processes for longer than a dead owner is waited for: so many blocks may get another one. */
+/** On a loaded machine a live owner may be paused past the failure timeout: this many blocks may change owner. */
 const startledBlocksMax = 2;
 /** What a worker that is gone, or cannot be heard, alone had. */
 const orphanedBlocksMax = 3;
@@ -250,7 +250,7 @@ async function partitionedMaster(stage: Stage, path: string): Promise<JobStatus>
   return done;
 }
 
-/** A worker without room fails its part with a reason, and nobody else's; with room again a retry ends it. */
+/** A full worker fails its part with a reason, without affecting the others. Once it has space, a retry completes. */
 async function fullDisk(stage: Stage): Promise<void> {
   const { path } = stage.nextFile();
   const ballast = join(stage.directory, "n4", "ballast");
@@ -273,7 +273,9 @@ async function fullDisk(stage: Stage): Promise<void> {
   say("full disk: partial with n4 no-space, succeeded after a retry with room");
 }
 
-/** Other bytes under the same name, half-way: nobody ends up with a mixture, nothing is called done, and a retry brings the new ones. */
+/**
+ * The file changes mid-load: no worker gets a mix, the load is not reported done, and a retry fetches the new bytes.
+ */
 async function changedObject(stage: Stage, all: readonly string[]): Promise<void> {
   const { path, file } = stage.nextFile();
   const { client, origin } = stage.cluster;
@@ -301,7 +303,7 @@ async function changedObject(stage: Stage, all: readonly string[]): Promise<void
   say(`changed object: ${failed.state} by version-mismatch, the new one after a retry`);
 }
 
-/** A byte changes on the disk of one worker: it is found when it is looked for, fetched again from a peer, told, never given away. */
+/** Corrupts a byte on one worker's disk. It must be detected, reported, fetched again from a peer, and never served. */
 async function corruptedBlock(stage: Stage, path: string): Promise<void> {
   const { cluster, directory } = stage;
   const descriptor = await stage.descriptor(path);

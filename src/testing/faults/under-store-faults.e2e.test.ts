@@ -173,7 +173,7 @@ async function eventuallyReads(client: HeadpondClient, path: string, wanted: Uin
   throw last as Error;
 }
 
-test("a file that changes in its store while it is read gives one content or an error, through every door", {
+test("a file that changes in its store while it is read gives one content or an error, through every gateway", {
   timeout: 120_000,
 }, async () => {
   await withOrigin(async (origin) => {

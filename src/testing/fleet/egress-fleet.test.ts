@@ -40,7 +40,7 @@ test("killed workers lose nothing of the count, and add less than half a percent
 });
 
 for (const unit of ["bytes", "dollars"] as const) {
-  test(`a hard limit in ${unit} holds, whoever reads, dies or leads, and nearly all of it is spent`, async () => {
+  test(`a hard limit in ${unit} holds, across reads, crashes and leader changes, and nearly all of it is spent`, async () => {
     const limitBytes = 1.5 * GiB;
     const budget: EgressBudget = {
       name: "hard",

@@ -92,7 +92,7 @@ export class EgressFleet {
     return reply;
   }
 
-  /** All is told. */
+  /** Everything is reported. */
   async settle(): Promise<void> {
     this.faults = 0;
     for (const worker of this.workers) worker.isReading = false;
@@ -236,7 +236,7 @@ export class FleetReader {
         life.meter.moved({ ...movement, bytes: chunkBytes });
         if (readBytes % (8 * chunkBytes) === 0) await clock.sleep(1);
       }
-      // Who gives a read up counts what waits in the socket; who is dead cannot.
+      // A worker that aborts a read counts the bytes in its socket; a dead one cannot.
       if (!life.isOver && cameBytes > readBytes) life.meter.moved({ ...movement, bytes: cameBytes - readBytes });
       endCount();
       leave?.();

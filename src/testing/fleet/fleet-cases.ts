@@ -129,7 +129,7 @@ function otherPrices(random: Random, workers: number, regions: number): NonNulla
   };
 }
 
-/** A machine with far more to do than it has processors: everybody gets no turn now and then, for up to seconds. */
+/** An overloaded machine: every process is occasionally starved of CPU for up to seconds. */
 function starvation(random: Random, workers: number): Spell[] {
   const spells: Spell[] = [];
   const longestMs = random.pick([300, 1500, 4000]);

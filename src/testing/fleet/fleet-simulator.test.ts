@@ -104,7 +104,7 @@ test("a worker whose bytes stop is passed over within a second", async () => {
   }
 });
 
-test("whoever is killed, the others are done soon, and what he had half is not fetched twice", async () => {
+test("when any worker is killed, the others finish soon and its partial blocks are not fetched twice", async () => {
   for (let worker = 0; worker < 8; worker++) {
     const fleet = { ...eight, kill: [{ worker, atMs: 5200, backMs: 7200 }] };
     const outcome = await new FleetSimulator(fleet).run();

@@ -39,9 +39,9 @@ export type FleetCase = {
   readonly stepMs: number;
   /** From a question to its answer. */
   readonly roundTripMs: number;
-  /** Orders reach workers within so long. */
+  /** Maximum delay until orders reach the workers. */
   readonly startWithinMs?: number;
-  /** Workers are divided among so many; the origin is in the first, and each other one has a link of this rate, each way. */
+  /** The number of regions. The origin is in the first; each other one has a link of this rate in each direction. */
   readonly regions?: number;
   /** Workers of each region; absent: as many in each. */
   readonly regionWorkers?: readonly number[];
@@ -50,7 +50,7 @@ export type FleetCase = {
   readonly slowRegions?: ReadonlyMap<number, number>;
   /** What a GB costs from the origin, which is in no region then, and from region to region; absent: nothing, and regions take nothing from each other. */
   readonly dollarsPerGb?: number;
-  /** Some workers have another table of prices for so long. */
+  /** How long some workers have a different price table. */
   readonly otherPrices?: { readonly workers: readonly number[]; readonly untilMs: number; readonly prices: Prices };
   /** Links of regions through which nothing goes. */
   readonly cut?: readonly { readonly region: number; readonly atMs: number; readonly forMs: number }[];
@@ -60,7 +60,7 @@ export type FleetCase = {
   readonly writer?: number;
   /** Links of some workers, by number. */
   readonly slow?: ReadonlyMap<number, number>;
-  /** `silently`: with its host, nobody answers there. Else connections break and are refused. */
+  /** `silently`: the host vanishes too and does not respond. Otherwise connections break and are refused. */
   readonly kill?: readonly {
     readonly worker: number;
     readonly atMs: number;
@@ -95,7 +95,7 @@ export type FleetOutcome = {
 
 /** How long a worker that is gone stays in the masters' list. */
 const lostMs = 10_000;
-/** Within so long all workers have a new list. */
+/** Maximum delay until all workers have a new list. */
 const listWithinMs = 100;
 const holdersMax = 16;
 /** What a system takes of one stream while its process has no turn. */
@@ -178,7 +178,7 @@ export class FleetSimulator implements FleetNetwork {
     this.#plan();
   }
 
-  /** Until everybody alive has everything. Throws when that takes longer than `timeoutMs` of simulated time. */
+  /** Runs until every live worker is complete. Throws after `timeoutMs` of simulated time. */
   async run(): Promise<FleetOutcome> {
     const { stepMs, timeoutMs = 600_000, seed } = this.#case;
     let steps = 0;
@@ -465,7 +465,7 @@ export class FleetSimulator implements FleetNetwork {
   #restart(number: number): void {
     const old = this.#workers[number] as FleetWorker;
     const worker = this.#place(number, old.have);
-    // Nobody broke the connections of a host that vanished: the new system does, when it is asked whether they live.
+    // Connections to a vanished host stay open until a keep-alive reaches the restarted system, which resets them.
     this.#time.at(this.#time.nowMs + keepAliveMs, () => {
       for (const { source, end } of this.#flows) {
         if (source === old) end?.(new HeadpondError("unavailable", `${old.id} knows nothing of the connection`));

@@ -71,7 +71,7 @@ export class FleetFill implements ClaimedFill {
   readonly block: BlockIndex;
   phase: ClaimedFill["phase"] = "filling";
   filledBytes = 0;
-  /** Of them the process has seen so many, if it is paused. */
+  /** The bytes that the process has seen, if it is paused. */
   seenBytes = 0;
   awaitsRoom = false;
   readsOrigin = false;

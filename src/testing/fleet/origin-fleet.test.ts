@@ -33,7 +33,7 @@ test("all workers together keep to the rate of a budget, and use it up", async (
   await fleet.close();
 });
 
-test("a budget goes to where something is wanted, and is divided anew when that changes", async () => {
+test("a budget goes to where something is wanted, and is divided again when that changes", async () => {
   const fleet = new OriginFleet({
     random: new Random(seed),
     workers: 8,

@@ -56,7 +56,7 @@ export class OriginFleet {
   allowedMax = { bytesPerSecond: 0, requests: 0 };
   requests = 0;
   requestsAtMs: number[] = [];
-  /** The store answers with a request to pause while more than so many are under way. */
+  /** The store throttles while more than this many requests are in flight. */
   bearsRequests = Number.POSITIVE_INFINITY;
   throttled = 0;
 
@@ -213,7 +213,7 @@ export class OriginFleet {
     this.#excessAtMs = nowMs;
     const { bytesPerSecond = Number.POSITIVE_INFINITY, requestsPerSecond = Number.POSITIVE_INFINITY } =
       this.#options.budget;
-    // What a leader sets aside for those who reach none may come on top once.
+    // The fallback quota of workers that reach no leader may be added once.
     const allowed = 1 + originBudgetLimits.floorFraction;
     this.#excess.bytes = Math.max(0, this.#excess.bytes - bytesPerSecond * allowed * seconds);
     this.#excess.requests = Math.max(0, this.#excess.requests - requestsPerSecond * allowed * seconds);

@@ -28,7 +28,7 @@ export type HubFault =
     }
   /** Takes the request, never answers. */
   | { readonly kind: "silence" }
-  /** 429, as when a budget has run out, for so many seconds. */
+  /** Responds 429 for the given seconds, as for an exhausted quota. */
   | { readonly kind: "throttled"; readonly seconds: number }
   /** 402: the account has used up what it may download. */
   | { readonly kind: "egress-limit" }
@@ -117,7 +117,7 @@ export class FakeHub {
     repository.traits = { ...repository.traits, ...traits };
   }
 
-  /** Who may read a gated or private repository: tokens. At first, `tokens.good`. */
+  /** Sets the tokens that may read a gated or private repository. Initially `tokens.good`. */
   setReaders(name: string, tokens: readonly string[], kind: RepositoryKind = "model"): void {
     const { readers } = this.#repository(name, kind);
     readers.clear();

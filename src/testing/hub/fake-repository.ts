@@ -34,7 +34,7 @@ export class FakeRepository {
   /** `org/name`. */
   name: string;
   traits: RepositoryTraits = { gated: false, private: false, license: undefined, tags: [] };
-  /** Who may read it if not everybody may. */
+  /** The allowed readers, if it is not public. */
   readonly readers: Set<string>;
   readonly #commits = new Map<string, FakeCommit>();
   /** By the name that a client gives as revision: `main`, `v1.0`, `refs/pr/1`. */

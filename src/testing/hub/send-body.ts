@@ -5,9 +5,9 @@ import { gzipSync } from "node:zlib";
 import type { FakeContent } from "./fake-content.ts";
 
 export type BodyFault =
-  /** The connection breaks after so many bytes of the body. */
+  /** The connection breaks after this many body bytes. */
   | { readonly kind: "cut"; readonly afterBytes: number }
-  /** Nothing more comes after so many bytes of the body. */
+  /** The response stalls after this many body bytes. */
   | { readonly kind: "stall"; readonly afterBytes: number }
   /** The first byte is another one. */
   | { readonly kind: "corrupt" }

@@ -21,14 +21,14 @@ export interface Model<State, Input, Output> {
   /** What the operation touches. Operations that share a key, directly or by others, are searched together. */
   keysOf(input: Input): readonly string[];
   /**
-   * The state afterwards if the operation may answer `output` in `state`, else `undefined`. An `output` of `undefined` is one that nobody
-   * saw: the operation takes effect, whatever it answers. Returns `state` itself if nothing changes.
+   * The next state if the operation can return `output` in `state`, else `undefined`. An `output` of `undefined` was
+   * not observed: the operation takes effect with any result. Returns `state` itself if nothing changes.
    */
   step(state: State, input: Input, output: Output | undefined): State | undefined;
   /** Different for states that can ever answer differently. */
   fingerprint(state: State): string;
   describe(input: Input, output: Output | undefined): string;
-  /** Something that no other operation can bring about, if there is such a thing: who `shows` it proves that this one took effect. */
+  /** An effect unique to this operation, if any. An operation that `shows` it proves that this one took effect. */
   makes?(input: Input): string | undefined;
   shows?(input: Input, output: Output): string | undefined;
 }

@@ -82,7 +82,7 @@ function stepSet(
   if (output?.code === "version-mismatch") {
     return output.version === ifVersion ? undefined : learnt(paths, path, entry, output.version);
   }
-  // Nobody saw the answer: if it did nothing, that is as if it never happened, which is tried as well.
+  // The result was not observed. The case without an effect equals omitting the operation, which is tried too.
   const isMatch = entry.version === undefined ? ifVersion > entry.above : ifVersion === entry.version;
   if (!isMatch) return output === undefined ? paths : undefined;
   return changed(paths, path, value, ifVersion, output);

@@ -24,7 +24,7 @@ export type SearchFailure<State, Input, Output> = {
 type Known<Input, Output> = {
   readonly operation: Operation<Input, Output>;
   readonly returnedAt: number;
-  /** Undefined: nobody saw the answer, but what it did. */
+  /** Undefined: the result was not observed, but the effect was. */
   readonly output: Output | undefined;
 };
 
@@ -210,7 +210,7 @@ export class HistorySearch<State, Input, Output> {
     return [...result, ...result.flatMap(({ at }) => this.#chainTo(at, 0))];
   }
 
-  /** The known ones that nobody who is not placed was before. */
+  /** The completed operations that no unplaced operation precedes. */
   #inTime(): readonly number[] {
     const all = this.#known;
     const result: number[] = [];

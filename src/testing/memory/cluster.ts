@@ -48,7 +48,7 @@ export type MemoryClusterOptions = {
   readonly stores?: Readonly<Record<string, Partial<MemoryUnderStoreDependencies>>>;
 };
 
-/** A worker, and the wire that everybody else reaches it by. */
+/** A worker, and the proxy through which all others reach it. */
 export type MemoryWorker = { readonly worker: Worker; readonly wire: Wire };
 
 type MountedStore = { readonly memory: MemoryUnderStore; readonly store: FaultyUnderStore };
@@ -191,7 +191,7 @@ function storeIn(stores: ReadonlyMap<string, MountedStore>, uri: string): Mounte
   return store;
 }
 
-/** The master, to whom the worker names the wire in place of its own port. */
+/** Wraps the master so that the worker announces the proxy instead of its own port. */
 function announcing(wire: Wire, { master }: TestMaster): MasterConnection {
   const self = { software: "test", role: "worker", name: "worker", token: partToken };
   const connection = new RpcMaster({

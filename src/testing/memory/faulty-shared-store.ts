@@ -144,7 +144,7 @@ export class FaultySharedStore implements SharedStore {
         await call(signal);
         return fail("unknown");
       case "lands-later":
-        // Nobody is left to hear of its fate: it takes place in storage, after its writer has given up.
+        // The call takes effect in the store after its writer has given up.
         effect.until.then(() => call(undefined)).catch(() => {});
         return fail("unknown");
       case "lies-exists": {

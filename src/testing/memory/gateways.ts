@@ -42,7 +42,7 @@ export async function startMemoryGateways(
     /** Its directories are the buckets. */
     readonly s3Root?: string;
     readonly hubOrigin?: HubOriginSettings;
-    /** In place of the masters' word on who is who and may what. */
+    /** Replaces the masters' authentication and access policy. */
     readonly policy?: MemoryPolicy;
   } = {},
 ): Promise<MemoryGateways> {

@@ -14,7 +14,7 @@ export class MemoryElections {
   readonly announced = new Map<string, number>();
   leader: ElectionView["leader"];
 
-  /** `isReachable: false`: nobody hears anything new. */
+  /** `isReachable: false`: no master gets updates. */
   isReachable = true;
 
   join(id: string): MemoryElection {

@@ -14,7 +14,7 @@ export class Wire {
   readonly ranges: string[] = [];
   /** Requests on framed connections. */
   smallReads = 0;
-  /** Breaks the connection after so many bytes of a file's body, if there are more, so many times. */
+  /** Breaks the connection after the given number of body bytes, the given number of times. */
   cut: { readonly afterBytes: number; times: number } | undefined;
   readonly #server = net.createServer({ noDelay: true }, (near) => this.#pass(near));
   readonly #sockets = new Set<net.Socket>();
@@ -50,7 +50,7 @@ export class Wire {
       [far, near],
     ] as const) {
       this.#sockets.add(socket);
-      // Either end hears of the other's by the close.
+      // Closing one end closes the other.
       socket.on("error", () => {});
       socket.on("close", () => {
         this.#sockets.delete(socket);

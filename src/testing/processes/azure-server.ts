@@ -13,7 +13,7 @@ import { startServerProgram } from "./server-program.ts";
 export type AzureServer = {
   readonly endpoint: string;
   readonly accountName: string;
-  /** Everybody knows it: it is that of all emulators. */
+  /** The well-known key of all emulators. */
   readonly accountKey: string;
   readonly close: () => Promise<void>;
 };

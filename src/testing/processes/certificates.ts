@@ -1,4 +1,4 @@
-/** Certificates for tests, made by openssl: an authority, and what it signs for a name. They are good for two days. */
+/** Test certificates from openssl: a CA, and certificates that it signs. They are valid for two days. */
 
 import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";

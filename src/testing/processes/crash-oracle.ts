@@ -14,7 +14,7 @@ const allowedFailures = new Set(["unavailable", "overloaded", "timeout", "under-
 export class CrashOracle {
   /** What is acknowledged: a value, or null for taken away. */
   readonly sure = new Map<string, string | null>();
-  /** Changes whose fate nobody knows: each happened whole, or not at all. */
+  /** Changes with an unknown outcome: each happened completely or not at all. */
   readonly unknown: Change[] = [];
   /** What should never have been answered. */
   readonly violations: string[] = [];

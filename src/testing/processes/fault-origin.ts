@@ -46,7 +46,7 @@ export class FaultOrigin {
 
   static async start(): Promise<FaultOrigin> {
     const origin = new FaultOrigin();
-    // One that nobody else gets while it is down.
+    // A port that no other process takes while the server is down.
     const [port = 0] = await freePorts(1);
     await origin.#listen(port);
     return origin;

@@ -237,8 +237,8 @@ export class MasterGroup {
   }
 
   /**
-   * Who says that it leads, in the highest term that anybody tells of; waits for one. With `except`: another one than this,
-   * for instance than the one that has just been killed.
+   * Waits for the master that claims leadership in the highest reported term. `except` excludes one, such as the leader
+   * that was just killed.
    */
   async leader(options: { readonly except?: MasterNode; readonly timeoutMs?: number } = {}): Promise<MasterNode> {
     const { except, timeoutMs = leaderTimeoutMs } = options;

@@ -14,7 +14,7 @@ import { HistoryClients } from "../linearizability/history-clients.ts";
 import { MasterGroup, type MasterGroupOptions, type MasterNode } from "./master-group.ts";
 import { HostNetwork } from "./network-namespaces.ts";
 
-/** A fault that leaves a majority has to be over for clients after so long, whatever the machine does beside. */
+/** Clients must recover within this time from a fault that leaves a majority, even on a loaded machine. */
 export const recoveryMsMax = 20_000;
 const levelTimeoutMs = 60_000;
 const diskMiB = 1024;

@@ -45,7 +45,7 @@ export async function runInNamespaces(
   // The first process of a process namespace takes all others with it.
   const isolation = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
   const command = [...isolation, process.execPath, fileURLToPath(script), ...args];
-  // Also when this process is killed, and can kill nobody itself any more.
+  // Applies even if this process is killed and cannot clean up.
   const dying = ["--pdeathsig", "KILL", "unshare", ...command];
   const child = spawn("setpriv", dying, { stdio: ["ignore", "pipe", "pipe"] });
   const kill = (): void => void child.kill("SIGKILL");
@@ -119,13 +119,13 @@ export class HostNetwork {
     this.#apply();
   }
 
-  /** Those hosts hear each other and nobody of the others, and the other way round; `self` goes on hearing everybody. */
+  /** Partitions these hosts from the others. `self` still reaches all hosts. */
   split(side: readonly string[]): void {
     const others = this.#hosts.filter((host) => !side.includes(host) && host !== "self");
     this.cut(...side.flatMap((one) => others.map((other) => [one, other] as const)));
   }
 
-  /** So many of the packets that a host sends or receives vanish. */
+  /** Drops this percentage of the packets that a host sends or receives. */
   lose(host: string, percent: number): void {
     this.#losses.set(host, percent);
     this.#apply();

@@ -6,7 +6,7 @@
 import { spawnSync } from "node:child_process";
 import type { ShapedNetwork } from "./shaped-network.ts";
 
-/** Who sends: a host (the origin), or all hosts of a region. */
+/** A sender: one host (the origin), or all hosts of a region. */
 export type CountedSource = { readonly name: string; readonly port: number } & (
   | { readonly host: string }
   | { readonly region: number }

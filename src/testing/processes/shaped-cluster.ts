@@ -267,7 +267,7 @@ export function mountMemory(directory: string, size: string): void {
   if (done.status !== 0) throw new Error(`mount ${directory}: ${done.stderr.trim()}`);
 }
 
-/** Waits for a condition; throws with its name after so long. */
+/** Waits for a condition, and throws with its name on timeout. */
 export async function until(what: string, timeoutMs: number, holds: () => Promise<boolean>): Promise<void> {
   const endMs = performance.now() + timeoutMs;
   while (!(await holds())) {

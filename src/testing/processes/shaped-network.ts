@@ -134,7 +134,7 @@ export class ShapedNetwork {
     return { in: payload("tx"), out: payload("rx") };
   }
 
-  /** A region and everybody else do not hear each other any more. */
+  /** Partitions a region from all others. */
   cutRegion(region: number): void {
     const isInside = ({ host }: { readonly host: ShapedHost }): boolean => (host.region ?? 0) === region;
     const [inside, outside] = [true, false].map((side) =>
@@ -149,7 +149,7 @@ export class ShapedNetwork {
     this.#applyFaults();
   }
 
-  /** So many of the packets that a host sends or receives vanish. */
+  /** Drops this percentage of the packets that a host sends or receives. */
   lose(name: string, percent: number): void {
     this.#losses.set(name, percent);
     this.#applyFaults();

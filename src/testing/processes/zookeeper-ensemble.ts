@@ -43,7 +43,7 @@ export async function hasZooKeeper(): Promise<boolean> {
 export type ZooKeeperOptions = {
   /** The servers know this user of DIGEST-MD5. */
   readonly auth?: { readonly user: string; readonly password: string };
-  /** They listen with TLS as well: files of PEM, with certificate and key, and with the authority of who may connect. */
+  /** Also listen with TLS. PEM files: the certificate with its key, and the CA for clients. */
   readonly tls?: { readonly identityPath: string; readonly caPath: string };
   /** Where they listen, and what they are started with: another host of a `HostNetwork`. */
   readonly host?: string;

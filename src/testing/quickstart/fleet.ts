@@ -24,7 +24,7 @@ export type Fleet = {
   readonly lastJob: () => Promise<JobStatus>;
 };
 
-/** `hub`: where models come from that nobody mounts. */
+/** `hub`: the source of models that are not mounted. */
 export async function withFleet(
   { hub }: { readonly hub: string | undefined },
   use: (fleet: Fleet) => Promise<void>,

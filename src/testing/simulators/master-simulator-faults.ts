@@ -59,7 +59,7 @@ export class MasterFaults {
   #isChanging = false;
   /** Members that are to go: their disks are lost. */
   readonly #lost = new Set<string>();
-  /** Who is to be a voter in the end, whatever happens meanwhile. */
+  /** The intended final number of voters. */
   #voters: number;
 
   constructor(options: MasterFaultsOptions) {
@@ -344,7 +344,7 @@ export class MasterFaults {
   #replace(machine: Machine): void {
     const { world, oracle } = this.#options;
     const before = machine.id;
-    // A single founder that is formatted again founds another cluster, with an id of its own, which nobody here talks to.
+    // A single initial member that is reformatted starts another cluster with a new id, which no client here uses.
     const isOneOfSeveral = Object.keys(this.#options.founders()).length > 1;
     const isMistaken = this.#random.chance(this.#options.profile.comesBackUnderItsName) && isOneOfSeveral;
     const comesBackAs = isMistaken ? before : `m${++this.#ids}`;

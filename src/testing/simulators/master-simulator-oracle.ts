@@ -100,7 +100,7 @@ export class MasterOracle {
     }
   }
 
-  /** Now and then: machines whose disk hangs or who are paused have an excuse. */
+  /** Periodic check. Paused machines, and those with a hung disk, are exempt. */
   checkPromptness(machines: readonly Machine[]): void {
     for (const machine of machines) {
       const { life, journal } = machine;

@@ -46,7 +46,7 @@ export function drawProfile(random: Random) {
     wallJumpMs: every(0.3, 2000),
     clientDeathMs: every(0.4, 3000),
     flushStateMs: random.pick([20, 100, 1000]),
-    /** Clients that nobody hears of for so long lose their sessions. */
+    /** Clients lose their sessions after this long without contact. */
     sessionTimeoutMs: random.pick([2000, 300_000]),
     checkpointEveryEntries: random.pick([20, 100, 100_000]),
     logKeepBytes: random.pick([0, 2000, 1_000_000]),

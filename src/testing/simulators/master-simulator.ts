@@ -152,7 +152,7 @@ class MasterSimulation {
   async #start(): Promise<void> {
     const { size, delayMs, stall, flushMs, changeMs } = this.#profile;
     Object.assign(this.#network.troubles, { delayMs, stall });
-    // Who is never asked to join costs a fifth of the time and shows nothing.
+    // A spare master that never joins would cost a fifth of the time and test nothing.
     const spare = this.#shared === undefined && Number.isFinite(changeMs) ? spareMachines : 0;
     for (let i = 1; i <= size + spare; i++) {
       const machine = this.#machine(`h${i}`, `m${i}`);
@@ -251,7 +251,7 @@ class MasterSimulation {
   async #heal(): Promise<void> {
     this.#world.note("everything heals");
     this.#faults.heal();
-    // First nobody asks for anything new: what was under way must come to its end by itself.
+    // First no new requests are sent: pending ones must finish by themselves.
     for (const client of this.#clients) client.stop();
     await this.#await("rest", () => this.#isAtRest());
     for (const client of this.#clients) client.go();

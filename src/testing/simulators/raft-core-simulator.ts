@@ -58,7 +58,7 @@ function drawProfile(random: Random) {
     straggle: random.pick([0, 0.005, 0.05, 0.2]),
     flushMs: random.pick([0, 1, 4, 30, 120]),
     proposeMs: random.pick([8, 20, 60]),
-    /** Clients fall silent for so long now and then: then members that are cut off have no shorter logs. */
+    /** Clients are occasionally idle for this long, so that partitioned members do not fall behind. */
     lullMs: every(0.6, 300, 1500),
     readMs: random.pick([10, 40]),
     cutMs: every(0.7, 400, 1200, 4000),
@@ -71,7 +71,7 @@ function drawProfile(random: Random) {
     checkpointMs: every(0.7, 60, 300, 1500),
     /** How often the leader is partitioned just as a candidate challenges it, or a voter crashes after voting. */
     malice: random.pick([0, 0.2, 1]),
-    /** How often a voter restarts just before it is asked for a pre-vote. Only for those who look for what it then forgets. */
+    /** How often a voter restarts just before a pre-vote request. Used only to test what a restart forgets. */
     forgetful: 0,
     payloadBytes: random.pick([4, 20, 200]),
     keepEntries: random.pick([0, 5, 50]),
@@ -86,7 +86,7 @@ class Simulation {
   readonly #oracle = new RaftOracle();
   readonly #nodes = new Map<NodeId, SimulatedNode>();
   readonly #cut = new Set<string>();
-  /** Cut off for a moment, from everybody. */
+  /** Members that are briefly isolated from all others. */
   readonly #isolated = new Set<NodeId>();
   readonly #counts: Counts = {
     events: 0,
@@ -342,7 +342,7 @@ class Simulation {
       node.thaw();
     }
     this.#isolated.clear();
-    // First nobody asks for anything: what was under way must come to its end by itself.
+    // First no new requests are sent: pending ones must finish by themselves.
     this.#await("rest", () => this.#isAtRest(0));
     const target = this.#oracle.commitIndex + 1;
     const { leaseReads, quorumReads } = this.#counts;

@@ -265,7 +265,7 @@ function isPrefix(values: readonly string[], log: readonly string[]): boolean {
   return values.every((value, k) => log[k] === value);
 }
 
-/** What a new reader would take for the log, if everybody else stood still. */
+/** The log that a new reader would see if all other processes were paused. */
 function logOf(state: Model): string[] {
   const { upTo, vals } = state.checkpoint;
   const log = [...vals];

@@ -1,8 +1,9 @@
 /**
- * Shared journals over simulated storage and a simulated election, in one thread: one seed, one history. Processes are killed, paused, stopped and lose
- * power; storage is slow, away, full, loses requests and answers, and lets creates take effect long after who sent them is gone; the
- * election misleads and is away. An oracle looks at everything that is applied, acknowledged and read. Then all faults end: one must lead,
- * all must come to rest with the same state, and what was acknowledged must be in it, once.
+ * Shared journals over simulated storage and a simulated election, in one thread: one seed, one history. Processes are
+ * killed, paused, stopped and lose power; storage is slow, away, full, loses requests and answers, and lets creates
+ * take effect long after their sender died; the election misleads and is away. An oracle checks everything that is
+ * applied, acknowledged and read. Then all faults end: one must lead, all must converge on the same state, and what was
+ * acknowledged must be in it, once.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -173,7 +174,7 @@ class SharedSimulation {
     );
   }
 
-  // Who uses it.
+  // Clients.
 
   #client(): void {
     const next = (): void => {

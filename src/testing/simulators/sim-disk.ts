@@ -172,7 +172,7 @@ function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
         troubles.failsNextFlush = false;
         if (isEarly && !fails) early = operation();
         const end = (): void => {
-          // A crash of the machine in between is its disk's business: it ends no flush of an earlier life.
+          // A flush from before a machine crash does not complete afterwards.
           if (!process.isAlive) return;
           if (troubles.hungUntilMs > world.nowMs) {
             world.events.after(troubles.hungUntilMs - world.nowMs, end);

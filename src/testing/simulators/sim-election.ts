@@ -12,10 +12,10 @@ export class SimElections {
   #line: { readonly candidate: Candidate; readonly member: SimElection }[] = [];
   #leader: ElectionView["leader"];
   readonly #members = new Set<SimElection>();
-  /** News takes at most so long. */
+  /** Maximum notification delay. */
   delayMs = 5;
   sessionMs = 500;
-  /** Until then nobody hears anything, and no session ends. */
+  /** Until then no notifications are delivered and no session expires. */
   downUntilMs = 0;
 
   constructor(world: SimWorld) {

@@ -50,7 +50,7 @@ export class SimNetwork {
     return !this.troubles.cuts.has(`${from}>${to}`) && !this.#withoutPower.has(from) && !this.#withoutPower.has(to);
   }
 
-  /** Call before the process is killed: then nobody hears of its death. */
+  /** Call before the process is killed, so that its peers get no reset. */
   losePower(host: string): void {
     this.#withoutPower.add(host);
   }
@@ -295,7 +295,7 @@ class SimConnection implements Connection {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#underWay = [];
-    // Without power nothing is said: who goes on sending is told when the machine is back.
+    // A host without power sends nothing. A peer that keeps sending gets a reset when the host is back.
     if (this.#network.hasPower(this.side.host)) this.#send({ end: "reset" });
     this.#onPairClosed();
   }

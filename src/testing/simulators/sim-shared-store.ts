@@ -38,7 +38,7 @@ export type SimSharedStoreOptions = {
   readonly errors?: typeof HeadpondError;
 };
 
-/** A call that was not answered after so long never will be. */
+/** A call without a response after this long has failed. */
 const callTimeoutMs = 250;
 const lateMs = 4000;
 
