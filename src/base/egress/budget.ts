@@ -34,7 +34,10 @@ export const BudgetStatus = Type.Object({
   spent: Count,
   /** Reserved for workers and not yet reported as spent. */
   aside: Count,
+  /** `over`: the limit is reached, or the rest of a hard budget does not cover a read that was refused. */
   state: oneOf("ok", "near", "over"),
+  /** The error that reads get while a hard budget refuses them. */
+  reason: Type.Optional(Type.String()),
   /** Start and end of the current period. */
   sinceMs: TimeMs,
   untilMs: TimeMs,

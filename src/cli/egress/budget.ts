@@ -120,4 +120,5 @@ function showBudgets(output: Output, budgets: readonly BudgetStatus[]): void {
     },
     { title: "RESETS (UTC)", value: ({ untilMs }) => new Date(untilMs).toISOString().slice(0, 10) },
   ]);
+  for (const { reason } of budgets) if (reason !== undefined) output.line(reason);
 }

@@ -3,6 +3,8 @@
  * was reserved for it (`aside`). Reservations are journaled with the reports and count as spent until the worker
  * reports their use, so neither a worker crash nor a leader crash can exceed the budget.
  *
+ * `#statusOf` is the only source of a budget's state, for commands, job reasons, webhooks and metrics.
+ *
  * The recorder makes all changes, serially. The cache here is built from the ledger on first use and after any failure.
  */
 
@@ -27,6 +29,8 @@ import type { Notices } from "../state/notices.ts";
 
 /** Key prefix of the settings that store budgets. */
 export const budgetPrefix = "budget/";
+/** Key prefix of the settings that store each budget's `History`. */
+const historyPrefix = "budget-history/";
 export const budgetsMax = 200;
 /** When a period ends, there is a stale reservation per worker and budget. They are removed in batches. */
 const outdatedAtOnce = 2000;
@@ -37,6 +41,8 @@ export type EgressBudgetsDependencies = {
   readonly namespace: Pick<Namespace, "ledger" | "documents">;
   readonly nowMs: () => number;
   readonly clock: Pick<Clock, "monotonicMs">;
+  /** Journals a setting. Without it, a new leader repeats notifications and forgets refusals. */
+  readonly save?: (key: string, value: string) => Promise<unknown>;
   readonly notices: Notices;
   readonly logger: Logger;
 };
@@ -48,7 +54,14 @@ type Spending = {
   spent: number;
   readonly aside: Map<string, number>;
 };
-type Refusal = { readonly atMs: number; readonly message: string; readonly path: Path };
+/** Events since the budget's period began or its terms changed. */
+type History = {
+  readonly terms: string;
+  /** The worst state that has been notified. */
+  readonly notified?: "near" | "over";
+  /** The last refused request, until that meter is granted as much. */
+  readonly refused?: { readonly meter: string; readonly needed: number } | undefined;
+};
 
 /** A meter's reported usage and requested allowances. */
 export type MeterUsage = {
@@ -70,8 +83,9 @@ export class EgressBudgets {
   readonly #known = new Map<string, Spending>();
   /** Reservations of past periods or removed budgets, to be deleted from the state. */
   #outdated: readonly SetAside[] = [];
-  readonly #refusals = new Map<string, Refusal>();
-  readonly #notified = new Map<string, BudgetStatus["state"]>();
+  /** Monotonic time of each budget's last refusal. */
+  readonly #refusedMs = new Map<string, number>();
+  readonly #histories = new Map<string, History>();
 
   constructor(dependencies: EgressBudgetsDependencies) {
     this.#deps = dependencies;
@@ -83,26 +97,25 @@ export class EgressBudgets {
       .map(({ value }) => JSON.parse(value) as EgressBudget);
   }
 
+  /** Notifies any state that is new, so that no command shows a state before the webhooks report it. */
   statuses(): BudgetStatus[] {
-    const nowMs = this.#deps.nowMs();
-    return this.#spendings(nowMs).map(({ budget, spent, aside }) => {
-      return { ...budget, spent, aside: sum(aside), state: stateOf(budget, spent), ...budgetPeriod(budget, nowMs) };
-    });
+    return this.#spendings(this.#deps.nowMs()).map((spending) => this.#notify(spending));
   }
 
   /** The reason why loads of this path are waiting, if they are. */
   waitsFor(path: Path): string | undefined {
     const sinceMs = this.#deps.clock.monotonicMs() - waitingMs;
-    for (const [name, refusal] of this.#refusals) {
-      if (refusal.atMs < sinceMs) this.#refusals.delete(name);
-      else if (isWithin(path, refusal.path) || isWithin(refusal.path, path)) return refusal.message;
-    }
-    return undefined;
+    for (const [name, atMs] of this.#refusedMs) if (atMs < sinceMs) this.#refusedMs.delete(name);
+    if (this.#refusedMs.size === 0) return undefined;
+    const covers = ({ name, path: own }: BudgetStatus): boolean =>
+      this.#refusedMs.has(name) && (isWithin(path, own) || isWithin(own, path));
+    return this.statuses().find((status) => status.reason !== undefined && covers(status))?.reason;
   }
 
   /** Drops the cache, because it may differ from the journal. */
   forget(): void {
     this.#known.clear();
+    this.#histories.clear();
     this.#outdated = [];
   }
 
@@ -146,7 +159,7 @@ export class EgressBudgets {
       this.#known.clear();
       for (const spending of next) {
         this.#known.set(spending.budget.name, spending);
-        this.#notifyState(spending);
+        this.#notify(spending);
       }
     };
     return { aside, allowances, commit };
@@ -167,11 +180,17 @@ export class EgressBudgets {
     aside.set(meter, amount);
     const { untilMs } = budgetPeriod(budget, nowMs);
     const allowance = { budget: budget.name, amount, untilMs };
-    if (amount >= least) return allowance;
-    const refusal = budgetRefusal(budget, { spent, aside: all, needed: least }, nowMs);
-    this.#refusals.set(budget.name, { atMs: this.#deps.clock.monotonicMs(), message: refusal, path: budget.path });
-    this.#notify(budget, spent, "over", spending.sinceMs);
-    return { ...allowance, refusal };
+    const history = this.#historyOf(spending);
+    if (amount >= least) {
+      const { refused } = history;
+      if (refused?.meter === meter && amount >= refused.needed)
+        this.#record(budget, { ...history, refused: undefined });
+      return allowance;
+    }
+    this.#refusedMs.set(budget.name, this.#deps.clock.monotonicMs());
+    this.#record(budget, { ...history, refused: { meter, needed: least } });
+    const { reason = budgetRefusal(budget, { spent, aside: all, needed: least }, nowMs) } = this.#notify(spending);
+    return { ...allowance, refusal: reason };
   }
 
   #current(budget: EgressBudget, nowMs: number): Spending | undefined {
@@ -209,29 +228,55 @@ export class EgressBudgets {
     return spendings;
   }
 
-  #notifyState({ budget, spent, sinceMs }: Spending): void {
-    this.#notify(budget, spent, stateOf(budget, spent), sinceMs);
+  #statusOf(spending: Spending): BudgetStatus {
+    const { budget, spent, aside } = spending;
+    const nowMs = this.#deps.nowMs();
+    const { meter = "", needed = 0 } = this.#historyOf(spending).refused ?? {};
+    const all = sum(aside);
+    const isRefusing = needed > 0 && needed > Math.max(0, budget.limit - spent - all) + (aside.get(meter) ?? 0);
+    const state = isRefusing || spent >= budget.limit ? "over" : spent >= budget.limit * nearPart ? "near" : "ok";
+    const reason = isRefusing ? { reason: budgetRefusal(budget, { spent, aside: all, needed }, nowMs) } : {};
+    return { ...budget, spent, aside: all, state, ...reason, ...budgetPeriod(budget, nowMs) };
   }
 
-  /** Notifies once per period and state. */
-  #notify(budget: EgressBudget, spent: number, state: BudgetStatus["state"], sinceMs: number): void {
-    const key = `${budget.name} ${budget.limit} ${sinceMs}`;
-    const notified = this.#notified.get(key);
-    if (state === "ok" || notified === state || notified === "over") return;
-    this.#notified.set(key, state);
+  /** Returns the status, and notifies its state once per period and terms. */
+  #notify(spending: Spending): BudgetStatus {
+    const status = this.#statusOf(spending);
+    const history = this.#historyOf(spending);
+    const { name, limit, unit, spent, state, reason } = status;
+    if (state === "ok" || history.notified === state || history.notified === "over") return status;
     const { notices, logger } = this.#deps;
-    const { name, limit, unit } = budget;
     const amounts =
       unit === "bytes"
         ? { spentDollars: 0, limitDollars: 0, spentBytes: spent, limitBytes: limit }
         : { spentDollars: spent / 1e6, limitDollars: limit / 1e6 };
     logger.warn(state === "near" ? "a budget is nearly spent" : "a budget is spent", { budget: name, ...amounts });
-    notices.tell({ kind: "budget", budget: name, ...amounts, state });
+    notices.tell({ kind: "budget", budget: name, ...amounts, state, ...(reason === undefined ? {} : { reason }) });
+    this.#record(spending.budget, { ...history, notified: state });
+    return status;
   }
-}
 
-function stateOf({ limit }: EgressBudget, spent: number): BudgetStatus["state"] {
-  return spent >= limit ? "over" : spent >= limit * nearPart ? "near" : "ok";
+  #historyOf({ budget, sinceMs }: Spending): History {
+    const terms = `${sinceMs} ${JSON.stringify(budget)}`;
+    const stored = (): History =>
+      JSON.parse(this.#deps.namespace.documents.setting(historyPrefix + budget.name) ?? "{}") as History;
+    const known = this.#histories.get(budget.name) ?? stored();
+    const history = known.terms === terms ? known : { terms };
+    this.#histories.set(budget.name, history);
+    return history;
+  }
+
+  /** Journals in the background, after the notices. Repeated refusals change only the copy in memory. */
+  #record({ name }: EgressBudget, history: History): void {
+    const { save, notices, logger } = this.#deps;
+    const before = this.#histories.get(name);
+    this.#histories.set(name, history);
+    const isSame = before?.notified === history.notified && !before?.refused === !history.refused;
+    if (isSame || save === undefined) return;
+    Promise.resolve(notices.kept)
+      .then(() => save(historyPrefix + name, JSON.stringify(this.#histories.get(name) ?? history)))
+      .catch((error: unknown) => logger.warn("could not journal the state of a budget", { budget: name, error }));
+  }
 }
 
 function spentIn(budget: EgressBudget, counts: readonly EgressCount[], sinceMs: number): number {

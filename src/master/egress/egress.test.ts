@@ -184,15 +184,29 @@ test("a hard budget is set aside before it is spent, and says who waits for it w
       /budget eu: \$0\.90 of \$1\.00 are spent in \d{4}-\d\d, the next read may take \$[0-9.]+; it resets at/,
     );
     assert.match((await master.client.call(methods.job, { id: job.id })).reason ?? "", /^budget eu: /);
+    const notice = master.master.notices.newest.at(-1);
+    assert.deepEqual(notice?.kind === "budget" && [notice.state, notice.reason], ["over", refused?.refusal]);
+    assert.match(await (await fetch(`${master.http}/metrics`)).text(), /egress_budget_state\{budget="eu"\} 2/);
+    await eventually("the state is journaled", () =>
+      master.namespace.documents.setting("budget-history/eu")?.includes("over"),
+    );
     await master.restart();
     await worker.reattach();
     const [status] = (await master.client.call(methods.egressBudgets, {})).budgets;
-    assert.deepEqual([status?.spent, status?.aside, status?.state], [900_000, 0, "near"]);
-    await master.client.call(methods.setEgressBudget, { ...hard, limit: 3_000_000 });
+    assert.deepEqual(
+      [status?.spent, status?.aside, status?.state, status?.reason],
+      [900_000, 0, "over", refused?.refusal],
+    );
+    await demand("m2", 200_000);
+    assert.deepEqual(master.master.notices.newest, [], "the new leader does not notify again");
+    const raised = await master.client.call(methods.setEgressBudget, { ...hard, limit: 3_000_000 });
+    assert.deepEqual([raised.state, (await master.client.call(methods.job, { id: job.id })).reason], ["ok", undefined]);
     assert.equal((await demand("m2", 200_000)).allowances?.[0]?.refusal, undefined);
     // What it does not want any more, others may have.
     await demand("m2", 0, 0);
     assert.equal((await master.client.call(methods.egressBudgets, {})).budgets[0]?.aside, 0);
+    await master.client.call(methods.setEgressBudget, { ...hard, limit: 1000 });
+    assert.equal(master.master.notices.newest.length, 1, "a limit below the spending is notified without traffic");
     await worker.close();
   }));
 

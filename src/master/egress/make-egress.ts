@@ -12,12 +12,29 @@ import { EgressTotals } from "./totals.ts";
 export type EgressParts = ReturnType<typeof makeEgress>;
 
 export function makeEgress(
-  { namespace, clock, logger }: MasterContext,
+  { namespace, metrics, life, clock, logger }: MasterContext,
   { proposer, notices }: StateParts,
   { registry }: WorkerParts,
   modelOf: (directory: Path) => Promise<{ model: Path; version: string }>,
 ) {
-  const budgets = new EgressBudgets({ namespace, nowMs: () => proposer.nowMs(), clock, notices, logger });
+  const budgets = new EgressBudgets({
+    namespace,
+    nowMs: () => proposer.nowMs(),
+    save: (key, value) => proposer.propose({ kind: "set-setting", key, value, timeMs: proposer.nowMs() }),
+    clock,
+    notices,
+    logger,
+  });
+  metrics.gaugeVector(
+    "headpond_master_egress_budget_state",
+    "State of a budget: 0 ok, 1 near, 2 over (leader only)",
+    ["budget"],
+    () =>
+      (life.isLeading() ? budgets.statuses() : []).map(({ name, state }) => ({
+        labels: { budget: name },
+        value: ["ok", "near", "over"].indexOf(state),
+      })),
+  );
   const totals = new EgressTotals();
   const recorder = new EgressRecorder({
     namespace,

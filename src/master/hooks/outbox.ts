@@ -3,6 +3,7 @@
  * delivery with the same ids. `hook-told/NAME` stores the result of the last attempt. Ids sort by time.
  */
 
+import { formatDollars } from "../../base/egress/price-input.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Documents } from "../../namespace/documents.ts";
 import type { Notice } from "../state/notices.ts";
@@ -102,15 +103,15 @@ function described(notice: Notice): Pick<OutboxMessage, "type" | "about" | "text
       };
     }
     case "budget": {
-      const { budget, state, spentDollars, limitDollars, spentBytes, limitBytes } = notice;
+      const { budget, state, spentDollars, limitDollars, spentBytes, limitBytes, reason } = notice;
       const spent =
         spentBytes === undefined || limitBytes === undefined
-          ? `$${spentDollars.toFixed(2)} of $${limitDollars.toFixed(2)}`
+          ? `${formatDollars(spentDollars)} of ${formatDollars(limitDollars)}`
           : `${formatBytes(spentBytes)} of ${formatBytes(limitBytes)}`;
       return {
         type: `budget.${state}`,
         about: `budget ${budget} ${state}`,
-        text: `budget ${budget}: ${spent} ${state === "over" ? "are spent, it is over" : "are spent"}`,
+        text: reason ?? `budget ${budget}: ${spent} ${state === "over" ? "are spent, it is over" : "are spent"}`,
       };
     }
     default:

@@ -22,6 +22,8 @@ export type Notice =
       readonly spentBytes?: number;
       readonly limitBytes?: number;
       readonly state: "near" | "over";
+      /** The error that reads get, if the budget refuses them. */
+      readonly reason?: string;
     };
 
 export interface Notices {
