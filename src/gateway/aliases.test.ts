@@ -190,7 +190,7 @@ test("an alias stays on the version that a mount has shown, when its store shows
   const cluster = await MemoryCluster.start({ mounts: [], stores: { "/repo": { root: "c1" } }, limits });
   const client = connect({ masters: cluster.masters });
   try {
-    for (const commit of ["c1", "c2"]) cluster.put(`/repo/${commit}/model.safetensors`, commit);
+    for (const commit of ["c1", "c2"]) cluster.put(`/repo/${commit}/model.safetensors`, `weights ${commit}`);
     await client.mount("/repo", "memory://repo", { options: { sync: "20ms" } });
     await client.policies.set("repo", { match: ["/repo"], to: "all", keep: 2, alias: "prod" });
     const read = async (): Promise<string> => {
@@ -199,16 +199,16 @@ test("an alias stays on the version that a mount has shown, when its store shows
     };
     await cluster.until("prod is there", () =>
       read().then(
-        (text) => text === "c1",
+        (text) => text === "weights c1",
         () => false,
       ),
     );
     cluster.moveRoot("/repo", "c2");
-    await cluster.until("prod has moved on", () => read().then((text) => text === "c2"));
+    await cluster.until("prod has moved on", () => read().then((text) => text === "weights c2"));
     const alias = (await client.aliases.list())[0];
     const commit = alias?.history[0]?.to.commit ?? "";
     await client.aliases.set("/repo@prod", "/repo", { commit });
-    assert.equal(await read(), "c1");
+    assert.equal(await read(), "weights c1");
   } finally {
     await client.close();
     await cluster.close();

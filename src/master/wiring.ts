@@ -34,7 +34,7 @@ export function makeMaster(context: MasterContext) {
   const { leadership, sync } = leader;
   const workers = makeWorkers(context, state, () => leadership.leads);
   const { blockMap, registry, lists, known } = workers;
-  const models = makeModels(context, state, leader, workers);
+  const models = makeModels(context, state, leader, workers, (directory): boolean => automation.isSeries(directory));
   const { files, revisions } = models;
   const egress = makeEgress(context, state, workers, async (directory) => {
     const { path = directory, commit = "" } = (await models.models.holding(directory)) ?? {};
@@ -77,6 +77,12 @@ export function makeMaster(context: MasterContext) {
     hubRoot,
     held: models.held,
     orders,
+    network,
+    metrics,
+    partToken: context.partToken,
+    models: models.models,
+    budgetWait: (path) => egress.budgets.waitsFor(path),
+    isSubscribed: (): boolean => hooks.isSubscribed("ready"),
     publishingLimits: limits.publishing,
   });
   const replication = makeReplication(context, state, leader, workers, models, {
@@ -115,6 +121,7 @@ export function makeMaster(context: MasterContext) {
     outside: context.outside,
     audit: context.audit ?? noAudit,
     hubRoot: hubRoot ?? hubRootDefault,
+    beforeReadySubscription: () => automation.skipReadyModels(),
     limits: limits.storeLooks,
   });
   const parts = {

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { VersionStatus } from "../base/models/policies.ts";
+import { safetensors } from "../base/models/weights.test-support.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
@@ -88,9 +89,9 @@ test("a version is published, READY, what prod is, and left again, without a per
       await everywhere(2);
       for (const hub of hubs) assert.deepEqual(await download(hub), contents[1]);
       assert.match(readFileSync(join(reader, "config.json"), "utf8"), /v1/, "who has resolved the name reads on");
-      await eventually("the old one has gone", async () => {
+      await eventually("the old one stays cached for a rollback", async () => {
         const [first] = await json<VersionStatus[]>("models", "versions", "acme/chat");
-        return first?.path === "/models/acme/chat/v1" && first.state === "replaced" && first.readyOn.length === 0;
+        return first?.path === "/models/acme/chat/v1" && first.state === "replaced" && first.readyOn.length === 2;
       });
 
       assert.match(await ok("rollback", "acme/chat@prod"), /acme\/chat@prod leads to v/);
@@ -100,4 +101,32 @@ test("a version is published, READY, what prod is, and left again, without a per
     },
     { worker: () => ({ files: "ready" }) },
   );
+});
+
+test("a truncated version in worker storage does not move the alias, and all commands say why", {
+  timeout: 280_000,
+}, async () => {
+  await withCluster(1, async ({ directory, run }) => {
+    const ok = async (...args: readonly string[]): Promise<string> => {
+      const { code, stdout, stderr } = await run(...args);
+      assert.equal(code, 0, `${args.join(" ")}: ${stdout}${stderr}`);
+      return stdout;
+    };
+    const upload = async (version: string, weights: Uint8Array): Promise<void> => {
+      await writeModel(join(directory, version), { "model.safetensors": weights });
+      await ok("fs", "cp", "-r", join(directory, version), `/models/acme/chat/${version}`);
+    };
+    const weights = safetensors([100_000]);
+    await ok("mount", "/models", "workers://", "--option", "copies=1");
+    await ok("policy", "set", "chat", "--match", "acme/chat", "--to", "all", "--alias", "prod");
+    await upload("v1", weights);
+    await eventually("prod is v1", async () => /@prod +v1 /.test(await ok("alias", "ls")));
+    await upload("v2", weights.subarray(0, 50_000));
+    const reason = /v2.*model.safetensors is truncated: it has 50,000 of/;
+    await eventually("v2 is refused", async () => reason.test(await ok("alias", "ls")));
+    assert.match(await ok("alias", "show", "acme/chat@prod"), reason);
+    assert.match(await ok("policy", "ls"), reason);
+    assert.match((await run("doctor")).stdout, reason);
+    assert.match(await ok("models", "versions", "acme/chat"), /v1 .* ready +@prod.*\n.*v2 .* waiting .*is truncated/);
+  });
 });

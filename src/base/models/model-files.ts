@@ -43,10 +43,42 @@ export function belongsToModel(path: string): boolean {
   if (path.startsWith(".") || path.includes("/.") || path.includes("blobs/")) {
     if (toolPaths.test(path) || path.split("/").some((name) => toolNames.has(name))) return false;
   }
-  const name = path.slice(path.lastIndexOf("/") + 1);
+  const name = nameOf(path);
   const dot = name.lastIndexOf(".");
   const ending = name.slice(dot + 1);
   if (unfinishedEndings.has(ending)) return false;
   const whole = endingsBesideFiles.has(ending) ? name.slice(0, dot) : rsyncName.exec(name)?.[1];
   return whole === undefined || !(isWeightsName(whole) || whole.endsWith(".json"));
+}
+
+/** The file that a download or copy tool is still writing under this temporary name, if any. */
+export function unfinishedFile(path: string): string | undefined {
+  const name = nameOf(path);
+  const dot = name.lastIndexOf(".");
+  const ending = name.slice(dot + 1);
+  const isSuffixed = unfinishedEndings.has(ending) || (endingsBesideFiles.has(ending) && ending !== "lock");
+  const whole = isSuffixed ? name.slice(0, dot) : rsyncName.exec(name)?.[1];
+  if (whole === undefined || !(isModelWeights(whole) || isConfiguration(whole))) return undefined;
+  const target = path.slice(0, -name.length) + whole;
+  return belongsToModel(target) ? target : undefined;
+}
+
+/** Saved by trainers in the formats of weights, but not needed for inference. */
+const trainingState =
+  /^(?:optimizer|scheduler|scaler|sampler|rng_state|random_states|training_args|trainer_state)(?:[-_.]|$)|optim_states\./i;
+const configuration =
+  /^(?:(?:.*_)?config\.json|model_index\.json|modules\.json|params\.json|config\.pbtxt|tokenizer\.(?:json|model(?:\.v\d+)?)|tekken\.json|vocab\.(?:json|txt)|merges\.txt|special_tokens_map\.json|added_tokens\.json|chat_template\.(?:json|jinja)|(?:spiece|spm|sentencepiece.*)\.model|.*\.(?:tiktoken|spm))$/;
+
+/** Whether the file holds weights that an engine loads, as opposed to the state of a trainer. */
+export function isModelWeights(path: string): boolean {
+  return isWeightsName(path) && !trainingState.test(nameOf(path));
+}
+
+/** Whether the file is a configuration or tokenizer file that engines load with the weights. */
+export function isConfiguration(path: string): boolean {
+  return configuration.test(nameOf(path));
+}
+
+function nameOf(path: string): string {
+  return path.slice(path.lastIndexOf("/") + 1);
 }

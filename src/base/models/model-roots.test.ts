@@ -66,3 +66,15 @@ test("a model has the name that the Hub's clients know, and the Hub's commit", (
     assert.equal(name(path), undefined);
   }
 });
+
+test("what trainers leave beside complete versions does not merge them", () => {
+  const chat = "/models/acme/chat";
+  const v1 = [`${chat}/v1/config.json`, `${chat}/v1/model.safetensors`];
+  for (const name of ["latest", "zero_to_fp32.py", "tokenizer.json", "training_args.bin", "runs/1/events"]) {
+    assert.deepEqual(roots(...v1, `${chat}/${name}`), [`${chat}/v1`], name);
+  }
+  assert.deepEqual(roots(...v1, `${chat}/merged/model.safetensors`), [`${chat}/merged`, `${chat}/v1`]);
+  const withFinal = [...v1, `${chat}/model.safetensors`] as Path[];
+  assert.deepEqual(roots(...withFinal), [chat]);
+  assert.deepEqual([...modelRoots(withFinal, undefined, (path) => path === chat)], [`${chat}/v1`]);
+});

@@ -1,18 +1,20 @@
 /**
  * Determines which directories are models. Below the Hub root, a model is the repository `org/name` with all of its
- * contents, since weights may be only in subfolders (as in diffusers). If a repository contains only version
- * directories (version-names.ts), each is a model, as is each snapshot in a Hub client cache. Elsewhere a model is the
- * topmost directory that directly contains weights, except `/`: a stray file there would absorb all others.
+ * contents, since weights may be only in subfolders (as in diffusers). Each snapshot in a Hub client cache is a model.
+ * Elsewhere a model is the topmost directory that directly contains weights, except `/`: a stray file there would
+ * absorb all others. If such a directory holds version directories (version-names.ts), each subdirectory with weights
+ * is a model instead, whatever else trainers leave beside them.
  *
  * A series is all versions of one model, either side by side or overwriting each other at one path.
  *
- * Masters (for READY) and workers (for eviction and exports) must use this same rule.
+ * Masters (for READY) and workers (for eviction and exports) must use this same rule. Masters also know which
+ * directories have had versions, so that a model saved beside those later does not absorb them.
  */
 
 import { isWeightsName } from "../cluster.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } from "../path.ts";
-import { belongsToModel } from "./model-files.ts";
-import { isVersionName } from "./version-names.ts";
+import { belongsToModel, isConfiguration, isModelWeights } from "./model-files.ts";
+import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 
 /** Default directory whose `org/name` children are Hub models. */
 export const hubRootDefault = "/models" as Path;
@@ -20,54 +22,85 @@ export const hubRootDefault = "/models" as Path;
 /** A commit in a Hub client cache or an `hf://` mount: `REPOSITORY/snapshots/COMMIT`. */
 const snapshotPattern = /^(\/.+?)\/snapshots\/([0-9a-f]{40}(?:[0-9a-f]{24})?)(?=\/|$)/;
 
-/** Files that may lie beside version directories without belonging to any. */
-const notePattern = /^(?:\.|readme|licen[cs]e|notice|changelog)|\.(?:md|txt)$/i;
+/** Files that make their directory one model, although its weights are in subfolders: diffusers and Triton. */
+const manifests: ReadonlySet<string> = new Set(["model_index.json", "config.pbtxt"]);
+
+/** Whether a file makes its directory a model, or a part of one. */
+export function marksModel(name: string): boolean {
+  return isWeightsName(name) || name === "model_index.json";
+}
+
+/** Whether versions in a directory have been published or aliased. Only masters know this. */
+export type IsSeries = (directory: Path) => boolean;
 
 /** The model roots among the directories of these files. */
-export function modelRoots(files: readonly Path[], hubRoot: Path = hubRootDefault): ReadonlySet<Path> {
+export function modelRoots(
+  files: readonly Path[],
+  hubRoot: Path = hubRootDefault,
+  isSeries: IsSeries = () => false,
+): ReadonlySet<Path> {
   const holding = new Set<Path>();
   for (const path of files) {
     const slash = path.lastIndexOf("/");
-    if (slash > 0 && isWeightsName(path.slice(slash + 1)) && belongsToModel(path))
+    if (slash > 0 && marksModel(path.slice(slash + 1)) && belongsToModel(path))
       holding.add(path.slice(0, slash) as Path);
   }
-  const roots = new Set<Path>();
-  /** Per repository: its direct children that contain weights at any depth. */
-  const parts = new Map<Path, Set<Path>>();
+  /** Per candidate root: its direct children that contain weights at any depth. */
+  const candidates = new Map<Path, Set<Path>>();
   for (const directory of holding) {
-    if (above(directory, holding) !== undefined) continue;
-    const repository = repositoryOf(directory, hubRoot);
-    if (repository === undefined || snapshotPattern.test(repository)) {
-      roots.add(repository ?? directory);
-      continue;
-    }
-    const part = joinPath(repository, relativePath(directory, repository).replace(/\/.*/s, ""));
-    const others = parts.get(repository);
-    if (others === undefined) parts.set(repository, new Set([part]));
-    else others.add(part);
+    const top = topmost(directory, holding);
+    const root = repositoryOf(top, hubRoot) ?? versionAbove(top, isSeries) ?? top;
+    const parts = candidates.get(root) ?? new Set();
+    candidates.set(root, parts);
+    if (directory !== root) parts.add(joinPath(root, relativePath(directory, root).replace(/\/.*/s, "")));
   }
-  const versioned = versionedAmong(parts, files);
-  for (const [repository, versions] of parts) {
-    if (!versioned.has(repository)) roots.add(repository);
-    else for (const version of versions) roots.add(version);
+  const roots = new Set<Path>();
+  let byDirectory: ReadonlyMap<Path | undefined, readonly Path[]> | undefined;
+  const namesIn = (directory: Path): string[] => {
+    byDirectory ??= Map.groupBy(files, parentPath);
+    return (byDirectory.get(directory) ?? []).filter(belongsToModel).map(baseName);
+  };
+  for (const [root, parts] of candidates) {
+    // A version or a Hub commit is never split further.
+    const isSplit =
+      parts.size > 0 && seriesOf(root, hubRoot) === root && hasVersions(root, [...parts], namesIn, isSeries);
+    for (const path of isSplit ? parts : [root]) roots.add(path);
   }
   return roots;
 }
 
-/** Repositories that contain only version directories. */
-function versionedAmong(parts: ReadonlyMap<Path, ReadonlySet<Path>>, files: readonly Path[]): ReadonlySet<Path> {
-  const versioned = new Set<Path>();
-  for (const [repository, each] of parts) {
-    if ([...each].every((part) => isVersionName(baseName(part)))) versioned.add(repository);
+/** Whether the subdirectories with weights (`parts`) are separate versions, and not parts of one model. */
+function hasVersions(
+  directory: Path,
+  parts: readonly Path[],
+  namesIn: (directory: Path) => readonly string[],
+  isSeries: IsSeries,
+): boolean {
+  const versions = parts.filter((part) => isVersionName(baseName(part)));
+  const isModel = (): boolean => namesIn(directory).some((name) => isModelWeights(name) || manifests.has(name));
+  if (versions.length === 0) {
+    return (parts.every((part) => isTemporaryName(baseName(part))) || isSeries(directory)) && !isModel();
   }
-  if (versioned.size === 0) return versioned;
-  for (const path of files) {
-    const directory = parentPath(path);
-    // A shared file makes the directories parts of one model.
-    const isNeeded = directory !== undefined && versioned.has(directory) && !notePattern.test(baseName(path));
-    if (isNeeded && belongsToModel(path)) versioned.delete(directory);
+  if (isSeries(directory)) return true;
+  if (isModel()) return false;
+  // A version with its own configuration needs nothing that lies beside it.
+  if (versions.some((version) => namesIn(version).some(isConfiguration))) return true;
+  const others = parts.map(baseName).filter((name) => !isVersionName(name) && !isStrayName(name));
+  return others.length === 0 && !namesIn(directory).some(isConfiguration);
+}
+
+/** The version directory of a known series that contains `directory`, if any. */
+function versionAbove(directory: Path, isSeries: IsSeries): Path | undefined {
+  for (let at = parentPath(directory); at !== undefined; at = parentPath(at)) {
+    const parent = parentPath(at);
+    if (parent !== undefined && isVersionName(baseName(at)) && isSeries(parent)) return at;
   }
-  return versioned;
+  return undefined;
+}
+
+function topmost(directory: Path, holding: ReadonlySet<Path>): Path {
+  const higher = above(directory, holding);
+  return higher === undefined ? directory : topmost(higher, holding);
 }
 
 /** The directory common to all versions of a model: the root itself if versions overwrite each other. */

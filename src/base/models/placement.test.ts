@@ -22,7 +22,7 @@ test("copies go where it says, also in each region by itself", () => {
   assert.deepEqual(spread("region=us-east-1|eu-west-1,cloud=aws,2"), ["2 of w1,w2,w3"]);
   assert.deepEqual(spread("region=aws/us-east-1|gcp/us-east-1"), ["3 of w1,w2,w4"]);
   assert.deepEqual(spread("region:1"), ["aws/us-east-1 1 of w1,w2", "aws/eu-west-1 1 of w3", "gcp/us-east-1 1 of w4"]);
-  assert.deepEqual(spread("cloud=aws,region:2"), ["aws/us-east-1 2 of w1,w2", "aws/eu-west-1 2 of w3"]);
+  assert.deepEqual(spread("cloud=aws,region:2"), ["aws/us-east-1 2 of w1,w2", "aws/eu-west-1 1 of w3"]);
   assert.deepEqual(spread("worker=w1|w4"), ["2 of w1,w4"]);
   assert.deepEqual(spread("cloud=azure"), []);
 });

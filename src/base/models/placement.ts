@@ -52,7 +52,7 @@ export function parseSpread(text: string): Spread {
   return { wanted, each, count };
 }
 
-/** Groups the matching workers into areas. Empty if no worker matches. */
+/** Groups the matching workers into areas. Empty if no worker matches. A small area uses all of its workers. */
 export function areasOf(
   { wanted, each, count }: Spread,
   workers: Iterable<{ readonly id: WorkerId; readonly place: Place }>,
@@ -69,5 +69,5 @@ export function areasOf(
     if (area === undefined) areas.set(name, new Set([id]));
     else area.add(id);
   }
-  return Array.from(areas, ([name, ids]) => ({ name, workers: ids, copies: count ?? ids.size }));
+  return Array.from(areas, ([name, ids]) => ({ name, workers: ids, copies: Math.min(count ?? ids.size, ids.size) }));
 }

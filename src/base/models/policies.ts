@@ -59,7 +59,7 @@ export const PolicyStatus = Type.Object({
 export type PolicyStatus = Static<typeof PolicyStatus>;
 
 /**
- * `waiting`: incomplete or still changing; `loading`: being loaded onto its targets; `ready`: on all targets; `kept`:
+ * `waiting`: incomplete, still changing, or without a place in the order; `loading`: being loaded onto its targets; `ready`: on all targets; `kept`:
  * an older version that is retained; `replaced`: an older version that is not.
  */
 export const VersionState = oneOf("waiting", "loading", "ready", "kept", "replaced");
@@ -83,6 +83,8 @@ export const VersionStatus = Type.Object({
   policy: Type.Optional(Type.String()),
   /** An explanation of the state, if one is needed. */
   reason: Type.Optional(Type.String()),
+  /** The alias that would point to this version but for `reason`. */
+  blocks: Type.Optional(Type.String()),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 

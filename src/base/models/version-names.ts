@@ -1,44 +1,148 @@
 /**
  * Recognizes and orders the names of version directories: `v12`, `1.2.0`, `2026-12-22`, `step-4000`. Sizes and formats
- * such as `7B` or `fp8` look similar but are not versions.
+ * such as `7B` or `fp8` look similar but are not versions. Only names of one scheme have an order: nothing says whether
+ * `2026-12-22` is newer than `v7`.
  */
 
-/** Words allowed in a version name besides numbers. */
-const words: ReadonlySet<string> = new Set([
-  ...["v", "ver", "version", "r", "rev", "revision", "rel", "release", "build", "run", "snapshot"],
-  ...["step", "steps", "global", "iter", "iteration", "epoch", "ckpt", "checkpoint"],
-  ...["rc", "alpha", "beta", "pre", "final", "fix", "hotfix", "patch"],
+/** The words of version names, by meaning. Words of one meaning are interchangeable. */
+const wordsByLabel = {
+  number: ["v", "ver", "version", "r", "rev", "revision", "rel", "release", "snapshot"],
+  step: ["step", "steps", "global", "iter", "iteration", "ckpt", "checkpoint"],
+  epoch: ["epoch"],
+  build: ["build"],
+  run: ["run"],
+  dev: ["dev"],
+  alpha: ["alpha"],
+  beta: ["beta"],
+  pre: ["pre", "preview"],
+  rc: ["rc"],
+  final: ["final"],
+  fix: ["fix", "hotfix", "patch", "post"],
   // In timestamps: 2026-12-22T10-00-00Z.
-  ...["t", "z", "utc"],
-]);
-/** `v2-rc1` comes before `v2`. */
-const early: ReadonlySet<string> = new Set(["rc", "alpha", "beta", "pre"]);
+  time: ["t", "z", "utc"],
+};
+const labels = new Map(Object.entries(wordsByLabel).flatMap(([label, words]) => words.map((word) => [word, label])));
+/** Suffixes of one version, oldest first: `v2-rc1`, `v2`, `v2-hotfix`. */
+const stages = ["dev", "alpha", "beta", "pre", "rc", "none", "final", "fix"];
+/** Suffixes that count within a version, and so follow the bare name: `v2-3`, `2026-12-22-run2`. */
+const counters = new Set(["number", "build", "run", "fix"]);
 const partPattern = /[a-z]+|[0-9]+|[^a-z0-9]+/g;
+/** 2026-12-22, 20261222 or 2026.12, with an optional time of day. */
+const datePattern =
+  /^([a-z_-]*)(20\d\d)(?:(0[1-9]|1[0-2])([0-3]\d)(?:t?(\d\d)(\d\d)(\d\d)?)?|[-_.](0?[1-9]|1[0-2])(?:[-_.](\d\d?)(?:t(\d\d)(\d\d)(\d\d)?)?)?)(?!\d)/;
+/** 22-12-2026 or 12-22-2026. */
+const yearLastPattern = /^([a-z_-]*)(\d\d?)[-_](\d\d?)[-_](20\d\d)(?!\d)/;
+const unixTimePattern = /^1\d{9}(?:\d{3})?$/;
+
+/** Names that tools give to a directory while they write it, or to a copy that they set aside. */
+const temporaryPattern =
+  /^[._]|^(?:tmp|temp)(?:$|[-_.\d])|[-_.](?:tmp|temp|partial|incomplete|unfinished|uploading|bak|backup|old)$|~$|[-_.]orbax-checkpoint-tmp/i;
+/** Names that trainers use beside their checkpoints. */
+const bystanderPattern =
+  /^(?:(?:checkpoint|ckpt|model)[-_])?(?:latest|last|final|best|current)(?:[-_](?:checkpoint|ckpt|model))?$|^(?:runs|logs?|wandb|tensorboard|mlruns|lightning_logs)$/i;
+
+type Segment = { readonly label: string; readonly numbers: bigint[] };
+type Parsed = { readonly scheme: string; readonly segments: readonly Segment[] };
 
 export function isVersionName(name: string): boolean {
   const parts = partsOf(name);
   return (
     parts.some(isNumber) &&
-    parts.every((part) => isNumber(part) || words.has(part) || /^[-_.+:]$/.test(part)) &&
-    // No trailing separator.
-    /[a-z0-9]$/i.test(name)
+    parts.every((part) => isNumber(part) || labels.has(part) || /^[-_.+:]$/.test(part)) &&
+    // No leading or trailing separator.
+    /^[a-z0-9](?:.*[a-z0-9])?$/i.test(name)
   );
 }
 
-/** Oldest first. Compares numbers by value and other parts alphabetically. */
+/** `tmp-checkpoint-300`, `v3.partial`, `.ipynb_checkpoints`. */
+export function isTemporaryName(name: string): boolean {
+  return temporaryPattern.test(name);
+}
+
+/** Whether the name is a temporary one, or one such as `latest`, `final` or `runs`. */
+export function isStrayName(name: string): boolean {
+  return isTemporaryName(name) || bystanderPattern.test(name);
+}
+
+/** Equal for names that count the same thing, such as `v9` and `10`. */
+export function schemeOf(name: string): string {
+  return parse(name).scheme;
+}
+
+/** Negative if `a` is older, positive if it is newer, and undefined if the names do not say. */
+export function versionOrder(a: string, b: string): number | undefined {
+  if (a === b) return 0;
+  const { order, isCertain } = compare(parse(a), parse(b));
+  return isCertain ? order : undefined;
+}
+
+/** A total order for sorting, oldest first. It agrees with `versionOrder` wherever that is defined. */
 export function compareVersionNames(a: string, b: string): number {
-  const as = partsOf(a).filter(isWord);
-  const bs = partsOf(b).filter(isWord);
-  for (let i = 0; i < Math.max(as.length, bs.length); i++) {
-    const [left, right] = [as[i], bs[i]];
-    if (left === right) continue;
-    const isEarly = early.has(left ?? "");
-    if (isEarly !== early.has(right ?? "")) return isEarly ? -1 : 1;
-    if (left === undefined || right === undefined) return left === undefined ? -1 : 1;
-    const order = isNumber(left) && isNumber(right) ? compareNumbers(left, right) : compareText(left, right);
-    if (order !== 0) return order;
+  return compare(parse(a), parse(b)).order || compareValues(a, b);
+}
+
+function compare(a: Parsed, b: Parsed): { readonly order: number; readonly isCertain: boolean } {
+  if (a.scheme !== b.scheme) return { order: compareValues(a.scheme, b.scheme), isCertain: false };
+  const none: Segment = { label: "none", numbers: [] };
+  for (let i = 0; i < Math.max(a.segments.length, b.segments.length); i++) {
+    const [left = none, right = none] = [a.segments[i], b.segments[i]];
+    if (i > 0 && left.label !== right.label) {
+      const order = stageOf(left) - stageOf(right);
+      const isKnown = [left, right].every(({ label }) => stages.includes(label) || counters.has(label));
+      return { order: order || compareValues(left.label, right.label), isCertain: isKnown && order !== 0 };
+    }
+    const order = compareNumbers(left.numbers, right.numbers);
+    if (order === 0) continue;
+    // Either of the two numbers after the year may be the month, so both readings must agree.
+    const swapped = ({ numbers: [year = 0n, x = 0n, y = 0n, ...rest] }: Segment): bigint[] => [year, y, x, ...rest];
+    const isOpen = i === 0 && a.scheme === "year-last" && compareNumbers(swapped(left), swapped(right)) !== order;
+    return { order, isCertain: !isOpen };
   }
-  return compareText(a, b);
+  return { order: 0, isCertain: false };
+}
+
+function stageOf({ label }: Segment): number {
+  return stages.indexOf(stages.includes(label) ? label : "fix");
+}
+
+function parse(name: string): Parsed {
+  const text = name.toLowerCase();
+  // The number in `step-20261200` is a count.
+  const isPlain = /^[-_]*(?:[a-z]+[-_]*)?/.exec(text)?.[0].match(/step|iter|global|epoch/) === null;
+  const date = isPlain ? datePattern.exec(text) : null;
+  const yearLast = isPlain ? yearLastPattern.exec(text) : null;
+  if (date !== null) {
+    const numbers = date.slice(2).filter((part) => part !== undefined);
+    return { scheme: "date", segments: segmentsOf(numbers.join("-") + text.slice(date[0].length), false) };
+  }
+  if (yearLast !== null) {
+    const [whole, , x, y, year] = yearLast;
+    return { scheme: "year-last", segments: segmentsOf(`${year}-${x}-${y}${text.slice(whole.length)}`, false) };
+  }
+  const segments = segmentsOf(text, true);
+  const { label = "number", numbers = [] } = segments[0] ?? {};
+  return { scheme: label === "number" && unixTimePattern.test(String(numbers[0])) ? "unix-time" : label, segments };
+}
+
+/** `v1.2-rc3` is `number [1, 2]`, `rc [3]`. If `isDotted`, only dots join the leading numbers. */
+function segmentsOf(text: string, isDotted: boolean): Segment[] {
+  const segments: Segment[] = [];
+  let separator = "";
+  for (const part of partsOf(text)) {
+    const last = segments.at(-1);
+    const label = labels.get(part);
+    if (isNumber(part)) {
+      const isSuffix = isDotted && segments.length === 1 && last?.numbers.length !== 0 && separator !== ".";
+      if (last === undefined || isSuffix) segments.push({ label: "number", numbers: [BigInt(part)] });
+      else last.numbers.push(BigInt(part));
+    } else if (label !== undefined && label !== "time") {
+      // Of several words before the first number, the last names what is counted: `checkpoint-epoch-3`.
+      if (last?.numbers.length === 0 && (segments.length === 1 || last.label === label)) segments.pop();
+      segments.push({ label, numbers: [] });
+    }
+    separator = part;
+  }
+  return segments;
 }
 
 function partsOf(name: string): readonly string[] {
@@ -49,16 +153,15 @@ function isNumber(part: string): boolean {
   return part >= "0" && part < ":";
 }
 
-function isWord(part: string): boolean {
-  return /^[a-z0-9]/.test(part);
+/** Missing numbers count as 0, so `2` equals `2.0`. */
+function compareNumbers(a: readonly bigint[], b: readonly bigint[]): number {
+  for (let i = 0; i < Math.max(a.length, b.length); i++) {
+    const order = compareValues(a[i] ?? 0n, b[i] ?? 0n);
+    if (order !== 0) return order;
+  }
+  return 0;
 }
 
-/** Compares digit strings of any length. */
-function compareNumbers(a: string, b: string): number {
-  const [left, right] = [a.replace(/^0+/, ""), b.replace(/^0+/, "")];
-  return left.length - right.length || compareText(left, right);
-}
-
-function compareText(a: string, b: string): number {
+function compareValues<T extends string | bigint>(a: T, b: T): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }

@@ -12,6 +12,8 @@ import { parseCount } from "../fs/list.ts";
 /** A parsed version argument. */
 type Target = { readonly target: Path; readonly commit?: string };
 
+type Explained = Alias & { readonly reasons?: readonly string[] };
+
 export function addAlias({ program, signal }: Commands): void {
   const group = program
     .command("alias")
@@ -21,7 +23,7 @@ export function addAlias({ program, signal }: Commands): void {
     .action(
       action(signal, async (context, _flags, word: string | undefined) => {
         const path = word === undefined ? {} : { path: namedModel(context, word) };
-        const aliases = await context.client().aliases.list({ ...path, signal });
+        const aliases = await explained(context, await context.client().aliases.list({ ...path, signal }));
         context.output.result(aliases, () => showAliases(context, aliases));
         return 0;
       }),
@@ -30,8 +32,8 @@ export function addAlias({ program, signal }: Commands): void {
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
     .action(
       action(signal, async (context, _flags, word: string) => {
-        const alias = await find(context, word);
-        context.output.result(alias, () => showHistory(context, alias));
+        const [alias] = await explained(context, [await find(context, word)]);
+        if (alias !== undefined) context.output.result(alias, () => showHistory(context, alias));
         return 0;
       }),
     );
@@ -113,6 +115,26 @@ async function isLoaded(context: Context, now: Alias, { target, commit = "" }: T
   return false;
 }
 
+/** Adds the reasons why a policy has not moved each alias to a newer version. */
+async function explained(context: Context, aliases: readonly Alias[]): Promise<Explained[]> {
+  const models = [...new Set(aliases.map(({ path }) => splitAlias(path).series))];
+  const [first] = models;
+  if (first === undefined) return [];
+  const only = models.length === 1 ? { path: first } : {};
+  const versions = await context.client().policies.versions({ ...only, signal: context.signal });
+  const blocked = Map.groupBy(versions, ({ model, blocks }) => `${model}@${blocks ?? ""}`);
+  return aliases.map((alias) => {
+    const reasons = blocked
+      .get(alias.path)
+      ?.map((version) => `not moved to ${versionText(alias.path, version)}: ${version.reason}`);
+    return reasons === undefined ? alias : { ...alias, reasons };
+  });
+}
+
+function showReasons({ output }: Context, { path, reasons = [] }: Pick<Explained, "path" | "reasons">): void {
+  for (const reason of reasons) output.line(`${path}: ${reason}`);
+}
+
 async function find(context: Context, word: string): Promise<Alias> {
   const path = namedModel(context, word);
   const { series } = splitAlias(path);
@@ -152,7 +174,7 @@ function sentence({ path, target, next }: Alias): string {
   return next === undefined ? now : `${now}, and to ${versionText(path, next)} as soon as that is READY`;
 }
 
-function showAliases(context: Context, aliases: readonly Alias[]): void {
+function showAliases(context: Context, aliases: readonly Explained[]): void {
   context.output.table(
     aliases,
     [
@@ -164,15 +186,18 @@ function showAliases(context: Context, aliases: readonly Alias[]): void {
     ],
     "there are no aliases: see headpond alias set --help",
   );
+  for (const alias of aliases) showReasons(context, alias);
 }
 
-function showHistory(context: Context, { path, history }: Alias): void {
+function showHistory(context: Context, alias: Explained): void {
+  const { path, history } = alias;
   context.output.table(history.toReversed(), [
     { title: "TIME", value: ({ timeMs }) => timeText(timeMs) },
     { title: "BY", value: ({ by }) => by },
     { title: "FROM", value: ({ from }) => (from === undefined ? "-" : versionText(path, from)) },
     { title: "TO", value: ({ to }) => versionText(path, to) },
   ]);
+  showReasons(context, alias);
 }
 
 function timeText(timeMs: number | undefined): string {

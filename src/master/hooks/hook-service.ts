@@ -19,6 +19,7 @@ export type HookServiceDependencies = {
   readonly outgoing: OutgoingHooks;
   readonly looks: StoreRefresh;
   /** Throws `invalid` for a malformed pattern. */
+  readonly beforeReadySubscription: () => Promise<void>;
   readonly checkPattern: (text: string) => void;
 };
 
@@ -50,6 +51,7 @@ export class HookService {
     }
     // A master that crashed while removing a webhook of this name may have left messages behind.
     if (hook?.direction === "out") await outgoing.end(name);
+    if (hook?.direction === "out" && hook.on.includes("ready")) await this.#deps.beforeReadySubscription();
     const { proposer } = leadership;
     await proposer.proposeWhenUnderstood({
       kind: "set-setting",

@@ -12,7 +12,7 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
-import type { NewestNotices } from "../state/notices.ts";
+import type { NewestNotices, Notice } from "../state/notices.ts";
 import type { Proposer } from "../state/proposer.ts";
 import { HookService } from "./hook-service.ts";
 import { HookStore } from "./hook-store.ts";
@@ -38,6 +38,8 @@ export type HooksDependencies = {
   readonly metrics: Metrics;
   readonly clock: Clock;
   readonly logger: Logger;
+  /** Called before a webhook for `ready` is stored. */
+  readonly beforeReadySubscription: () => Promise<void>;
   readonly limits: Partial<StoreLookLimits>;
 };
 
@@ -64,8 +66,17 @@ export function makeHooks(given: HooksDependencies) {
   const checkPattern = (text: string): void => void pattern(text);
   return {
     book: store,
-    service: new HookService({ store, leadership, outgoing, looks, checkPattern }),
+    service: new HookService({
+      store,
+      leadership,
+      outgoing,
+      looks,
+      checkPattern,
+      beforeReadySubscription: given.beforeReadySubscription,
+    }),
     incoming: new IncomingHooks({ ...given, store, leadership, looks: leaderRefresh, nowMs, isAudited }),
+    isSubscribed: (kind: Notice["kind"]): boolean =>
+      [...store.all().values()].some((hook) => hook.direction === "out" && hook.on.includes(kind)),
     /** Called when this master becomes leader. */
     start: () => outgoing.start(),
     stop: async () => {

@@ -35,8 +35,9 @@ export class OutgoingHooks {
   readonly #deliveries = new Map<string, { readonly delivery: Delivery; readonly stopping: AbortController }>();
   readonly #count: (hook: string, outcome: string) => void;
   #leading: AbortController | undefined;
-  /** Events that an earlier leader already queued. One repeat of each is suppressed. */
+  /** Events that an earlier leader already queued. One repeat of each is suppressed, until `#repeatsEndMs`. */
   readonly #queuedBefore = new Set<string>();
+  #repeatsEndMs = 0;
   /** Notices are journaled in order. */
   readonly #adding = new Mutex();
 
@@ -61,6 +62,7 @@ export class OutgoingHooks {
     this.#leading = new AbortController();
     this.#queuedBefore.clear();
     const sinceMs = clusterMs() - repeatedMs;
+    this.#repeatsEndMs = clusterMs() + repeatedMs;
     for (const [name, hook] of store.all()) {
       if (hook.direction !== "out") continue;
       const queued = [
@@ -122,6 +124,7 @@ export class OutgoingHooks {
   async #add(notice: Notice): Promise<void> {
     const { store, matches, clusterMs } = this.#deps;
     const message = outboxMessageOf(notice, clusterMs());
+    if (message.timeMs > this.#repeatsEndMs) this.#queuedBefore.clear();
     for (const [name, hook] of store.all()) {
       if (hook.direction !== "out" || !hook.on.includes(notice.kind)) continue;
       if (hook.match !== undefined && !("path" in notice && matches(hook.match, notice.path))) continue;

@@ -1,6 +1,7 @@
 /** Builds the components that view directory trees as models and revisions. */
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
+import type { IsSeries } from "../../base/models/model-roots.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
@@ -19,6 +20,7 @@ export function makeModels(
   { proposer, stores, slices, events }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
+  isSeries: IsSeries,
 ) {
   const contents = new SharedContents({
     namespace,
@@ -43,5 +45,10 @@ export function makeModels(
     blockSizeBytes: blockSizeBytesDefault,
     closing: life.closing,
   });
-  return { held, files, revisions, models: new Models({ leadership, files, blockMap, registry, clock, hubRoot }) };
+  return {
+    held,
+    files,
+    revisions,
+    models: new Models({ leadership, files, blockMap, registry, clock, hubRoot, isSeries }),
+  };
 }

@@ -7,7 +7,7 @@
 import type { ModelStatus } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
+import { type IsSeries, modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -57,6 +57,7 @@ export class Models {
   readonly #clock: Clock;
   readonly #limits: ModelLimits;
   readonly #hubRoot: Path | undefined;
+  readonly #isSeries: IsSeries | undefined;
   #found: Found | undefined;
   #finding: Promise<Found> | undefined;
 
@@ -68,6 +69,7 @@ export class Models {
     readonly clock: Clock;
     /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
     readonly hubRoot?: Path | undefined;
+    readonly isSeries?: IsSeries;
     readonly limits?: Partial<ModelLimits>;
   }) {
     this.#leadership = dependencies.leadership;
@@ -77,6 +79,7 @@ export class Models {
     this.#clock = dependencies.clock;
     this.#limits = { ...modelLimits, ...dependencies.limits };
     this.#hubRoot = dependencies.hubRoot;
+    this.#isSeries = dependencies.isSeries;
   }
 
   /** Models at or below `path`, sorted by path. With `readyOn`, only those READY on that worker, and only its entry. */
@@ -90,6 +93,11 @@ export class Models {
       .filter(({ files }) => files.every((file) => this.#isComplete(readyOn, file)))
       .slice(0, limit)
       .map((model) => statusAt(model, [placeOf(model, worker, { bytes: model.bytes, complete: model.files.length })]));
+  }
+
+  /** All known models, with their files. */
+  async all(): Promise<readonly Model[]> {
+    return (await this.#all()).models;
   }
 
   /** The known model that contains a directory, if any. */
@@ -146,6 +154,7 @@ export class Models {
     const models = groupByModel(files, {
       max: this.#limits.modelsMax,
       hubRoot: this.#hubRoot,
+      isSeries: this.#isSeries,
       mountOf: (id) => this.#leadership.mountById(id),
     });
     const found = {
@@ -217,13 +226,15 @@ function shownAt(shown: Shown = [], path: Path): Shown {
 type Grouping = {
   readonly max: number;
   readonly hubRoot: Path | undefined;
+  readonly isSeries: IsSeries | undefined;
   readonly mountOf: Parameters<typeof commitOf>[1];
 };
 
-function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, mountOf }: Grouping): Model[] {
+function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, isSeries, mountOf }: Grouping): Model[] {
   const roots = modelRoots(
     files.map(({ path }) => path),
     hubRoot,
+    isSeries,
   );
   const groups = new Map<Path, FileDescriptor[]>();
   for (const file of files) {

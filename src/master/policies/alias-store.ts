@@ -60,6 +60,11 @@ export class AliasStore {
     return this.#stored.all();
   }
 
+  /** The aliases of one model. */
+  of(series: Path): Alias[] {
+    return this.#stored.all(`${series}@`);
+  }
+
   /** Undefined if the path contains no alias. */
   follow(path: Path): Followed | undefined {
     if (!mayHaveAlias(path)) return undefined;
@@ -76,7 +81,7 @@ export class AliasStore {
   named(series: Path, revision: string): ModelVersion | undefined {
     const alias = this.get(`${series}@${revision}` as Path);
     if (alias !== undefined) return alias.target;
-    for (const { target, history } of this.#stored.all(`${series}@`)) {
+    for (const { target, history } of this.of(series)) {
       const known = [target, ...history.map(({ to }) => to)].find(({ commit }) => commit === revision);
       if (known !== undefined) return known;
     }

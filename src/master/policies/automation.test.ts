@@ -56,7 +56,7 @@ describe("policies", () => {
   const rejects = (refused: Promise<unknown>, code: string, message: RegExp): Promise<void> =>
     assert.rejects(refused, (error: HeadpondError) => error.code === code && message.test(error.message));
 
-  it("bring what is published to its places, let the alias follow, and free the version before", async () => {
+  it("bring what is published to its places, let the alias follow, and free what no rollback needs", async () => {
     await begin();
     publish("v1");
     await set("chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });
@@ -64,11 +64,12 @@ describe("policies", () => {
     publish("v2");
     const { history } = await leadsTo("v2");
     assert.equal(history.at(-1)?.by, "policy chat");
-    await eventually("only v2 is left", () => workers.every((worker) => heldOn(worker).join() === "v2") || undefined);
     const told = test.master.notices.newest.flatMap((notice) =>
       "path" in notice ? `${notice.kind} ${notice.path}` : [],
     );
     assert.deepEqual(told, ["published /m/chat/v1", "ready /m/chat/v1", "published /m/chat/v2", "ready /m/chat/v2"]);
+    publish("v3");
+    await eventually("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
   });
 
   it("keep as many versions as they say, and go back at once", async () => {
@@ -108,7 +109,7 @@ describe("policies", () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod" });
     const shard = (number: number): string => `chat/v1/model-0000${number}-of-00002.safetensors`;
-    test.memory.put(shard(1), new Uint8Array(10));
+    test.memory.put(shard(1), new Uint8Array(10).fill(1));
     const waiting = async (reason: RegExp): Promise<unknown> =>
       eventually(`it waits: ${reason}`, async () => {
         const [version] = await versions();
@@ -117,11 +118,11 @@ describe("policies", () => {
     await waiting(/1 of the 2 files/);
     const index = JSON.stringify({ weight_map: { a: "model-00001-of-00002.safetensors", b: "extra.safetensors" } });
     test.memory.put("chat/v1/model.safetensors.index.json", Buffer.from(index));
-    test.memory.put(shard(2), new Uint8Array(10));
+    test.memory.put(shard(2), new Uint8Array(10).fill(1));
     await waiting(/extra.safetensors, which .*index.json names, is missing/);
     assert.equal(await alias(), undefined);
     assert.deepEqual(test.master.notices.newest, []);
-    test.memory.put("chat/v1/extra.safetensors", new Uint8Array(10));
+    test.memory.put("chat/v1/extra.safetensors", new Uint8Array(10).fill(1));
     await leadsTo("v1");
   });
 
@@ -353,13 +354,13 @@ describe("policies", () => {
   it("bring back a version that was freed, when its alias is to go back there", async () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });
-    for (const version of ["v1", "v2"]) {
+    for (const version of ["v1", "v2", "v3"]) {
       publish(version);
       await leadsTo(version);
     }
-    await eventually("only v2 is left", () => workers.every((worker) => heldOn(worker).join() === "v2") || undefined);
+    await eventually("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
     await test.client.call(methods.setAlias, { path: prod, target: "/m/chat/v1", whenReady: true });
     await leadsTo("v1");
-    assert.ok(workers.every((worker) => heldOn(worker).join() === "v1,v2"));
+    assert.ok(workers.every((worker) => heldOn(worker).includes("v1")));
   });
 });

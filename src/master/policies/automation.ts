@@ -4,14 +4,16 @@
  * Every step derives from the journal and the workers' caches, so a new leader resumes where the last one stopped.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type Alias, isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type Area, areasOf } from "../../base/models/placement.ts";
-import type { Path } from "../../base/path.ts";
-import { egressDomain, type Place } from "../../base/place.ts";
+import { isVersionName, versionOrder } from "../../base/models/version-names.ts";
+import { baseName, type Path } from "../../base/path.ts";
+import type { Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
@@ -24,10 +26,13 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
-import { compareVersions, type ModelLines } from "./model-lines.ts";
+import type { ModelLines } from "./model-lines.ts";
+import { type Obstacle, obstaclesOf, type Problem } from "./obstacles.ts";
 import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
+import type { ReadyNotices } from "./ready-notices.ts";
 import { Retention, type RetentionDependencies } from "./retention.ts";
+import { compareVersions } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 
 const priorityDefault = 5;
@@ -43,6 +48,9 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly versions: VersionStore;
   readonly lines: ModelLines;
   readonly publishing: Publishing;
+  readonly ready: ReadyNotices;
+  /** The reason why a budget keeps loads of a path waiting, if one does. */
+  readonly budgetWait: (path: Path) => string | undefined;
   readonly revisions: Pick<Revisions, "renew">;
   readonly registry: Pick<WorkerRegistry, "live" | "listVersion">;
   readonly blockMap: Pick<BlockMap, "isComplete" | "onChange">;
@@ -82,6 +90,9 @@ export class Automation implements PolicyDemands {
   readonly #renewedAt = new Map<Path, string>();
   /** Per policy: the error code last logged for an alias that could not switch. */
   readonly #unfollowed = new Map<string, string>();
+  /** Per alias: the reason why its last switch failed. */
+  readonly #switchErrors = new BoundedMap<Path, string>({ entriesMax: remembersMax });
+  #decisions: readonly Decision[] = [];
   readonly #counts = { ready: 0, failed: 0 };
 
   constructor(dependencies: AutomationDependencies) {
@@ -97,6 +108,15 @@ export class Automation implements PolicyDemands {
   }
 
   get isWaiting(): boolean {
+    return this.#isDue() || this.#deps.ready.isWaiting;
+  }
+
+  /** The obstacles of all rollouts, as of the last pass of this leader. */
+  get obstacles(): Obstacle[] {
+    return this.#term.signal.aborted ? [] : this.#decisions.flatMap((decision) => this.obstaclesOf(decision));
+  }
+
+  #isDue(): boolean {
     return this.#isWaiting || this.#deps.clock.monotonicMs() >= this.#againMs;
   }
 
@@ -117,10 +137,19 @@ export class Automation implements PolicyDemands {
     return this.#deps.lines.basesOf(rules);
   }
 
+  isSeries(directory: Path): boolean {
+    return this.#deps.lines.isSeries(directory);
+  }
+
+  /** Called before a webhook subscribes to `ready`. */
+  skipReadyModels(): Promise<void> {
+    return this.#deps.ready.skipExisting();
+  }
+
   /** The version that an alias would follow, computed now: the last pass may be stale or another leader's. */
   async newestFor(alias: Path, signal: AbortSignal): Promise<ModelVersion | undefined> {
     const { series } = splitAlias(alias);
-    const decisions = await this.decide(this.#deps.policies.rules(), signal);
+    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeSound: true });
     const newest = newestFor(
       alias,
       decisions.filter((decision) => decision.series === series),
@@ -128,9 +157,32 @@ export class Automation implements PolicyDemands {
     return newest === undefined ? undefined : { path: newest.path, commit: newest.commit };
   }
 
-  /** The reason why a version has not reached its targets, if one is known. */
-  problemOf(version: Version): string | undefined {
-    return this.#problems.get(nameOf(version))?.reason;
+  /** The reasons why versions of a model have not been rolled out. */
+  obstaclesOf(decision: Decision): Obstacle[] {
+    const { spread, policy } = decision.governing?.rule ?? {};
+    const alias = policy?.alias === undefined ? undefined : (`${decision.series}@${policy.alias}` as Path);
+    return obstaclesOf(decision, {
+      alias: alias === undefined ? undefined : this.#deps.aliases.get(alias),
+      areas: () => (spread === undefined ? undefined : areasOf(spread, this.#workers())),
+      readyOn: (version) => this.readyOn(version),
+      problemOf: (version) => this.#problemOf(version, alias),
+    });
+  }
+
+  #problemOf(version: Version, alias: Path | undefined): Problem | undefined {
+    const { publishing, budgetWait } = this.#deps;
+    if (version.readyMs !== undefined) {
+      const reason = alias === undefined ? undefined : this.#switchErrors.get(alias);
+      return reason === undefined ? undefined : { cause: "alias", reason };
+    }
+    const { failure } = publishing.progressOf(version);
+    if (version.publishedMs === undefined && failure !== undefined) {
+      return { cause: "unreadable", reason: `its files could not be checked: ${failure}` };
+    }
+    const budget = budgetWait(version.path);
+    if (budget !== undefined) return { cause: "budget", reason: budget };
+    const problem = this.#problems.get(nameOf(version));
+    return problem?.cause === "room" && !this.#lacking.has(nameOf(version)) ? undefined : problem;
   }
 
   begin(): void {
@@ -138,6 +190,9 @@ export class Automation implements PolicyDemands {
     this.#term.abort();
     this.#term = new AbortController();
     publishing.forget();
+    this.#deps.ready.begin();
+    this.#switchErrors.clear();
+    this.#decisions = [];
     for (const store of [aliases, policies, versions]) store.forget();
     this.#problems.clear();
     this.#retention.begin();
@@ -156,7 +211,7 @@ export class Automation implements PolicyDemands {
 
   /** Concurrent calls share one pass. */
   evaluate(signal: AbortSignal): Promise<PolicyPass> {
-    this.#evaluating ??= this.#evaluate(signal).finally(() => {
+    this.#evaluating ??= this.#evaluateAndAnnounce(signal).finally(() => {
       this.#evaluating = undefined;
     });
     return this.#evaluating;
@@ -182,14 +237,15 @@ export class Automation implements PolicyDemands {
     this.#fail(name, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
   }
 
-  /** Evaluates rules against the current state, without side effects. */
-  async decide(rules: readonly Rule[], signal: AbortSignal): Promise<Decision[]> {
+  /** Evaluates rules against the current state, without side effects. Previews assume that unread files are sound. */
+  async decide(rules: readonly Rule[], signal: AbortSignal, { assumeSound = false } = {}): Promise<Decision[]> {
     const { aliases, lines, publishing, proposer, slices } = this.#deps;
     const waits: Parameters<ModelLines["lines"]>[2] = (model, series, rule) => publishing.waits(model, series, rule);
     const found = await lines.lines(rules, aliases.all(), waits, signal);
     const circumstances = {
       nowMs: proposer.nowMs(),
       lacksRoom: (version: Version): boolean => this.#lacksRoom(version),
+      isChecked: (version: Version): boolean => assumeSound || this.#isChecked(version),
     };
     const decisions: Decision[] = [];
     await slices.forEach(found, (line) => void decisions.push(decide(line, circumstances)), signal);
@@ -231,11 +287,31 @@ export class Automation implements PolicyDemands {
     return some.filter((id) => live.has(id) && files.every((file) => this.#isComplete(id, file))).sort();
   }
 
+  /** A version directory that is in use keeps its rank while a change to it is checked, so that aliases stay. */
+  #isChecked(version: Version): boolean {
+    const { publishing, versions } = this.#deps;
+    const { path, series, publishedMs, isAliased } = version;
+    if (publishedMs !== undefined || isAliased || publishing.progressOf(version).isInspected) return true;
+    return path !== series && versions.of(series).some((published) => published.path === path);
+  }
+
+  async #evaluateAndAnnounce(signal: AbortSignal): Promise<PolicyPass> {
+    const pass = await this.#evaluate(signal);
+    const decisions = this.#decisions;
+    let pending: ReadonlySet<Path> | undefined;
+    await this.#deps.ready.scan(({ path }) => {
+      pending ??= new Set(decisions.flatMap(rollingOut).map((version) => version.path));
+      return pending.has(path);
+    }, signal);
+    return pass;
+  }
+
   async #evaluate(signal: AbortSignal): Promise<PolicyPass> {
     const { policies, aliases, lines, held, namespace, clock } = this.#deps;
     const rules = policies.rules();
     this.#roots = lines.basesOf(rules);
     if (rules.length === 0 && aliases.all().length === 0) {
+      this.#decisions = [];
       this.#isWaiting = false;
       this.#againMs = Number.POSITIVE_INFINITY;
       if (held.ids.size > 0 || !held.isKnown) this.#retention.hold([]);
@@ -254,6 +330,7 @@ export class Automation implements PolicyDemands {
       index = namespace.applied.index;
       decisions = await this.#decideNow(signal);
     }
+    this.#decisions = decisions;
     const [tag, changes] = [this.#tag(), this.#changes];
     if (tag !== this.#fulfilledTag) this.#fulfilled.clear();
     this.#fulfilledTag = tag;
@@ -285,7 +362,7 @@ export class Automation implements PolicyDemands {
   #unchanged(bases: readonly Path[]): PolicyPass | undefined {
     const { events, namespace } = this.#deps;
     const idle = this.#idle;
-    if (idle?.tag !== this.#tag() || idle.changes !== this.#changes || this.isWaiting) return undefined;
+    if (idle?.tag !== this.#tag() || idle.changes !== this.#changes || this.#isDue()) return undefined;
     const { index } = namespace.applied;
     if (!bases.every((base) => events.isUnchanged(base, idle.index))) return undefined;
     idle.index = index;
@@ -323,27 +400,35 @@ export class Automation implements PolicyDemands {
    * Journals publications, READY states and alias switches. Returns whether a version became READY or an alias moved.
    */
   async #advance(decisions: readonly Decision[], signal: AbortSignal): Promise<boolean> {
-    const { publishing, versions, notices, slices } = this.#deps;
+    const { publishing, versions, ready, slices } = this.#deps;
     let hasAdvanced = false;
     this.#isWaiting = false;
     const ofModels = Map.groupBy(decisions, ({ series }) => series);
     for (const [i, decision] of decisions.entries()) {
       if (i % decisionsPerSlice === decisionsPerSlice - 1) await slices.pause(signal);
-      const { newest, governing, series, versions: all, held } = decision;
-      if (held.some(({ isCurrent }) => !isCurrent)) await this.#renewCommits(decision);
-      if (all.at(-1)?.waits !== undefined) this.#isWaiting = true;
+      const { newest, candidate, governing, series, versions: all } = decision;
+      if (all.some(({ isCurrent }) => !isCurrent)) await this.#renewCommits(decision);
+      const last = all.at(-1);
+      if (last?.waits !== undefined && last.ignored === undefined) {
+        this.#isWaiting = true;
+        publishing.recheck(last, series, this.#term.signal);
+      }
+      if (candidate !== undefined && candidate.publishedMs === undefined) {
+        this.#isWaiting = true;
+        publishing.confirm(candidate, series, this.#term.signal);
+      }
       if (newest === undefined || governing === undefined) continue;
       const { path, commit, publishedMs, readyMs } = newest;
       if (publishedMs === undefined) {
-        this.#isWaiting = publishing.confirm(newest, series, this.#term.signal) || this.#isWaiting;
+        this.#isWaiting = true;
+        publishing.confirm(newest, series, this.#term.signal);
         continue;
       }
       const { spread, policy } = governing.rule;
       if (readyMs === undefined) {
         const areas = spread === undefined ? undefined : areasOf(spread, this.#workers());
         if (areas !== undefined && !this.#isAt(newest, areas)) continue;
-        if (areas !== undefined) notices.tell({ kind: "ready", path, commit, places: this.#regionsOf(newest) });
-        await notices.kept;
+        if (areas !== undefined) await ready.announce(newest);
         await versions.ready(series, path, commit);
         hasAdvanced = true;
         this.#counts.ready++;
@@ -362,7 +447,7 @@ export class Automation implements PolicyDemands {
   /** Only a directory's last few commits are stored, and reads during an upload can record one per file. */
   async #renewCommits({ series, versions, held }: Decision): Promise<void> {
     const now = versions.at(-1);
-    const overwritten = held.filter(({ isCurrent }) => !isCurrent);
+    const overwritten = versions.filter((each) => !each.isCurrent && (each.isRollback === true || held.includes(each)));
     if (now === undefined || overwritten.length === 0 || this.#renewedAt.get(series) === now.commit) return;
     for (const { path, commit } of overwritten) await this.#deps.revisions.renew(path, commit);
     if (this.#renewedAt.size >= remembersMax) this.#renewedAt.clear();
@@ -374,7 +459,9 @@ export class Automation implements PolicyDemands {
     const { aliases, namespace, logger } = this.#deps;
     const now = aliases.get(alias);
     const newest: ModelVersion = { path, commit };
-    if (isSameVersion(now?.target, newest, series) || isSameVersion(now?.heldAt, newest, series)) return false;
+    this.#switchErrors.delete(alias);
+    if (isSameVersion(now?.target, newest, series) || (now !== undefined && this.#isHeld(now, newest, series)))
+      return false;
     // A user has set a pending target.
     if (now?.next !== undefined) return false;
     try {
@@ -385,6 +472,7 @@ export class Automation implements PolicyDemands {
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (error.code === "not-leader") throw error;
+      this.#switchErrors.set(alias, `the alias could not be switched: ${error.message}`);
       // Thousands of aliases may fail in every pass.
       if (this.#unfollowed.get(policy) !== error.code) {
         logger.warn("could not switch an alias for its policy", { alias, policy, error });
@@ -395,6 +483,16 @@ export class Automation implements PolicyDemands {
     this.#unfollowed.delete(policy);
     logger.info("switched an alias to the newest version", { alias, path, commit, policy });
     return true;
+  }
+
+  /** After a manual switch only a newer version moves the alias, also if the rejected one has been deleted since. */
+  #isHeld({ heldAt, target }: Alias, newest: ModelVersion, series: Path): boolean {
+    if (heldAt === undefined) return false;
+    if (isSameVersion(heldAt, newest, series)) return true;
+    const names = [newest, heldAt].map(({ path }) => (path === series ? "" : baseName(path)));
+    const [newestName = "", heldName = ""] = names;
+    const isOlder = names.every(isVersionName) && (versionOrder(newestName, heldName) ?? 0) < 0;
+    return isOlder && this.#deps.namespace.find(target.path) !== undefined;
   }
 
   /** Switches the aliases whose pending target has become READY. */
@@ -462,13 +560,6 @@ export class Automation implements PolicyDemands {
     return this.#deps.registry.live().map(({ id, address }) => ({ id, place: address.place }));
   }
 
-  #regionsOf(version: Version): string[] {
-    const ready = new Set(this.readyOn(version));
-    return [
-      ...new Set(this.#workers().flatMap(({ id, place }) => (ready.has(id) ? [egressDomain(place)] : []))),
-    ].sort();
-  }
-
   /** Notifies once per cause. */
   #fail(name: string, cause: "room" | "load", reason: string): void {
     const isKnown = this.#problems.get(name)?.cause === cause;
@@ -481,6 +572,13 @@ export class Automation implements PolicyDemands {
     const path = name.slice(space + 1) as Path;
     this.#deps.notices.tell({ kind: "failed", path, commit: name.slice(0, space), reason });
   }
+}
+
+/** The versions that a policy has yet to accept or to bring to all of its targets. */
+function rollingOut({ versions, newest, governing }: Decision): Version[] {
+  if (governing === undefined) return [];
+  const first = newest === undefined ? 0 : versions.indexOf(newest);
+  return versions.slice(first).filter(({ readyMs, ignored }) => readyMs === undefined && ignored === undefined);
 }
 
 /** The newest version among those whose policy assigns this alias, or among all if no policy does. */

@@ -16,7 +16,11 @@ export type Version = {
   readonly readyMs?: number | undefined;
   /** The reason why this partly uploaded version is not published yet. */
   readonly waits?: string | undefined;
+  /** Set if it has no place in the order of versions, so that policies leave it alone. `waits` has the reason. */
+  readonly ignored?: "stray" | "ambiguous" | undefined;
   readonly isAliased: boolean;
+  /** Whether the next rollback of an alias returns to it. */
+  readonly isRollback?: boolean;
   /** When an alias last switched away from it. */
   readonly leftMs?: number | undefined;
 };
@@ -32,6 +36,8 @@ export type Line = {
 export type Decision = Line & {
   /** The newest complete version, which aliases follow. */
   readonly newest: Version | undefined;
+  /** The newest version that appears complete. It becomes `newest` once its contents are checked. */
+  readonly candidate: Version | undefined;
   /** To be loaded onto the policy's targets, most important first. */
   readonly wanted: readonly Version[];
   /** Protected from eviction. */
@@ -46,25 +52,35 @@ export type Circumstances = {
   readonly nowMs: number;
   /** Whether the version does not fit on its targets. */
   readonly lacksRoom: (version: Version) => boolean;
+  /** Whether its contents have been checked. Default: assume that they are sound. */
+  readonly isChecked?: (version: Version) => boolean;
 };
 
-export function decide(line: Line, { nowMs, lacksRoom }: Circumstances): Decision {
+export function decide(line: Line, { nowMs, lacksRoom, isChecked = () => true }: Circumstances): Decision {
   const { versions, governing } = line;
   const aliased = versions.filter(({ isAliased }) => isAliased);
-  if (governing === undefined)
-    return { ...line, newest: undefined, wanted: [], held: aliased, leaving: [], againMs: undefined };
+  const idle = { ...line, newest: undefined, wanted: [], held: aliased, leaving: [], againMs: undefined };
+  if (governing === undefined) return { ...idle, candidate: undefined };
   const { policy, spread } = governing.rule;
   const { keep = 1, pin = true, freeAfterMs = Number.POSITIVE_INFINITY, makeRoom = false, ttlMs } = policy;
-  const newest = versions.findLast(({ waits }) => waits === undefined);
-  if (newest === undefined) return { ...line, newest, wanted: [], held: aliased, leaving: [], againMs: undefined };
-  const complete = versions.slice(0, versions.indexOf(newest) + 1);
+  const candidate = versions.findLast(({ waits }) => waits === undefined);
+  const newest = versions.findLast((version) => version.waits === undefined && isChecked(version));
+  if (newest === undefined) return { ...idle, candidate };
+  const complete = versions.slice(0, versions.indexOf(newest) + 1).filter(({ ignored }) => ignored === undefined);
   const isReady = newest.readyMs !== undefined;
   // The previous version stays until the newest is READY, unless `makeRoom` is set and both do not fit.
   const isSqueezed = makeRoom && !isReady && lacksRoom(newest);
-  const retained = complete.filter(({ readyMs }) => readyMs !== undefined).slice(-keep);
+  const ready = complete.filter(({ readyMs }) => readyMs !== undefined);
+  // The version that a rollback needs comes before more recent ones, which may have been rolled back.
+  const rollbacks = keep > 1 ? versions.filter(({ isRollback }) => isRollback === true) : [];
+  const first = new Set([...ready.slice(-1), ...rollbacks]);
+  const retained = [...new Set([...first, ...ready.toReversed()])].slice(0, Math.max(keep, first.size));
   // Versions that predate the policy were never marked READY. The latest of them stay in place to make up `keep`.
-  const older = complete.filter((version) => version !== newest && version.readyMs === undefined);
-  const fromBefore = older.slice(Math.max(0, older.length - (keep - Math.max(1, retained.length))));
+  const older = complete.filter(
+    (version) =>
+      version !== newest && version.readyMs === undefined && version.waits === undefined && !first.has(version),
+  );
+  const fromBefore = older.slice(Math.max(0, older.length - Math.max(0, keep - Math.max(1, retained.length))));
   const overMs = ({ publishedMs, isAliased }: Version): number =>
     ttlMs === undefined || publishedMs === undefined || isAliased ? Number.POSITIVE_INFINITY : publishedMs + ttlMs;
   const isOver = (version: Version): boolean => overMs(version) <= nowMs;
@@ -77,12 +93,16 @@ export function decide(line: Line, { nowMs, lacksRoom }: Circumstances): Decisio
     staying.has(version) && version.isCurrent && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
   const spared = new Set(isSqueezed ? [] : fromBefore.filter((version) => !isOver(version)));
-  const others = complete.filter((version) => !staying.has(version) && !spared.has(version));
+  // With `keep` 1 the version for a rollback is evictable, but only `makeRoom` frees it.
+  const others = complete.filter(
+    (version) => !staying.has(version) && !spared.has(version) && (isSqueezed || version.isRollback !== true),
+  );
   const times = [...[...staying].map(overMs), ...others.map(freeMs)].filter((timeMs) => timeMs > nowMs);
   const againMs = Math.min(...times);
   return {
     ...line,
     newest,
+    candidate,
     wanted: spread === undefined ? [] : rest.filter(isWanted),
     held: rest.filter((version) => (staying.has(version) || spared.has(version)) && (pin || version.isAliased)),
     leaving: others.filter((version) => isOver(version) || isSqueezed || freeMs(version) <= nowMs),

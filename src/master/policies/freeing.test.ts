@@ -61,8 +61,9 @@ test("replaced versions with a pin or a replica target are not freed", () =>
     await master.client.call(methods.replicas, { path: "/m/chat/v2", min: 1, max: 1 });
     await publishNext("v3");
     await publishNext("v4");
+    await publishNext("v5");
     await eventually("v3 is freed", () => !heldBy(worker).has("/m/chat/v3"));
-    assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v2", "/m/chat/v4"]);
+    assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v2", "/m/chat/v4", "/m/chat/v5"]);
   }));
 
 test("an old version that a client loads again is not freed at once", () =>
@@ -73,8 +74,10 @@ test("an old version that a client loads again is not freed at once", () =>
     await master.client.call(methods.load, { path: "/m/chat/v1", to: "all" });
     publish(master, "chat/v3");
     await leadsTo(master, "/m/chat@prod", "/m/chat/v3");
+    publish(master, "chat/v4");
+    await leadsTo(master, "/m/chat@prod", "/m/chat/v4");
     await eventually("v2 is freed", () => !heldBy(worker).has("/m/chat/v2"));
-    assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v3"]);
+    assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v3", "/m/chat/v4"]);
   }));
 
 test("what a version has in common with the one that it replaces stays, also where nothing is pinned", () =>

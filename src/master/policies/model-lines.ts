@@ -3,27 +3,41 @@
  * whose commits are still stored. A tree is rescanned only after a change in it.
  */
 
-import { isWeightsName } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { type Alias, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
-import { belongsToModel } from "../../base/models/model-files.ts";
-import { hubRootDefault, modelOf, modelRoots, repositoryOf, seriesOf } from "../../base/models/model-roots.ts";
-import { compareVersionNames, isVersionName } from "../../base/models/version-names.ts";
-import { baseName, isWithin, type Path, relativePath } from "../../base/path.ts";
+import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
+import {
+  hubRootDefault,
+  marksModel,
+  modelOf,
+  modelRoots,
+  repositoryOf,
+  seriesOf,
+} from "../../base/models/model-roots.ts";
+import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
+import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { commitOf } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { EventLog } from "../state/events.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { AliasStore } from "./alias-store.ts";
 import type { Line, Version } from "./decisions.ts";
 import { type Governing, governing, type Rule } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
+import { arrangeVersions, compareVersions } from "./version-order.ts";
 import type { PublishedVersion, VersionStore } from "./version-store.ts";
 
 /** The current contents of one path. */
-export type Model = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };
+export type Model = {
+  readonly path: Path;
+  readonly commit: string;
+  readonly files: readonly FileDescriptor[];
+  /** Describes a file that a copy tool is still writing under a temporary name. */
+  readonly unfinished?: string | undefined;
+};
 
 /** `index` is the last command applied before the scan. */
 type Scan = { readonly index: number; readonly models: readonly Model[] };
@@ -32,11 +46,12 @@ type Base = Scan & { readonly parts: ReadonlyMap<Path, Scan> };
 
 /** Returns the reason why an unpublished version is incomplete. */
 type Waits = (model: Model, series: Path, rule: Rule | undefined) => string | undefined;
-/** The rules, with alias targets (`leading`) and past switches (`left`) indexed by path. */
+/** The rules, with alias targets (`leading`), rollback targets and past switches (`left`) indexed by path. */
 type Context = {
   readonly rules: readonly Rule[];
   readonly aliases: readonly Alias[];
   readonly leading: ReadonlyMap<Path, readonly ModelVersion[]>;
+  readonly rollbacks: ReadonlyMap<Path, readonly ModelVersion[]>;
   readonly left: ReadonlyMap<Path, readonly (ModelVersion & { readonly timeMs: number })[]>;
 };
 type Seen = {
@@ -59,6 +74,7 @@ export type ModelLinesDependencies = {
   readonly events: Pick<EventLog, "isUnchanged">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
+  readonly aliases: Pick<AliasStore, "get" | "of">;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly hubRoot?: Path | undefined;
 };
@@ -85,12 +101,26 @@ export class ModelLines {
     return [...all].filter((path) => ![...all].some((other) => other !== path && isWithin(path, other)));
   }
 
+  /** Whether a version in a subdirectory of this one has been published or aliased. */
+  isSeries(directory: Path): boolean {
+    const { versions, aliases } = this.#deps;
+    const isInside = ({ path }: ModelVersion): boolean =>
+      parentPath(path) === directory && isVersionName(baseName(path));
+    return versions.of(directory).some(isInside) || aliases.of(directory).some(({ target }) => isInside(target));
+  }
+
   async lines(rules: readonly Rule[], aliases: readonly Alias[], waits: Waits, signal: AbortSignal): Promise<Line[]> {
     const context = this.#contextOf(rules, aliases);
     const lines = new Map<string, { readonly line: Line; readonly versions: Version[] }>();
     const models = await this.#models(this.basesOf(rules, aliases), signal);
+    const versioned = new Set(models.flatMap(({ path }) => (isVersionName(baseName(path)) ? [parentPath(path)] : [])));
     const visit = (model: Model): void => {
-      const { series, found, versions: all } = this.#seenIn(context, model, waits);
+      const isStray = this.#isStray(model, versioned, rules);
+      const {
+        series,
+        found,
+        versions: all,
+      } = isStray ? this.#stray(context, model) : this.#seenIn(context, model, waits);
       if (found === undefined && !all.some((version) => version.isAliased)) return;
       const key = `${found?.rule.policy.name ?? ""} ${series}`;
       const known = lines.get(key);
@@ -102,8 +132,44 @@ export class ModelLines {
       lines.set(key, { line: { series, governing: found, versions }, versions });
     };
     await this.#deps.slices.forEach(models, visit, signal);
-    for (const { versions } of lines.values()) if (versions.length > 1) versions.sort(compareVersions);
-    return Array.from(lines.values(), ({ line }) => line);
+    const arranged: Line[] = [];
+    await this.#deps.slices.forEach(lines.values(), ({ line }) => void arranged.push(this.#arranged(line)), signal);
+    return arranged;
+  }
+
+  #arranged(line: Line): Line {
+    const { series, governing: found, versions } = line;
+    if (found === undefined) return { ...line, versions: versions.toSorted(compareVersions) };
+    if (versions.length === 1 && versions[0]?.publishedMs !== undefined) return line;
+    const { aliases } = this.#deps;
+    const { alias, marker } = found.rule.policy;
+    const leading = alias === undefined ? aliases.of(series)[0] : aliases.get(`${series}@${alias}` as Path);
+    const required = this.#deps.versions.requiredOf(series);
+    return { ...line, versions: arrangeVersions(versions, { aliased: leading?.target.path, marker, required }) };
+  }
+
+  /**
+   * Whether weights lie among the versions of a model without being one. Outside the Hub root, a directory with any
+   * other name may be a model of its own, and so is one that a policy names.
+   */
+  #isStray({ path, files }: Model, versioned: ReadonlySet<Path | undefined>, rules: readonly Rule[]): boolean {
+    if (files[0]?.path === path) return true;
+    const [name, parent] = [baseName(path), parentPath(path)];
+    if (seriesOf(path, this.#hubRoot) !== path || parent === undefined) return false;
+    if (repositoryOf(path, this.#hubRoot) === parent) return true;
+    if (isWithin(path, this.#hubRoot) && relativePath(path, this.#hubRoot).split("/").length <= 2) return false;
+    if (!isTemporaryName(name) && !(isStrayName(name) && versioned.has(parent))) return false;
+    return !rules.some(({ patterns }) => patterns.some(({ base }) => base === path));
+  }
+
+  #stray({ rules, leading }: Context, { path, commit, files }: Model): Pick<Seen, "series" | "found" | "versions"> {
+    const series = parentPath(path) ?? path;
+    const waits =
+      files[0]?.path === path
+        ? "policies ignore weights that are not in a version directory: move the model into one, such as v2"
+        : `policies ignore it, because ${baseName(path)} is not a version name such as v2, step-400 or 2026-12-22`;
+    const shared = { series, path, commit, files, isCurrent: true, isAliased: leading.has(path) };
+    return { series, found: governing(path, rules), versions: [{ ...shared, ignored: "stray", waits }] };
   }
 
   /** Returns the same object while policies and aliases are unchanged. */
@@ -115,7 +181,17 @@ export class ModelLines {
       history.flatMap(({ from, timeMs }) => (from === undefined ? [] : { ...from, timeMs })),
     );
     const byPath = ({ path }: ModelVersion): Path => path;
-    this.#context = { rules, aliases, leading: Map.groupBy(leading, byPath), left: Map.groupBy(left, byPath) };
+    const rollbacks = Map.groupBy(
+      aliases.flatMap((alias) => versionBefore(alias) ?? []),
+      byPath,
+    );
+    this.#context = {
+      rules,
+      aliases,
+      rollbacks,
+      leading: Map.groupBy(leading, byPath),
+      left: Map.groupBy(left, byPath),
+    };
     return this.#context;
   }
 
@@ -137,15 +213,16 @@ export class ModelLines {
     { path, commit, files }: Model,
     series: Path,
     all: readonly PublishedVersion[],
-    { leading, left }: Context,
+    { leading, rollbacks, left }: Context,
     waits: () => string | undefined,
   ): Version[] {
     const { trees } = this.#deps;
     const isSame = (other: ModelVersion, version: ModelVersion): boolean => isSameVersion(other, version, series);
-    const known = (version: ModelVersion): Pick<Version, "isAliased" | "leftMs"> => {
+    const known = (version: ModelVersion): Pick<Version, "isAliased" | "isRollback" | "leftMs"> => {
       const times = (left.get(path) ?? []).filter((from) => isSame(from, version)).map(({ timeMs }) => timeMs);
       return {
         isAliased: leading.get(path)?.some((target) => isSame(target, version)) === true,
+        isRollback: rollbacks.get(path)?.some((target) => isSame(target, version)) === true,
         ...(times.length === 0 ? {} : { leftMs: Math.max(...times) }),
       };
     };
@@ -165,10 +242,13 @@ export class ModelLines {
     if (path !== series) return [now];
     const noted = new Map<string, { readonly publishedMs?: number; readonly readyMs?: number }>();
     // An alias may point to a commit that no policy has seen.
-    for (const target of leading.get(path) ?? []) if (target.commit !== undefined) noted.set(target.commit, {});
+    const needed = [...(leading.get(path) ?? []), ...(rollbacks.get(path) ?? [])].flatMap(({ commit }) => commit ?? []);
+    for (const old of needed) noted.set(old, {});
     for (const each of entries) noted.set(each.commit, each);
     noted.delete(commit);
-    const before = Array.from(noted, ([old, times]) => ({ ...times, path, commit: old })).slice(-overwrittenMax);
+    const before = Array.from(noted, ([old, times]) => ({ ...times, path, commit: old })).filter(
+      (old, i) => i >= noted.size - overwrittenMax || needed.includes(old.commit),
+    );
     const stored = before.flatMap((old): Version[] => {
       try {
         const { publishedMs, readyMs } = old;
@@ -222,7 +302,7 @@ export class ModelLines {
     for (const page of namespace.children(path, { limit: pageRows })) {
       for (const { kind, path: child } of page) {
         if (kind === "directory") directories.push(child);
-        else if (isWeightsName(child)) return [path];
+        else if (marksModel(baseName(child))) return [path];
       }
     }
     return isAboveModels ? directories.flatMap((child) => this.#partsOf(child)) : directories;
@@ -231,12 +311,14 @@ export class ModelLines {
   async #scan(base: Path, signal: AbortSignal): Promise<Model[]> {
     const { files, leadership } = this.#deps;
     const found: FileDescriptor[] = [];
+    const temporary: Path[] = [];
     try {
       await files.forEach(
         base,
         (status) => {
           const file = status.kind === "file" && found.length < filesMax ? files.describe(status) : undefined;
           if (file !== undefined && belongsToModel(file.path)) found.push(file);
+          else if (file !== undefined) temporary.push(file.path);
         },
         signal,
       );
@@ -247,12 +329,21 @@ export class ModelLines {
     const roots = modelRoots(
       found.map(({ path }) => path),
       this.#hubRoot,
+      (directory) => this.isSeries(directory),
     );
     const groups = Map.groupBy(found, ({ path }) => modelOf(path, roots));
+    const unfinished = unfinishedIn(roots, temporary, found);
+    // One file stands for the weights that lie beside version directories.
+    const parents = new Set([...roots].map(parentPath));
+    const loose = (groups.get(undefined) ?? []).find(
+      ({ path }) => isModelWeights(path) && parents.has(parentPath(path)),
+    );
+    if (loose !== undefined) groups.set(loose.path, [loose]);
     return [...groups].flatMap(([path, group]) => {
       if (path === undefined) return [];
       const named = group.map((file) => ({ path: relativePath(file.path, path), file }));
-      return [{ path, commit: commitOf(named, (id) => leadership.mountById(id)), files: group }];
+      const commit = commitOf(named, (id) => leadership.mountById(id));
+      return [{ path, commit, files: group, unfinished: unfinished.get(path) }];
     });
   }
 
@@ -264,19 +355,23 @@ export class ModelLines {
   }
 }
 
-/** Newest last: by name for version names, otherwise by publication time. */
-export function compareVersions(a: Version, b: Version): number {
-  if (a.path === b.path)
-    return Number(a.isCurrent) - Number(b.isCurrent) || (a.publishedMs ?? 0) - (b.publishedMs ?? 0);
-  const [left, right] = [baseName(a.path), baseName(b.path)];
-  if (isVersionName(left) && isVersionName(right)) return compareVersionNames(left, right);
-  return timeOf(a) - timeOf(b);
+/** Per model: a file that exists only under a temporary name, or that aria2 is still filling in place. */
+function unfinishedIn(
+  roots: ReadonlySet<Path>,
+  temporary: readonly Path[],
+  files: readonly FileDescriptor[],
+): Map<Path, string> {
+  const unfinished = new Map<Path, string>();
+  const present = new Set(temporary.length === 0 ? [] : files.map(({ path }) => path));
+  for (const path of temporary) {
+    const target = unfinishedFile(path) as Path | undefined;
+    const root = target === undefined ? undefined : modelOf(target, roots);
+    if (target === undefined || root === undefined || (present.has(target) && !path.endsWith(".aria2"))) continue;
+    unfinished.set(root, `${relativePath(target, root)} is still being copied, as ${baseName(path)} shows`);
+  }
+  return unfinished;
 }
 
 function isSameList<T>(one: readonly T[], other: readonly T[]): boolean {
   return one.length === other.length && one.every((item, i) => item === other[i]);
-}
-
-function timeOf({ publishedMs, files }: Version): number {
-  return publishedMs ?? files.reduce((latest, { modifiedMs }) => Math.max(latest, modifiedMs), 0);
 }

@@ -26,6 +26,8 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 /** Loads per plan that get a traffic and cost estimate. Each estimate queries the under store. */
 const pricedMax = 20;
 const stepsMax = 5000;
+/** Blocked versions that are listed per policy. */
+const problemsMax = 50;
 
 export type PolicyServiceDependencies = {
   readonly aliases: AliasStore;
@@ -98,7 +100,7 @@ export class PolicyService {
           if (!isHeadpondError(error, "not-found")) throw error;
         });
     }
-    const decisions = await automation.decide(rules, signal);
+    const decisions = await automation.decide(rules, signal, { assumeSound: true });
     const tasks = upkeep.plan(automation.demandsOf(decisions));
     const tasksOf = Map.groupBy(tasks, ({ demand }) => demand.name ?? "");
     const steps: PlannedStep[] = [];
@@ -149,13 +151,16 @@ export class PolicyService {
     const rules = automation.policies.rules();
     const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
     const decisions = await automation.decide(rules, signal);
-    const versions = decisions.flatMap((decision) =>
-      decision.versions
+    const versions = decisions.flatMap((decision) => {
+      const obstacles = automation.obstaclesOf(decision);
+      return decision.versions
         .filter((version) => isWithin(version.path, path) || isWithin(version.series, path))
         .map((version): VersionStatus => {
           const { series, commit, files, isCurrent, publishedMs, readyMs, waits } = version;
-          const reason = waits ?? (readyMs === undefined ? automation.problemOf(version) : undefined);
-          const policy = decision.governing?.rule.policy.name;
+          const obstacle = obstacles.find((each) => each.version === version);
+          const reason =
+            obstacle?.reason ?? waits ?? (version.isRollback === true ? "the next rollback returns to it" : undefined);
+          const { name: policy, alias } = decision.governing?.rule.policy ?? {};
           return {
             model: series,
             path: version.path,
@@ -171,9 +176,10 @@ export class PolicyService {
               .map((alias) => splitAlias(alias.path).name),
             ...(policy === undefined ? {} : { policy }),
             ...(reason === undefined ? {} : { reason }),
+            ...(obstacle === undefined || alias === undefined ? {} : { blocks: alias }),
           };
-        }),
-    );
+        });
+    });
     return { versions };
   }
 
@@ -240,15 +246,17 @@ export class PolicyService {
     for (const { governing, series } of decisions) {
       for (const rival of governing?.rivals ?? []) rivals.set(rival, (rivals.get(rival) ?? new Set()).add(series));
     }
+    const blocked = decisions
+      .flatMap((decision) => this.#deps.automation.obstaclesOf(decision))
+      .filter(({ cause }) => cause !== "progress");
     return [
       ...Array.from(
         rivals,
         ([rival, models]) =>
           `${rival} is equally specific for ${[...models].slice(0, 3).join(", ")}${models.size > 3 ? ` and ${models.size - 3} more` : ""}: ${policy.name} applies, because its name sorts first`,
       ),
-      ...decisions.flatMap(({ newest }) =>
-        newest === undefined || newest.readyMs !== undefined ? [] : (this.#deps.automation.problemOf(newest) ?? []),
-      ),
+      ...blocked.slice(0, problemsMax).map(({ version, reason }) => `${version.path}: ${reason}`),
+      ...(blocked.length > problemsMax ? [`${blocked.length - problemsMax} more: see headpond models versions`] : []),
     ];
   }
 
@@ -295,8 +303,9 @@ function bytesOf({ files }: Version): number {
   return files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
 }
 
-function stateOf({ newest, held, wanted }: Decision, version: Version): VersionState {
-  if (version.waits !== undefined) return "waiting";
+function stateOf({ newest, candidate, held, wanted }: Decision, version: Version): VersionState {
+  if (version.ignored !== undefined && version.isAliased) return "kept";
+  if (version.waits !== undefined || (version === candidate && version !== newest)) return "waiting";
   if (version === newest) return version.readyMs === undefined ? "loading" : "ready";
   return held.includes(version) || wanted.includes(version) ? "kept" : "replaced";
 }

@@ -1,26 +1,27 @@
 /**
  * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
- * counts as published when all files implied by shard names and indexes exist (uploads.ts) and a second listing,
- * shortly after the last change, finds the same files. A version that appears complete is loaded meanwhile. To signal
- * the end explicitly, write the policy's `marker` file last.
+ * counts as published when its file names show nothing missing (uploads.ts), its contents show no defect
+ * (inspection.ts), and a second listing, shortly after the last change, finds the same files. To signal the end
+ * explicitly, write the policy's `marker` file last. Only publications are journaled: a new leader repeats the checks.
  */
 
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { type Path, relativePath } from "../../base/path.ts";
-import { formatDuration, MiB } from "../../base/units.ts";
+import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Leadership } from "../leader/leadership.ts";
 import { commitFilesMax, type Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Notices } from "../state/notices.ts";
-import type { UnderStores } from "../state/under-stores.ts";
+import type { Inspection } from "./inspection.ts";
 import type { Model } from "./model-lines.ts";
 import type { Rule } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
-import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
+import { halfReplaced, missingFile, requirementsOf } from "./uploads.ts";
+import { namesOf } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
@@ -40,7 +41,6 @@ export const publishingLimits: PublishingLimits = {
   checksAtOnce: 8,
 };
 
-const indexBytesMax = 64 * MiB;
 const seenMax = 100_000;
 
 type Seen = {
@@ -50,14 +50,15 @@ type Seen = {
   /** Monotonic time of the earliest next check. */
   nextMs: number;
   isChecking: boolean;
-  /** Describes a file that an index names but that does not exist. */
-  missing: string | undefined;
+  /** Undefined until its contents have been read. */
+  inspected: { readonly defect: string | undefined } | undefined;
+  /** The error of the last check, if that failed. */
+  failure: string | undefined;
 };
 
 export type PublishingDependencies = {
   readonly files: Pick<TreeFiles, "collect">;
-  readonly stores: Pick<UnderStores, "of">;
-  readonly leadership: Pick<Leadership, "mountById">;
+  readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
@@ -70,7 +71,7 @@ export type PublishingDependencies = {
 export class Publishing {
   readonly #deps: PublishingDependencies;
   readonly #limits: PublishingLimits;
-  readonly #seen = new Map<Path, Seen>();
+  readonly #seen = new BoundedMap<Path, Seen>({ entriesMax: seenMax });
   /** Versions due for a check, oldest first. */
   readonly #due = new Map<Path, { readonly model: Model; readonly series: Path; readonly seen: Seen }>();
   #checking = 0;
@@ -89,12 +90,13 @@ export class Publishing {
   }
 
   /** The reason why the version is incomplete; undefined if it appears complete. */
-  waits({ path, commit, files }: Model, series: Path, rule: Rule | undefined): string | undefined {
-    const names = files.map((file) => relativePath(file.path, path));
+  waits({ path, commit, files, unfinished }: Model, series: Path, rule: Rule | undefined): string | undefined {
+    const names = namesOf({ path, files });
     const marker = rule?.policy.marker;
     if (marker !== undefined && !names.includes(marker)) return `${marker} is not there yet`;
     const seen = this.#see(path, commit);
-    const missing = missingShard(names) ?? seen.missing;
+    if (unfinished !== undefined) return unfinished;
+    const missing = missingFile(names) ?? seen.inspected?.defect;
     if (missing !== undefined) return missing;
     const before =
       path === series ? this.#deps.versions.of(series).findLast((version) => version.path === path) : undefined;
@@ -107,19 +109,30 @@ export class Publishing {
       : `${half}: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
   }
 
-  /** Checks the version against its under store in the background, then publishes it. Returns true while pending. */
-  confirm(model: Model, series: Path, signal: AbortSignal): boolean {
+  /** Whether the contents of an unpublished version have been read, and with what error if they could not be. */
+  progressOf({ path, commit }: Model): { readonly isInspected: boolean; readonly failure: string | undefined } {
+    const known = this.#seen.get(path);
+    const seen = known?.commit === commit ? known : undefined;
+    return { isInspected: seen?.inspected !== undefined, failure: seen?.failure };
+  }
+
+  /** Lists a version with a defect again, ever less often, because its upload may still be running. */
+  recheck(model: Model, series: Path, signal: AbortSignal): void {
+    const seen = this.#seen.get(model.path);
+    if (seen?.commit === model.commit && seen.inspected?.defect !== undefined) this.confirm(model, series, signal);
+  }
+
+  /** Checks the version against its under store in the background, then publishes it. */
+  confirm(model: Model, series: Path, signal: AbortSignal): void {
     const seen = this.#see(model.path, model.commit);
-    const dueMs = Math.max(seen.sinceMs + this.#limits.quietMs, seen.nextMs);
-    if (seen.isChecking || this.#deps.clock.monotonicMs() < dueMs) return true;
+    if (seen.isChecking || this.#deps.clock.monotonicMs() < seen.nextMs) return;
     this.#due.set(model.path, { model, series, seen });
     if (this.#checking < this.#limits.checksAtOnce) void this.#checkAll(signal);
-    return true;
   }
 
   /** Works through the queue serially, because a mount may have thousands of models. Never rejects. */
   async #checkAll(signal: AbortSignal): Promise<void> {
-    const { clock, logger } = this.#deps;
+    const { logger } = this.#deps;
     this.#checking++;
     for (const [path, { model, series, seen }] of this.#due) {
       this.#due.delete(path);
@@ -127,9 +140,10 @@ export class Publishing {
       seen.isChecking = true;
       try {
         await this.#check(model, series, seen, signal);
+        seen.failure = undefined;
       } catch (thrown) {
         const error = toHeadpondError(thrown);
-        seen.nextMs = clock.monotonicMs() + this.#limits.retryMs;
+        seen.failure = error.message;
         if (!signal.aborted) logger.warn("could not check whether a version is published", { path, error });
       }
       seen.isChecking = false;
@@ -138,49 +152,31 @@ export class Publishing {
   }
 
   async #check(model: Model, series: Path, seen: Seen, signal: AbortSignal): Promise<void> {
-    const { files, revisions, versions, notices } = this.#deps;
+    const { files, inspection, revisions, versions, notices, clock } = this.#deps;
     const { path, commit } = model;
-    // List the store again: a file that has grown since has a new id.
-    const now = await files.collect(path, commitFilesMax, signal);
-    const ids = new Set(now.map(({ id }) => id));
-    if (now.length !== model.files.length || model.files.some(({ id }) => !ids.has(id))) return;
-    seen.missing = await this.#missingFromIndexes(now, path, signal);
-    seen.nextMs = this.#deps.clock.monotonicMs() + this.#limits.retryMs;
-    if (seen.missing !== undefined) return;
+    const { quietMs, retryMs } = this.#limits;
+    const nowMs = clock.monotonicMs();
+    const isQuiet = nowMs - seen.sinceMs >= quietMs;
+    const restMs = Math.max(retryMs, seen.inspected?.defect === undefined ? 0 : (nowMs - seen.sinceMs) / 2);
+    seen.nextMs = isQuiet ? nowMs + restMs : seen.sinceMs + quietMs;
+    if (isQuiet) {
+      // List the store again: a file that has grown since has a new id.
+      const now = await files.collect(path, commitFilesMax, signal);
+      const ids = new Set(now.map(({ id }) => id));
+      if (now.length !== model.files.length || model.files.some(({ id }) => !ids.has(id))) {
+        seen.nextMs = 0;
+        return;
+      }
+    }
+    seen.inspected ??= { defect: await inspection.defectOf(path, model.files, signal) };
+    if (!isQuiet || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
     notices.tell({ kind: "published", path, commit });
     await notices.kept;
-    await versions.published(series, path, commit);
+    await versions.published(series, path, commit, requirementsOf(namesOf(model)));
     this.publishedCount++;
-  }
-
-  async #missingFromIndexes(
-    files: readonly FileDescriptor[],
-    root: Path,
-    signal: AbortSignal,
-  ): Promise<string | undefined> {
-    const byName = new Map(files.map((file) => [relativePath(file.path, root), file]));
-    const names = new Set(byName.keys());
-    for (const index of indexesAmong([...names])) {
-      const file = byName.get(index);
-      if (file === undefined || file.sizeBytes > indexBytesMax) continue;
-      const missing = missingFromIndex(index, await this.#text(file, signal), names);
-      if (missing !== undefined) return missing;
-    }
-    return undefined;
-  }
-
-  async #text(file: FileDescriptor, signal: AbortSignal): Promise<string> {
-    const mount = this.#deps.leadership.mountById(file.mountId);
-    if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is no longer under a mount`);
-    const store = await this.#deps.stores.of(mount);
-    const chunks: Uint8Array[] = [];
-    const { key, etag, sizeBytes } = file;
-    const onChunk = (chunk: Uint8Array): void => void chunks.push(Uint8Array.from(chunk));
-    if (sizeBytes > 0) await store.read(key, { position: 0, length: sizeBytes, etag, signal, onChunk });
-    return Buffer.concat(chunks).toString("utf8");
   }
 
   #filesOf(path: Path, commit: string): readonly { readonly path: string; readonly id: FileVersionId }[] {
@@ -196,8 +192,7 @@ export class Publishing {
     const known = this.#seen.get(path);
     if (known?.commit === commit) return known;
     const nowMs = this.#deps.clock.monotonicMs();
-    const seen = { commit, sinceMs: nowMs, nextMs: 0, isChecking: false, missing: undefined };
-    if (this.#seen.size >= seenMax) this.#seen.clear();
+    const seen = { commit, sinceMs: nowMs, nextMs: 0, isChecking: false, inspected: undefined, failure: undefined };
     this.#seen.set(path, seen);
     return seen;
   }

@@ -14,12 +14,11 @@ test("weights in several files say by their names how many there are", () => {
 test("an index names what has to be there beside it", () => {
   const index = "text_encoder/model.safetensors.index.json";
   assert.deepEqual(indexesAmong(["a.json", index]), [index]);
-  const text = JSON.stringify({ metadata: {}, weight_map: { a: "one.safetensors", b: "two.safetensors" } });
+  const text = { metadata: {}, weight_map: { a: "one.safetensors", b: "two.safetensors" } };
   const there = new Set([index, "text_encoder/one.safetensors", "two.safetensors"]);
   assert.match(missingFromIndex(index, text, there) ?? "", /^text_encoder\/two.safetensors, which/);
   assert.equal(missingFromIndex(index, text, there.add("text_encoder/two.safetensors")), undefined);
-  assert.match(missingFromIndex(index, text.slice(0, 40), there) ?? "", /is incomplete/);
-  assert.equal(missingFromIndex(index, "[]", there), undefined);
+  assert.equal(missingFromIndex(index, [], there), undefined);
 });
 
 test("weights that are half new and half old belong to no version", () => {

@@ -1,12 +1,60 @@
-/** Detects incomplete uploads of sharded weights, from the shard count in file names and from index files. Pure. */
+/** Detects incomplete uploads from the names of a version's files, and from the indexes among them. Pure. */
 
 import { isWeightsName } from "../../base/cluster.ts";
+import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
+import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
 
 export type UploadedFile = { readonly path: string /** Content id. */; readonly id: string };
 
 /** `model-00002-of-00030.safetensors`. */
 const shardPattern = /^(.*?)[-_.]?(\d+)-of-(\d+)(\.[^/]*)$/;
 const indexEnding = ".index.json";
+
+/** The files that make up the model. Logs and checkpoints within its directory need not be complete. */
+export function essentialAmong(paths: readonly string[]): string[] {
+  const outside = (isExcluded: (folder: string) => boolean): string[] =>
+    paths.filter((path) => {
+      const folders = path.split("/");
+      return folders.pop()?.startsWith(".") === false && !folders.some(isExcluded);
+    });
+  const own = outside((folder) => isStrayName(folder) || isVersionName(folder));
+  return own.some(isModelWeights) ? own : outside(isTemporaryName);
+}
+
+/** Describes what the names alone show to be missing. */
+export function missingFile(paths: readonly string[]): string | undefined {
+  const names = essentialAmong(paths);
+  if (!names.some(isModelWeights)) return "it has no weights, only training state or temporary files";
+  const hasAdapter = names.some((name) => /^adapter_model\.(?:safetensors|bin)$/.test(name));
+  if (hasAdapter && !names.includes("adapter_config.json"))
+    return "adapter_config.json, which an adapter needs, is missing";
+  return missingShard(names);
+}
+
+/** What a later version needs too: configuration, tokenizers, indexes, and as `FOLDER/` the weights of components. */
+export function requirementsOf(paths: readonly string[]): string[] {
+  const names = essentialAmong(paths);
+  const configured = new Set(names.filter(isConfiguration).map(folderOf));
+  const components = new Set(names.filter(isModelWeights).map(folderOf));
+  return [
+    ...names.filter(isConfiguration),
+    ...indexesAmong(names),
+    ...[...components].filter((folder) => configured.has(folder)).map((folder) => folder || "./"),
+  ];
+}
+
+/** Names the first of `requirementsOf` that these files do not meet. */
+export function missingRequirement(required: readonly string[], paths: readonly string[]): string | undefined {
+  const names = new Set(paths);
+  const components = new Set(paths.filter(isModelWeights).map((path) => folderOf(path) || "./"));
+  const sharded = new Set([...shardsOf(paths).values()].map(({ name }) => name + indexEnding));
+  for (const name of required) {
+    if (name.endsWith("/")) {
+      if (!components.has(name)) return `weights in ${name === "./" ? "its top directory" : name}`;
+    } else if (!names.has(name) && (!name.endsWith(indexEnding) || sharded.has(name))) return name;
+  }
+  return undefined;
+}
 
 /** Describes an incomplete set of shards; undefined if the names show none. */
 export function missingShard(paths: readonly string[]): string | undefined {
@@ -20,18 +68,30 @@ export function indexesAmong(paths: readonly string[]): string[] {
   return paths.filter((path) => path.endsWith(indexEnding));
 }
 
-/** Describes a file that an index names but that is missing. An unparsable index counts as incomplete. */
-export function missingFromIndex(index: string, text: string, paths: ReadonlySet<string>): string | undefined {
-  const folder = index.slice(0, index.lastIndexOf("/") + 1);
-  let map: unknown;
-  try {
-    map = (JSON.parse(text) as { readonly weight_map?: unknown }).weight_map;
-  } catch {
-    return `${index} is incomplete`;
-  }
+/** Describes a file that the parsed `index` names but that is missing. */
+export function missingFromIndex(name: string, index: unknown, paths: ReadonlySet<string>): string | undefined {
+  const folder = folderOf(name);
+  const map = (index as { readonly weight_map?: unknown } | null)?.weight_map;
   if (typeof map !== "object" || map === null) return undefined;
-  const missing = Object.values(map).find((name) => typeof name === "string" && !paths.has(folder + name));
-  return missing === undefined ? undefined : `${folder}${String(missing)}, which ${index} names, is missing`;
+  const missing = Object.values(map).find((file) => typeof file === "string" && !paths.has(folder + file));
+  if (typeof missing !== "string") return undefined;
+  // A download that selects one format still gets the indexes of the others.
+  const beside = [...paths].filter((path) => folderOf(path) === folder && isModelWeights(path));
+  const ending = missing.slice(missing.lastIndexOf("."));
+  if (beside.length > 0 && !beside.some((path) => path.endsWith(ending)) && ending !== ".safetensors") return undefined;
+  return `${folder}${missing}, which ${name} names, is missing`;
+}
+
+/** Describes a missing component of a diffusers pipeline. Its `model_index.json` lists them as `[library, class]`. */
+export function missingComponent(index: unknown, paths: readonly string[]): string | undefined {
+  for (const [component, entry] of Object.entries(index ?? {})) {
+    if (component.startsWith("_") || !Array.isArray(entry) || typeof entry[1] !== "string") continue;
+    const files = paths.filter((path) => path.startsWith(`${component}/`));
+    if (files.length === 0) return `${component}/, which model_index.json names, is missing`;
+    const isNetwork = files.includes(`${component}/config.json`) && !/tokenizer|processor|extractor/i.test(entry[1]);
+    if (isNetwork && !files.some(isModelWeights)) return `${component}/, which model_index.json names, has no weights`;
+  }
+  return undefined;
 }
 
 /**
@@ -63,4 +123,9 @@ function shardsOf(paths: readonly string[]): ReadonlyMap<string, Shards> {
     else set.files.push(path);
   }
   return sets;
+}
+
+/** With its trailing slash; empty at the top. */
+function folderOf(path: string): string {
+  return path.slice(0, path.lastIndexOf("/") + 1);
 }

@@ -18,6 +18,8 @@ type Series = {
   readonly path: Path;
   /** In the order in which they were published. */
   readonly versions: readonly PublishedVersion[];
+  /** The files that the last published version requires of the next (uploads.ts). */
+  readonly required?: readonly string[];
 };
 
 const seriesMaxDefault = 100_000;
@@ -27,6 +29,8 @@ const forgottenAtOnce = 1000;
 const searchMs = 60_000;
 /** Per model; the oldest are dropped. */
 const versionsMax = 200;
+const requiredMax = 100;
+const none: readonly PublishedVersion[] = [];
 
 export class VersionStore {
   readonly #stored: StoredDocuments<Series>;
@@ -47,21 +51,29 @@ export class VersionStore {
   }
 
   of(series: Path): readonly PublishedVersion[] {
-    return this.#stored.get(series)?.versions ?? [];
+    return this.#stored.get(series)?.versions ?? none;
+  }
+
+  requiredOf(series: Path): readonly string[] {
+    return this.#stored.get(series)?.required ?? [];
   }
 
   find(series: Path, path: Path, commit: string): PublishedVersion | undefined {
     return this.of(series).find((version) => version.path === path && version.commit === commit);
   }
 
-  async published(series: Path, path: Path, commit: string): Promise<void> {
+  async published(series: Path, path: Path, commit: string, required: readonly string[] = []): Promise<void> {
     if (this.of(series).length === 0 && this.#stored.isFull) await this.#forgetGone();
-    await this.#change(series, (versions) => {
-      if (versions.some((version) => version.path === path && version.commit === commit)) return versions;
-      // New contents of a version directory do not inherit its READY state.
-      const others = path === series ? versions : versions.filter((version) => version.path !== path);
-      return [...others, { path, commit, publishedMs: this.#stored.nowMs }];
-    });
+    await this.#change(
+      series,
+      (versions) => {
+        if (versions.some((version) => version.path === path && version.commit === commit)) return versions;
+        // New contents of a version directory do not inherit its READY state.
+        const others = path === series ? versions : versions.filter((version) => version.path !== path);
+        return [...others, { path, commit, publishedMs: this.#stored.nowMs }];
+      },
+      required.slice(0, requiredMax),
+    );
   }
 
   async ready(series: Path, path: Path, commit: string): Promise<void> {
@@ -84,11 +96,12 @@ export class VersionStore {
   async #change(
     series: Path,
     step: (versions: readonly PublishedVersion[]) => readonly PublishedVersion[],
+    required?: readonly string[],
   ): Promise<void> {
     await this.#stored.change(series, (now) => {
       const versions = step(now?.versions ?? []).slice(-versionsMax);
       const isSame = versions.length === now?.versions.length && versions.every((each, i) => each === now.versions[i]);
-      return isSame ? now : { path: series, versions };
+      return isSame ? now : { ...now, path: series, versions, ...(required === undefined ? {} : { required }) };
     });
   }
 }

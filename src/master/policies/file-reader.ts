@@ -1,0 +1,75 @@
+/** Reads small ranges of files on the master: from the under store, or for `workers://` files from a replica. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
+import type { Clock } from "../../io/clock.ts";
+import { HttpClient } from "../../io/http/client.ts";
+import type { Network } from "../../io/network.ts";
+import { partHeader } from "../../rpc/access-updates.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { UnderStores } from "../state/under-stores.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+
+const workerTimeoutMs = 10_000;
+
+export type FileReaderDependencies = {
+  readonly stores: Pick<UnderStores, "of">;
+  readonly leadership: Pick<Leadership, "mountById">;
+  readonly registry: Pick<WorkerRegistry, "serving">;
+  readonly blockMap: Pick<BlockMap, "isComplete">;
+  readonly network: Pick<Network, "tls">;
+  readonly partToken?: string | undefined;
+  readonly clock: Clock;
+};
+
+export class FileReader {
+  readonly #deps: FileReaderDependencies;
+
+  constructor(dependencies: FileReaderDependencies) {
+    this.#deps = dependencies;
+  }
+
+  async read(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
+    const mount = this.#deps.leadership.mountById(file.mountId);
+    if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is no longer under a mount`);
+    if (isWorkerStorage(mount)) return this.#fromReplica(file, position, length, signal);
+    const store = await this.#deps.stores.of(mount);
+    const chunks: Uint8Array[] = [];
+    const onChunk = (chunk: Uint8Array): void => void chunks.push(Uint8Array.from(chunk));
+    await store.read(file.key, { position, length, etag: file.etag, signal, onChunk });
+    return Buffer.concat(chunks);
+  }
+
+  async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
+    const { registry, blockMap, network, partToken, clock } = this.#deps;
+    const holders = registry.serving().filter(({ id }) => blockMap.isComplete(id, file.inodeId, file.contentVersion));
+    const headers = partToken === undefined ? {} : { [partHeader]: partToken };
+    const http = new HttpClient({ clock, parts: network.tls, headers });
+    let failure: unknown = new HeadpondError("unavailable", `no running worker has a replica of ${file.path}`);
+    try {
+      for (const { id, address } of holders) {
+        try {
+          const response = await http.request({
+            method: "GET",
+            url: `http://${address.data}/v1/files/${file.id}`,
+            headers: { range: `bytes=${position}-${position + length - 1}` },
+            signal,
+            connectTimeoutMs: workerTimeoutMs,
+            idleTimeoutMs: workerTimeoutMs,
+          });
+          if (response.status === 206 || response.status === 200) return await response.bytes(length);
+          response.destroy();
+          failure = new HeadpondError("unavailable", `worker ${id} returned ${response.status} for ${file.path}`);
+        } catch (error) {
+          signal.throwIfAborted();
+          failure = error;
+        }
+      }
+    } finally {
+      await http.close();
+    }
+    throw failure;
+  }
+}

@@ -1,0 +1,157 @@
+/**
+ * Sends one `ready` notice each time a model becomes READY. A policy announces its rollout when all targets have the
+ * version. Other models are found by a scan, which runs only while a webhook subscribes: they are announced when they
+ * are READY on a worker and no load of them is still running. Announcements are journaled, so that neither a new leader
+ * nor a restarted worker repeats them.
+ */
+
+import type { FileDescriptor } from "../../base/file.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { egressDomain } from "../../base/place.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import type { Models } from "../models/models.ts";
+import type { Notices } from "../state/notices.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { Model } from "./model-lines.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+import { missingShard } from "./uploads.ts";
+import { namesOf } from "./version-order.ts";
+
+const announcedMax = 100_000;
+const workersRecordedMax = 16;
+/** After a scan, the next waits this many times as long as the scan took. */
+const restPerCost = 20;
+/** `Models` may return a scan of the namespace that is this old. */
+const staleMs = 1000;
+
+/** `workers`: some of those that had the model. It can be announced again once they have all dropped it. */
+type Announced = { readonly path: Path; readonly commit: string; readonly workers: readonly WorkerId[] };
+
+export type ReadyNoticesDependencies = StoredDocumentsParts & {
+  readonly namespace: Pick<Namespace, "version" | "find">;
+  readonly models: Pick<Models, "all">;
+  readonly blockMap: Pick<BlockMap, "holders" | "isComplete" | "onChange">;
+  readonly registry: Pick<WorkerRegistry, "serving">;
+  readonly jobs: Pick<Jobs, "runningVersions">;
+  readonly slices: Pick<TimeSlices, "forEach">;
+  readonly notices: Notices;
+  readonly clock: Clock;
+  /** Whether a webhook subscribes to `ready`. */
+  readonly isSubscribed: () => boolean;
+  /** A model must be unchanged for this long, because files that are written through Headpond are cached at once. */
+  readonly quietMs: number;
+};
+
+export class ReadyNotices {
+  readonly #deps: ReadyNoticesDependencies;
+  readonly #announced: StoredDocuments<Announced>;
+  /** Commits that were READY before the first webhook subscribed, by path. They are journaled without a notice. */
+  #preexisting = new Map<Path, string>();
+  /** Monotonic times when unannounced commits were first seen READY. */
+  #sinceMs = new Map<string, number>();
+  #isDue = true;
+  #namespaceVersion = -1;
+  #nextMs = 0;
+  #settledMs = 0;
+
+  constructor(dependencies: ReadyNoticesDependencies) {
+    this.#deps = dependencies;
+    this.#announced = new StoredDocuments(dependencies, "ready/", announcedMax);
+    dependencies.blockMap.onChange(({ before, after }) => {
+      if (before.complete !== after.complete) this.#isDue = true;
+    });
+  }
+
+  /** Whether another scan is due even if nothing changes. */
+  get isWaiting(): boolean {
+    return this.#isDue && this.#deps.isSubscribed();
+  }
+
+  begin(): void {
+    this.#announced.forget();
+    this.#preexisting.clear();
+    this.#isDue = true;
+  }
+
+  /** Called before a webhook subscribes, so that it does not receive the past. */
+  async skipExisting(): Promise<void> {
+    if (this.#deps.isSubscribed()) return;
+    const ready = (await this.#deps.models.all()).filter(({ files }) => this.#readyOn(files).length > 0);
+    const loading = new Set(this.#deps.jobs.runningVersions());
+    const settled = ready.filter(({ files }) => !files.some(({ id }) => loading.has(id)));
+    this.#preexisting = new Map(settled.map(({ path, commit }) => [path, commit]));
+    this.#isDue = true;
+  }
+
+  /** Does nothing if this commit is already announced. */
+  async announce({ path, commit, files }: Model): Promise<void> {
+    const { notices, registry, isSubscribed } = this.#deps;
+    if (isSubscribed() && this.#announced.get(path)?.commit === commit) return;
+    const workers = this.#readyOn(files);
+    if (this.#preexisting.get(path) !== commit) {
+      const ready = new Set(workers);
+      const places = registry
+        .serving()
+        .flatMap(({ id, address }) => (ready.has(id) ? egressDomain(address.place) : []));
+      notices.tell({ kind: "ready", path, commit, places: [...new Set(places)].sort() });
+      await notices.kept;
+    }
+    if (!isSubscribed()) return;
+    await this.#announced.change(path, () => ({ path, commit, workers: workers.slice(0, workersRecordedMax) }));
+    this.#preexisting.delete(path);
+  }
+
+  /** Announces the models that have become READY, except those that a policy is still checking or rolling out. */
+  async scan(isRollingOut: (model: Model) => boolean, signal: AbortSignal): Promise<void> {
+    const { namespace, models, jobs, slices, clock, isSubscribed, quietMs } = this.#deps;
+    if (!isSubscribed()) return;
+    const nowMs = clock.monotonicMs();
+    if (namespace.version !== this.#namespaceVersion) this.#settledMs = nowMs + staleMs;
+    this.#namespaceVersion = namespace.version;
+    this.#isDue ||= nowMs < this.#settledMs;
+    if (!this.#isDue || nowMs < this.#nextMs) return;
+    this.#isDue = nowMs < this.#settledMs;
+    const loading = new Set(jobs.runningVersions());
+    const sinceMs = new Map<string, number>();
+    const due: Model[] = [];
+    const dropped = this.#announced.all().flatMap(({ path }) => (namespace.find(path) === undefined ? path : []));
+    const visit = (model: Model): void => {
+      const { path, commit, files } = model;
+      const announced = this.#announced.get(path);
+      if (this.#readyOn(files).length === 0) {
+        this.#preexisting.delete(path);
+        if (announced?.commit === commit && this.#areServing(announced.workers)) dropped.push(path);
+        return;
+      }
+      if (announced?.commit === commit || isRollingOut(model) || missingShard(namesOf(model)) !== undefined) return;
+      const key = `${commit} ${path}`;
+      const firstMs = this.#sinceMs.get(key) ?? nowMs;
+      sinceMs.set(key, firstMs);
+      if (nowMs - firstMs >= quietMs && !files.some(({ id }) => loading.has(id))) due.push(model);
+    };
+    await slices.forEach(await models.all(), visit, signal);
+    this.#nextMs = clock.monotonicMs() + (clock.monotonicMs() - nowMs) * restPerCost;
+    this.#sinceMs = sinceMs;
+    this.#isDue ||= sinceMs.size > 0;
+    for (const path of dropped) await this.#announced.change(path, () => undefined);
+    for (const model of due) await this.announce(model);
+  }
+
+  /** A worker that is offline may return with its cache. */
+  #areServing(workers: readonly WorkerId[]): boolean {
+    const serving = new Set(this.#deps.registry.serving().map(({ id }) => id));
+    return workers.every((id) => serving.has(id));
+  }
+
+  #readyOn(files: readonly FileDescriptor[]): WorkerId[] {
+    const { blockMap } = this.#deps;
+    const [first] = files;
+    const some = first === undefined ? [] : blockMap.holders(first.inodeId, first.contentVersion);
+    return some.filter((id) => files.every((file) => blockMap.isComplete(id, file.inodeId, file.contentVersion)));
+  }
+}

@@ -1,0 +1,99 @@
+/**
+ * Orders the versions of one model, and holds back those that only a comparison with the others shows to be unfit:
+ * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
+ */
+
+import { compareVersionNames, isVersionName, schemeOf, versionOrder } from "../../base/models/version-names.ts";
+import { baseName, type Path, relativePath } from "../../base/path.ts";
+import type { Version } from "./decisions.ts";
+import { missingRequirement, requirementsOf } from "./uploads.ts";
+
+/** Marks a version as complete under any policy, by the convention of Hadoop and Spark. */
+const markerDefault = "_SUCCESS";
+
+export type OrderContext = {
+  /** The path that the model's alias points to. Its name decides which naming scheme counts. */
+  readonly aliased: Path | undefined;
+  readonly marker: string | undefined;
+  /** The requirements of the last published version, in case it has been deleted. */
+  readonly required: readonly string[];
+};
+
+/** Ignored versions first, then the others with the newest last. */
+export function arrangeVersions(versions: readonly Version[], context: OrderContext): Version[] {
+  const strays = versions.filter(({ ignored }) => ignored !== undefined);
+  const placed = place(versions.filter(({ ignored }) => ignored === undefined).sort(compareVersions), context.aliased);
+  const ordered = placed.filter(({ ignored }) => ignored === undefined);
+  return [...strays, ...placed.filter(({ ignored }) => ignored !== undefined), ...requireFiles(ordered, context)];
+}
+
+/** Newest last: by name for version names, otherwise by publication time. */
+export function compareVersions(a: Version, b: Version): number {
+  if (a.path === b.path)
+    return Number(a.isCurrent) - Number(b.isCurrent) || (a.publishedMs ?? 0) - (b.publishedMs ?? 0);
+  if (isNamed(a) && isNamed(b)) return compareVersionNames(baseName(a.path), baseName(b.path));
+  return (a.publishedMs ?? modifiedMsOf(a)) - (b.publishedMs ?? modifiedMsOf(b));
+}
+
+export function modifiedMsOf({ files }: Version): number {
+  return files.reduce((latest, { modifiedMs }) => Math.max(latest, modifiedMs), 0);
+}
+
+export function namesOf({ path, files }: Pick<Version, "path" | "files">): string[] {
+  return files.map((file) => relativePath(file.path, path));
+}
+
+function isNamed({ path, series }: Version): boolean {
+  return path !== series && isVersionName(baseName(path));
+}
+
+/** Published versions that cannot be compared with the current one count as older. Unpublished ones are ignored. */
+function place(sorted: readonly Version[], aliased: Path | undefined): readonly Version[] {
+  if (sorted.length < 2 || !sorted.every(isNamed)) return sorted;
+  const published = sorted.filter(({ publishedMs }) => publishedMs !== undefined);
+  const current =
+    sorted.find(({ path }) => path === aliased) ??
+    published.toSorted((a, b) => (a.publishedMs ?? 0) - (b.publishedMs ?? 0)).at(-1);
+  const nameOf = ({ path }: Version): string => baseName(path);
+  const schemes = [...Map.groupBy(sorted, (version) => schemeOf(nameOf(version))).values()];
+  const main = schemes.find((each) => (current === undefined ? schemes.length === 1 : each.includes(current))) ?? [];
+  const isTied = (a: Version, b: Version | undefined): boolean =>
+    b !== undefined && versionOrder(nameOf(a), nameOf(b)) === undefined;
+  const judged = (version: Version, rival: Version | undefined): Version => {
+    if (rival === undefined || version === current || version.publishedMs !== undefined) return version;
+    const remedy = "rename one of them, or set the alias by hand";
+    const waits = `the names do not say whether ${nameOf(version)} is newer than ${nameOf(rival)}: ${remedy}`;
+    return { ...version, ignored: "ambiguous", waits };
+  };
+  const foreign = schemes.flatMap((each) => {
+    const rival = current ?? schemes.find((other) => other !== each)?.at(-1);
+    return each === main ? [] : each.map((version) => judged(version, rival));
+  });
+  const own = main.map((version, i) =>
+    judged(
+      version,
+      [current, main[i - 1], main[i + 1]].find((other) => isTied(version, other)),
+    ),
+  );
+  const tied = own.filter((version) => isTied(version, current));
+  return [...foreign, ...tied, ...own.filter((version) => !tied.includes(version))];
+}
+
+/** An alias that was set by hand, or a marker file, confirms that missing files were dropped on purpose. */
+function requireFiles(ordered: readonly Version[], { marker = markerDefault, required }: OrderContext): Version[] {
+  const lastPublished = ordered.findLastIndex(({ publishedMs }) => publishedMs !== undefined);
+  let before = ordered[lastPublished];
+  return ordered.map((version, i) => {
+    if (i <= lastPublished || version.waits !== undefined) return version;
+    const names = namesOf(version);
+    const wanted = before === undefined ? required : requirementsOf(namesOf(before));
+    const missing = version.isAliased || names.includes(marker) ? undefined : missingRequirement(wanted, names);
+    if (missing === undefined) {
+      before = version;
+      return version;
+    }
+    const previous = before !== undefined && isNamed(before) ? baseName(before.path) : "the previous version";
+    const remedy = `if that is intended, add a file named ${marker}`;
+    return { ...version, waits: `it lacks ${missing}, which ${previous} has: ${remedy}` };
+  });
+}
