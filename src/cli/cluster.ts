@@ -7,7 +7,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
 import { askMasters } from "./core/ask-masters.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { answerOfClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
@@ -34,27 +34,25 @@ export function addCluster({ program, signal }: Commands): void {
 function addStatus(cluster: Command, signal: AbortSignal): void {
   const example = "headpond cluster status --json";
   showsStatus(leaf(cluster, "status", "Show the masters, workers and journal", example, { isDefault: true }), signal);
-  leaf(cluster, "members", "List the masters with their roles and replication lag", "headpond cluster members").action(
-    action(signal, async (context) => {
+  leaf(cluster, "members", "List the masters with their roles and replication lag", "headpond cluster members").run(
+    signal,
+    async (context) => {
       const { clusterId, leader = null, masters } = await askMasters(context);
       context.output.result({ clusterId, leader, members: masters }, () =>
         context.output.table(masters, memberColumns(context.output)),
       );
-      return 0;
-    }),
+    },
   );
 }
 
-function showsStatus(command: Command, signal: AbortSignal): void {
-  command.action(
-    action(signal, (context) =>
-      answerOfClusters(context, {
-        ask: askMasters,
-        show: (status) => showStatus(status, context.output),
-        rows: (status) => [status],
-        columns: overviewColumns,
-      }),
-    ),
+function showsStatus(command: Leaf, signal: AbortSignal): void {
+  command.run(signal, (context) =>
+    answerOfClusters(context, {
+      ask: askMasters,
+      show: (status) => showStatus(status, context.output),
+      rows: (status) => [status],
+      columns: overviewColumns,
+    }),
   );
 }
 
@@ -66,36 +64,27 @@ function addJoin(cluster: Command, signal: AbortSignal): void {
     .argument("<id>", "master.id of the new master")
     .argument("<address>", "host:port of its journal")
     .option("--learner", "Keep it as a non-voting learner")
-    .action(
-      action<[string, string]>(signal, async (context, flags, idText, addressText) => {
-        const id = parseMasterId(idText);
-        const address = formatAddress(parseAddressSetting(addressText));
-        const parts = joinParts(context);
-        const added = await joinAsLearner(parts, id, address);
-        const learner = flags["learner"] === true;
-        const promoted = learner ? false : await promoteWhenLevel(parts, id);
-        context.output.result({ id, address, changed: added || promoted, voter: !learner }, () =>
-          context.output.line(
-            added || promoted
-              ? `${id} at ${address} is a ${learner ? "learner" : "voter"} now`
-              : `${id} at ${address} is a member already: nothing to do`,
-          ),
-        );
-        return 0;
-      }),
-    );
+    .run<[string, string]>(signal, async (context, flags, idText, addressText) => {
+      const id = parseMasterId(idText);
+      const address = formatAddress(parseAddressSetting(addressText));
+      const parts = joinParts(context);
+      const added = await joinAsLearner(parts, id, address);
+      const learner = flags["learner"] === true;
+      const promoted = learner ? false : await promoteWhenLevel(parts, id);
+      context.output.message(
+        { id, address, changed: added || promoted, voter: !learner },
+        added || promoted
+          ? `${id} at ${address} is a ${learner ? "learner" : "voter"} now`
+          : `${id} at ${address} is a member already: nothing to do`,
+      );
+    });
   leaf(cluster, "promote", "Make a learner a voter once it has caught up", "headpond cluster promote m4")
     .argument("<id>", "master.id of the learner")
-    .action(
-      action<[string]>(signal, async (context, _flags, idText) => {
-        const id = parseMasterId(idText);
-        const changed = await promoteWhenLevel(joinParts(context), id);
-        context.output.result({ id, changed }, () =>
-          context.output.line(changed ? `${id} votes now` : `${id} votes already: nothing to do`),
-        );
-        return 0;
-      }),
-    );
+    .run<[string]>(signal, async (context, _flags, idText) => {
+      const id = parseMasterId(idText);
+      const changed = await promoteWhenLevel(joinParts(context), id);
+      context.output.message({ id, changed }, changed ? `${id} votes now` : `${id} votes already: nothing to do`);
+    });
 }
 
 function addRemove(cluster: Command, signal: AbortSignal): void {
@@ -104,27 +93,23 @@ function addRemove(cluster: Command, signal: AbortSignal): void {
       "The id of a master that has joined cannot be used again. Afterwards, stop the master and erase its directory.",
   })
     .argument("<id>", "master.id of the master")
-    .action(
-      action<[string]>(signal, async (context, _flags, idText) => {
-        const id = parseMasterId(idText);
-        const { membership } = context.client();
-        const { members } = await membership.members({ signal });
-        const member = members.find((candidate) => candidate.id === id);
-        if (member === undefined) {
-          const known = members.map((candidate) => candidate.id).join(", ");
-          throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
-        }
-        await membership.remove(id, { signal });
-        context.output.result({ id, changed: true }, () =>
-          context.output.line(
-            member.awaited === true
-              ? `${id} was removed; it never joined, so its id can be reused`
-              : `${id} was removed: stop it if it still runs, and erase its directory`,
-          ),
-        );
-        return 0;
-      }),
-    );
+    .run<[string]>(signal, async (context, _flags, idText) => {
+      const id = parseMasterId(idText);
+      const { membership } = context.client();
+      const { members } = await membership.members({ signal });
+      const member = members.find((candidate) => candidate.id === id);
+      if (member === undefined) {
+        const known = members.map((candidate) => candidate.id).join(", ");
+        throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
+      }
+      await membership.remove(id, { signal });
+      context.output.message(
+        { id, changed: true },
+        member.awaited === true
+          ? `${id} was removed; it never joined, so its id can be reused`
+          : `${id} was removed: stop it if it still runs, and erase its directory`,
+      );
+    });
 }
 
 function addTransfer(cluster: Command, signal: AbortSignal): void {
@@ -132,18 +117,13 @@ function addTransfer(cluster: Command, signal: AbortSignal): void {
     details: "Use it before you restart the leader.",
   })
     .argument("[id]", "master.id of the new leader (default: the most up-to-date voter)")
-    .action(
-      action<[string | undefined]>(signal, async (context, _flags, idText) => {
-        const id = idText === undefined ? undefined : parseMasterId(idText);
-        const startMs = context.clock.monotonicMs();
-        const leader = await context.client().membership.transfer(id, { signal });
-        const durationMs = Math.round(context.clock.monotonicMs() - startMs);
-        context.output.result({ leader: leader ?? null, durationMs }, () =>
-          context.output.line(`${leader ?? "another master"} leads now`),
-        );
-        return 0;
-      }),
-    );
+    .run<[string | undefined]>(signal, async (context, _flags, idText) => {
+      const id = idText === undefined ? undefined : parseMasterId(idText);
+      const startMs = context.clock.monotonicMs();
+      const leader = await context.client().membership.transfer(id, { signal });
+      const durationMs = Math.round(context.clock.monotonicMs() - startMs);
+      context.output.message({ leader: leader ?? null, durationMs }, `${leader ?? "another master"} leads now`);
+    });
 }
 
 /** Waits for a learner indefinitely unless `--timeout` is given. */
@@ -257,15 +237,12 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
     .argument("<worker>", "Worker id, as shown by `headpond status`")
     .option("--cancel", "Return the worker to service")
     .option("--detach", "Start the drain and exit without waiting")
-    .action(
-      action<[string]>(signal, async (context, flags, worker) => {
-        const begun = await context.client().drain(worker, { cancel: flags["cancel"] === true, signal });
-        const waits = flags["cancel"] !== true && flags["detach"] !== true;
-        const status = waits ? await untilDrained(context, begun) : begun;
-        context.output.result(status, () => showDrain(context, status));
-        return 0;
-      }),
-    );
+    .run<[string]>(signal, async (context, flags, worker) => {
+      const begun = await context.client().drain(worker, { cancel: flags["cancel"] === true, signal });
+      const waits = flags["cancel"] !== true && flags["detach"] !== true;
+      const status = waits ? await untilDrained(context, begun) : begun;
+      context.output.result(status, () => showDrain(context, status));
+    });
 }
 
 /** Waits and reports progress. Throws `unavailable` if the worker becomes unreachable first. */

@@ -3,7 +3,7 @@
 import type { Command } from "commander";
 import { HeadpondError } from "../base/errors.ts";
 import { parsePath } from "../base/path.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 
 /** Maximum number of paths offered for one completion. */
@@ -15,13 +15,10 @@ export function addCompletion({ program, signal, wholeProgram }: Commands): void
   })
     .argument("<shell>", "bash, zsh or fish; or paths")
     .argument("[begin]", "With paths: the prefix to complete")
-    .action(
-      action(signal, async (context, _flags, shell: string, begin: string | undefined) => {
-        if (shell === "paths") await printPaths(context, begin ?? "/");
-        else context.output.raw(completionScript(await wholeProgram(), shell));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, shell: string, begin: string | undefined) => {
+      if (shell === "paths") await printPaths(context, begin ?? "/");
+      else context.output.raw(completionScript(await wholeProgram(), shell));
+    });
 }
 
 /** Prints the paths that start with `begin`. Directories end with a slash. */

@@ -1,12 +1,13 @@
 /** `config show|check|docs`. */
 
 import { configurationReference, environmentName, type SettingKey } from "../base/config.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 
 export function addConfig({ program, signal }: Commands): void {
   const config = program.command("config").description("Show and check the configuration");
-  leaf(config, "show", "Show every setting with its value and source", "headpond config show --json").action(
-    action(signal, async (context) => {
+  leaf(config, "show", "Show every setting with its value and source", "headpond config show --json").run(
+    signal,
+    async (context) => {
       const { raw, sources } = context.loadConfig();
       const rows = (Object.keys(sources) as SettingKey[]).map((key) => ({
         key,
@@ -14,41 +15,33 @@ export function addConfig({ program, signal }: Commands): void {
         source: sources[key],
         environment: environmentName(key),
       }));
-      context.output.result(rows, () =>
-        context.output.table(rows, [
-          { title: "KEY", value: (row) => row.key },
-          {
-            title: "VALUE",
-            value: (row) =>
-              row.value === null ? "-" : typeof row.value === "string" ? row.value : JSON.stringify(row.value),
-          },
-          { title: "FROM", value: (row) => row.source },
-        ]),
-      );
-      return 0;
-    }),
+      context.output.list(rows, [
+        { title: "KEY", value: (row) => row.key },
+        {
+          title: "VALUE",
+          value: (row) =>
+            row.value === null ? "-" : typeof row.value === "string" ? row.value : JSON.stringify(row.value),
+        },
+        { title: "FROM", value: (row) => row.source },
+      ]);
+    },
   );
-  leaf(config, "check", "Validate the configuration", "headpond config check --config headpond.yaml").action(
-    action(signal, async (context) => {
+  leaf(config, "check", "Validate the configuration", "headpond config check --config headpond.yaml").run(
+    signal,
+    async (context) => {
       context.loadConfig();
       const file = context.configPath;
       const read = file === undefined ? "no file was found: defaults and the environment alone" : file;
-      context.output.result({ ok: true, file: file ?? null }, () =>
-        context.output.line(`the configuration is valid (${read})`),
-      );
-      return 0;
-    }),
+      context.output.message({ ok: true, file: file ?? null }, `the configuration is valid (${read})`);
+    },
   );
   leaf(
     config,
     "docs",
     "Print the reference of all settings as Markdown",
     "headpond config docs > docs/configuration.md",
-  ).action(
-    action(signal, async (context) => {
-      const text = configurationReference();
-      context.output.result({ markdown: text }, () => context.output.raw(text));
-      return 0;
-    }),
-  );
+  ).run(signal, async (context) => {
+    const text = configurationReference();
+    context.output.result({ markdown: text }, () => context.output.raw(text));
+  });
 }

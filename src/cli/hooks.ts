@@ -8,7 +8,7 @@ import type { HookStatus, NewHook } from "../client/connect.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { newWebhookSecret } from "../io/http/webhook-signature.ts";
 import { type HookKind, hookFormats, noticeKinds } from "../rpc/hook-schemas.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 
 /** The webhook kind for each URI scheme. */
@@ -17,50 +17,43 @@ const allKinds: readonly HookKind[] = ["s3", "gcs", "azure", "hub", "generic"];
 
 export function addHooks({ program, signal }: Commands): void {
   const hooks = program.command("hooks").description("Manage incoming and outgoing webhooks");
-  leaf(hooks, "ls", "List the webhooks and their last results", "headpond hooks ls", { isDefault: true }).action(
-    action(signal, async (context) => {
+  leaf(hooks, "ls", "List the webhooks and their last results", "headpond hooks ls", { isDefault: true }).run(
+    signal,
+    async (context) => {
       const list = await context.client().hooks.list({ signal });
       const nowMs = context.clock.wallMs();
-      context.output.result(list, () =>
-        context.output.table(
-          list,
-          [
-            { title: "NAME", value: (row) => row.name },
-            { title: "WAY", value: (row) => row.direction },
-            { title: "STATE", value: (row) => context.output.state(row.state) },
-            { title: "OF", value: (row) => subject(row) },
-            { title: "WAITING", value: (row) => String(row.waiting ?? ""), align: "right" },
-            { title: "LAST", value: (row) => lastOf(row, nowMs) },
-          ],
-          "there are no webhooks: see headpond hooks add --help",
-        ),
+      context.output.list(
+        list,
+        [
+          { title: "NAME", value: (row) => row.name },
+          { title: "WAY", value: (row) => row.direction },
+          { title: "STATE", value: (row) => context.output.state(row.state) },
+          { title: "OF", value: (row) => subject(row) },
+          { title: "WAITING", value: (row) => String(row.waiting ?? ""), align: "right" },
+          { title: "LAST", value: (row) => lastOf(row, nowMs) },
+        ],
+        "there are no webhooks: see headpond hooks add --help",
       );
-      return 0;
-    }),
+    },
   );
   const add = hooks.command("add").description("Create a webhook");
   addIncoming(add, signal);
   addOutgoing(add, signal);
   leaf(hooks, "rm", "Remove webhooks", "headpond hooks rm bucket", { details: "Undelivered messages are dropped." })
     .argument("<names...>", "Names of the webhooks")
-    .action(
-      action(signal, async (context, _flags, names: readonly string[]) => {
-        for (const name of names) await context.client().hooks.remove(name, { signal });
-        context.output.result({ removed: names }, () => context.output.line(`removed: ${names.join(", ")}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, names: readonly string[]) => {
+      for (const name of names) await context.client().hooks.remove(name, { signal });
+      context.output.message({ removed: names }, `removed: ${names.join(", ")}`);
+    });
   leaf(hooks, "test", "Test a webhook", "headpond hooks test alerts", {
     details: "Sends a test message (outgoing webhook) or checks the under store (incoming webhook).",
   })
     .argument("<name>", "Name of the webhook")
-    .action(
-      action(signal, async (context, _flags, name: string) => {
-        const test = await context.client().hooks.test(name, { signal });
-        context.output.result(test, () => context.output.line(`${test.ok ? "ok" : "failed"}: ${test.message}`));
-        return test.ok ? 0 : 1;
-      }),
-    );
+    .run(signal, async (context, _flags, name: string) => {
+      const test = await context.client().hooks.test(name, { signal });
+      context.output.message(test, `${test.ok ? "ok" : "failed"}: ${test.message}`);
+      return test.ok ? 0 : 1;
+    });
 }
 
 function addIncoming(add: Command, signal: AbortSignal): void {
@@ -75,41 +68,38 @@ function addIncoming(add: Command, signal: AbortSignal): void {
     .requiredOption("--for <path>", "Path below a mount to sync when the webhook is called")
     .option("--kind <kind>", `Type of sender: ${allKinds.join(", ")} (default: from the mount's store)`)
     .option("--account <address>", "With --kind gcs: the service account that signs the messages")
-    .action(
-      action(signal, async (context, flags, name: string) => {
-        const path = String(flags["for"]);
-        const kind = flags["kind"] === undefined ? await kindOf(context, path) : parseKind(String(flags["kind"]));
-        const secret = kind === "generic" ? newWebhookSecret() : `hpw_${randomBytes(32).toString("base64url")}`;
-        const account = flags["account"] === undefined ? {} : { account: String(flags["account"]) };
-        const { hooks } = context.client();
-        const hook = { direction: "in", path, kind, ...account } as const;
-        const add = (proof: object): Promise<void> => hooks.add(name, { ...hook, ...proof }, { signal });
-        let isHashOnly = kind !== "generic";
-        if (!isHashOnly) {
-          await add({ secret }).catch((error: unknown) => {
-            // Masters without an encryption key store only the hashes of secrets.
-            if (!isHeadpondError(error, "unsupported")) throw error;
-            isHashOnly = true;
-          });
-        }
-        if (isHashOnly) await add({ hash: digestHex("sha256", secret) });
-        const { http } = await context.client().serverInfo({ signal });
-        const scheme = context.tls() === undefined ? "http" : "https";
-        const url = `${scheme}://${http}/hooks/${name}`;
-        const whole = `${url}?secret=${encodeURIComponent(secret)}`;
-        context.output.result({ name, kind, url, secret, urlWithSecret: whole }, () => {
-          context.output.facts([
-            ["URL", kind === "generic" || kind === "hub" ? url : whole],
-            ["secret", secret],
-          ]);
-          context.output.note("the secret is shown once; docs/guides/webhooks.md says where each store wants it");
-          if (kind === "generic" && isHashOnly) {
-            context.output.note("messages cannot be signed with it before `headpond secrets rotate` has made a key");
-          }
+    .run(signal, async (context, flags, name: string) => {
+      const path = String(flags["for"]);
+      const kind = flags["kind"] === undefined ? await kindOf(context, path) : parseKind(String(flags["kind"]));
+      const secret = kind === "generic" ? newWebhookSecret() : `hpw_${randomBytes(32).toString("base64url")}`;
+      const account = flags["account"] === undefined ? {} : { account: String(flags["account"]) };
+      const { hooks } = context.client();
+      const hook = { direction: "in", path, kind, ...account } as const;
+      const add = (proof: object): Promise<void> => hooks.add(name, { ...hook, ...proof }, { signal });
+      let isHashOnly = kind !== "generic";
+      if (!isHashOnly) {
+        await add({ secret }).catch((error: unknown) => {
+          // Masters without an encryption key store only the hashes of secrets.
+          if (!isHeadpondError(error, "unsupported")) throw error;
+          isHashOnly = true;
         });
-        return 0;
-      }),
-    );
+      }
+      if (isHashOnly) await add({ hash: digestHex("sha256", secret) });
+      const { http } = await context.client().serverInfo({ signal });
+      const scheme = context.tls() === undefined ? "http" : "https";
+      const url = `${scheme}://${http}/hooks/${name}`;
+      const whole = `${url}?secret=${encodeURIComponent(secret)}`;
+      context.output.result({ name, kind, url, secret, urlWithSecret: whole }, () => {
+        context.output.facts([
+          ["URL", kind === "generic" || kind === "hub" ? url : whole],
+          ["secret", secret],
+        ]);
+        context.output.note("the secret is shown once; docs/guides/webhooks.md says where each store wants it");
+        if (kind === "generic" && isHashOnly) {
+          context.output.note("messages cannot be signed with it before `headpond secrets rotate` has made a key");
+        }
+      });
+    });
 }
 
 function addOutgoing(add: Command, signal: AbortSignal): void {
@@ -125,25 +115,22 @@ function addOutgoing(add: Command, signal: AbortSignal): void {
     .requiredOption("--on <kinds>", `Comma-separated events: ${noticeKinds.join(", ")}`)
     .option("--match <pattern>", "Notify only for models that match, e.g. acme/*")
     .option("--format <format>", 'Message format: json, or text for chat services ({"text": "..."})', "json")
-    .action(
-      action(signal, async (context, flags, name: string) => {
-        const secret = newWebhookSecret();
-        const hook: NewHook = {
-          direction: "out",
-          url: String(flags["url"]),
-          secret,
-          on: parseWords("--on", String(flags["on"]), noticeKinds),
-          format: parseWords("--format", String(flags["format"]), hookFormats)[0] ?? "json",
-          ...(flags["match"] === undefined ? {} : { match: String(flags["match"]) }),
-        };
-        await context.client().hooks.add(name, hook, { signal });
-        context.output.result({ name, secret }, () => {
-          context.output.facts([["secret", secret]]);
-          context.output.note(`messages are signed with it; it is shown once. Try it: headpond hooks test ${name}`);
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, name: string) => {
+      const secret = newWebhookSecret();
+      const hook: NewHook = {
+        direction: "out",
+        url: String(flags["url"]),
+        secret,
+        on: parseWords("--on", String(flags["on"]), noticeKinds),
+        format: parseWords("--format", String(flags["format"]), hookFormats)[0] ?? "json",
+        ...(flags["match"] === undefined ? {} : { match: String(flags["match"]) }),
+      };
+      await context.client().hooks.add(name, hook, { signal });
+      context.output.result({ name, secret }, () => {
+        context.output.facts([["secret", secret]]);
+        context.output.note(`messages are signed with it; it is shown once. Try it: headpond hooks test ${name}`);
+      });
+    });
 }
 
 async function kindOf(context: Context, path: string): Promise<HookKind> {

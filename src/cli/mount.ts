@@ -6,7 +6,7 @@ import { ownNetwork } from "../base/egress/prices.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import { parsePairs } from "./fs/change.ts";
 
 const storesHelp = `Under stores:
@@ -58,57 +58,46 @@ export function addMount({ program, signal }: Commands): void {
     .option("--secret <key...>", "Secret options, read from standard input, one value per line in this order")
     .option("--read-only", "Reject all changes below the path")
     .addHelpText("after", storesHelp)
-    .action(
-      action(signal, async (context, flags, path: string, uri: string) => {
-        const mount = await context.client().mount(parsePath(path), uri, {
-          readOnly: flags["readOnly"] === true,
-          options: {
-            ...parsePairs((flags["option"] as readonly string[] | undefined) ?? []),
-            ...(await readSecrets((flags["secret"] as readonly string[] | undefined) ?? [])),
-          },
-          signal,
-        });
-        context.output.result(mount, () => context.output.line(`${mount.path} shows ${mount.uri}`));
-        if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, path: string, uri: string) => {
+      const mount = await context.client().mount(parsePath(path), uri, {
+        readOnly: flags["readOnly"] === true,
+        options: {
+          ...parsePairs((flags["option"] as readonly string[] | undefined) ?? []),
+          ...(await readSecrets((flags["secret"] as readonly string[] | undefined) ?? [])),
+        },
+        signal,
+      });
+      context.output.message(mount, `${mount.path} shows ${mount.uri}`);
+      if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);
+    });
   leaf(program, "unmount", "Remove a mount", "headpond unmount /models", { details: "The under store is not changed." })
     .argument("<path>", "Mount point")
     .option("--force", "Unmount even if changes are in progress or workers:// files would be lost")
-    .action(
-      action(signal, async (context, flags, path: string) => {
-        await context.client().unmount(parsePath(path), { force: flags["force"] === true, signal });
-        context.output.result({ unmounted: path }, () => context.output.line(`${path} is unmounted`));
-        return 0;
-      }),
-    );
-  leaf(program, "mounts", "List the mounts", "headpond mounts --json").action(
-    action(signal, async (context) => {
-      const mounts = await context.client().mounts({ signal });
-      context.output.result(mounts, () =>
-        context.output.table(mounts, [
-          { title: "PATH", value: (row) => row.path },
-          { title: "UNDER STORE", value: (row) => row.uri },
-          // Only some stores have one.
-          ...(mounts.some(({ root }) => root !== undefined)
-            ? [{ title: "SHOWS", value: ({ root = "" }: MountInfo) => root }]
-            : []),
-          // Omit the column if all stores are on private networks.
-          ...(mounts.some(({ spot = ownNetwork }) => spot !== ownNetwork)
-            ? [{ title: "PLACE", value: ({ spot = "" }: MountInfo) => spot }]
-            : []),
-          { title: "MODE", value: (row) => (row.readOnly ? "read-only" : "read-write") },
-          {
-            title: "OPTIONS",
-            value: (row) =>
-              Object.entries(row.options)
-                .map((pair) => pair.join("="))
-                .join(" "),
-          },
-        ]),
-      );
-      return 0;
-    }),
-  );
+    .run(signal, async (context, flags, path: string) => {
+      await context.client().unmount(parsePath(path), { force: flags["force"] === true, signal });
+      context.output.message({ unmounted: path }, `${path} is unmounted`);
+    });
+  leaf(program, "mounts", "List the mounts", "headpond mounts --json").run(signal, async (context) => {
+    const mounts = await context.client().mounts({ signal });
+    context.output.list(mounts, [
+      { title: "PATH", value: (row) => row.path },
+      { title: "UNDER STORE", value: (row) => row.uri },
+      // Only some stores have one.
+      ...(mounts.some(({ root }) => root !== undefined)
+        ? [{ title: "SHOWS", value: ({ root = "" }: MountInfo) => root }]
+        : []),
+      // Omit the column if all stores are on private networks.
+      ...(mounts.some(({ spot = ownNetwork }) => spot !== ownNetwork)
+        ? [{ title: "PLACE", value: ({ spot = "" }: MountInfo) => spot }]
+        : []),
+      { title: "MODE", value: (row) => (row.readOnly ? "read-only" : "read-write") },
+      {
+        title: "OPTIONS",
+        value: (row) =>
+          Object.entries(row.options)
+            .map((pair) => pair.join("="))
+            .join(" "),
+      },
+    ]);
+  });
 }

@@ -1,7 +1,7 @@
 /** `version`: prints the versions of Headpond and Node.js. */
 
 import { readFileSync } from "node:fs";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 
 /** From package.json, which lies two folders up from both src/cli and dist/cli. */
 export const version: string = (
@@ -9,13 +9,11 @@ export const version: string = (
 ).version;
 
 export function addVersion({ program, signal }: Commands): void {
-  leaf(program, "version", "Print the Headpond and Node.js versions", "headpond version --json").action(
-    action(signal, async (context) => {
+  leaf(program, "version", "Print the Headpond and Node.js versions", "headpond version --json").run(
+    signal,
+    async (context) => {
       const document = { version, node: process.version, platform: `${process.platform}-${process.arch}` };
-      context.output.result(document, () =>
-        context.output.line(`headpond ${version} (node ${process.version}, ${document.platform})`),
-      );
-      return 0;
-    }),
+      context.output.message(document, `headpond ${version} (node ${process.version}, ${document.platform})`);
+    },
   );
 }

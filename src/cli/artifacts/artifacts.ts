@@ -8,7 +8,7 @@ import type { Command } from "commander";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { modelPath } from "../core/hub-path.ts";
@@ -59,35 +59,32 @@ function addSave(artifacts: Command, signal: AbortSignal): void {
     .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
     .option("--ready <url>", "First wait until this URL returns 200 and the caches stop changing")
     .option("--while <pid>", "With --ready: fail if this process exits before the engine is ready")
-    .action(
-      action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
-        // The engine is logging to the same pipes.
-        if (flags["ready"] !== undefined) makePipesBlocking();
-        const { key, facts } = await keyOfFlags(flags);
-        const owner = await ownerOf(context, word, flags["commit"]);
-        const there = await setsOf(context).find(owner, key);
-        // No need to wait if the set already exists.
-        if (there === undefined && flags["ready"] !== undefined) await waitForEngine(context, flags, directories);
-        const { state, manifest } =
-          there === undefined
-            ? await saveWhenAtRest(context, owner, key, facts, directories)
-            : { state: "there", manifest: there };
-        const { savedBy, savedMs, sizeBytes } = manifest;
-        const files = filesOf(manifest).length;
-        context.output.result(
-          { state, path: setsOf(context).pathOf(owner, key), ...owner, savedBy, files, sizeBytes },
-          () => {
-            const what = `${describeKey(key)} of ${owner.model} (${owner.commit.slice(0, 12)})`;
-            context.output.line(
-              state === "saved"
-                ? `saved ${formatCount(files, "file")}, ${formatBytes(sizeBytes)}: ${what}`
-                : `${what} is there already, saved by ${savedBy} at ${formatTime(savedMs)}: it stays as it is`,
-            );
-          },
-        );
-        return 0;
-      }),
-    );
+    .run<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
+      // The engine is logging to the same pipes.
+      if (flags["ready"] !== undefined) makePipesBlocking();
+      const { key, facts } = await keyOfFlags(flags);
+      const owner = await ownerOf(context, word, flags["commit"]);
+      const there = await setsOf(context).find(owner, key);
+      // No need to wait if the set already exists.
+      if (there === undefined && flags["ready"] !== undefined) await waitForEngine(context, flags, directories);
+      const { state, manifest } =
+        there === undefined
+          ? await saveWhenAtRest(context, owner, key, facts, directories)
+          : { state: "there", manifest: there };
+      const { savedBy, savedMs, sizeBytes } = manifest;
+      const files = filesOf(manifest).length;
+      context.output.result(
+        { state, path: setsOf(context).pathOf(owner, key), ...owner, savedBy, files, sizeBytes },
+        () => {
+          const what = `${describeKey(key)} of ${owner.model} (${owner.commit.slice(0, 12)})`;
+          context.output.line(
+            state === "saved"
+              ? `saved ${formatCount(files, "file")}, ${formatBytes(sizeBytes)}: ${what}`
+              : `${what} is there already, saved by ${savedBy} at ${formatTime(savedMs)}: it stays as it is`,
+          );
+        },
+      );
+    });
 }
 
 function addRestore(artifacts: Command, signal: AbortSignal): void {
@@ -106,35 +103,27 @@ function addRestore(artifacts: Command, signal: AbortSignal): void {
   withKeyFlags(beforeEngine(restore))
     .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
     .option("--replace", "Overwrite directories that contain other files")
-    .action(
-      action<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
-        const { key } = await keyOfFlags(flags);
-        const owner = await ownerOf(context, word, flags["commit"]);
-        const restored = await restoreSet(context, owner, key, directories, flags["replace"] === true);
-        context.output.result({ ...restored, ...owner }, () => {
-          const { state, files, sizeBytes, durationMs } = restored;
-          const size = `${formatCount(files, "file")}, ${formatBytes(sizeBytes)}`;
-          context.output.line(
-            state === "installed" ? `restored ${size} in ${formatDuration(durationMs)}` : `there already: ${size}`,
-          );
-        });
-        return 0;
-      }),
-    );
+    .run<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
+      const { key } = await keyOfFlags(flags);
+      const owner = await ownerOf(context, word, flags["commit"]);
+      const restored = await restoreSet(context, owner, key, directories, flags["replace"] === true);
+      context.output.result({ ...restored, ...owner }, () => {
+        const { state, files, sizeBytes, durationMs } = restored;
+        const size = `${formatCount(files, "file")}, ${formatBytes(sizeBytes)}`;
+        context.output.line(
+          state === "installed" ? `restored ${size} in ${formatDuration(durationMs)}` : `there already: ${size}`,
+        );
+      });
+    });
 }
 
 function addList(artifacts: Command, signal: AbortSignal): void {
   leaf(artifacts, "ls", "List saved artifact sets", "headpond artifacts ls /models/org/name", { isDefault: true })
     .argument("[model]", "List only the sets of this model")
-    .action(
-      action(signal, async (context, _flags, word: string | undefined) => {
-        const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
-        context.output.result(sets, () =>
-          context.output.table(sets, setColumns, "nothing is saved: see headpond artifacts run --help"),
-        );
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string | undefined) => {
+      const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
+      context.output.list(sets, setColumns, "nothing is saved: see headpond artifacts run --help");
+    });
   const show = leaf(
     artifacts,
     "show",
@@ -143,43 +132,37 @@ function addList(artifacts: Command, signal: AbortSignal): void {
   ).argument("<model>", modelHelp);
   withKeyFlags(show)
     .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const { key } = await keyOfFlags(flags);
-        const owner = await ownerOf(context, word, flags["commit"]);
-        const sets = setsOf(context);
-        const manifest = await sets.find(owner, key);
-        if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
-        context.output.result(manifest, () => {
-          const { facts, savedBy, savedMs, sizeBytes, trees } = manifest;
-          context.output.facts([
-            ["path", sets.pathOf(owner, key)],
-            ["model", `${owner.model} at ${owner.commit}`],
-            ["saved", `${formatTime(savedMs)} by ${savedBy}`],
-            ...Object.entries(facts),
-            ["size", `${formatBytes(sizeBytes)} in ${formatCount(filesOf(manifest).length, "file")}`],
-            ...trees.map(({ savedFrom }) => ["from", savedFrom] as const),
-          ]);
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, word: string) => {
+      const { key } = await keyOfFlags(flags);
+      const owner = await ownerOf(context, word, flags["commit"]);
+      const sets = setsOf(context);
+      const manifest = await sets.find(owner, key);
+      if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
+      context.output.result(manifest, () => {
+        const { facts, savedBy, savedMs, sizeBytes, trees } = manifest;
+        context.output.facts([
+          ["path", sets.pathOf(owner, key)],
+          ["model", `${owner.model} at ${owner.commit}`],
+          ["saved", `${formatTime(savedMs)} by ${savedBy}`],
+          ...Object.entries(facts),
+          ["size", `${formatBytes(sizeBytes)} in ${formatCount(filesOf(manifest).length, "file")}`],
+          ...trees.map(({ savedFrom }) => ["from", savedFrom] as const),
+        ]);
+      });
+    });
 }
 
 function addRemove(artifacts: Command, signal: AbortSignal): void {
   leaf(artifacts, "rm", "Remove artifact sets", "headpond artifacts rm /artifacts/models/org/name")
     .argument("<path>", "Path of a set as shown by `artifacts ls`, or a directory above several")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const path = parsePath(word);
-        const all = await setsOf(context).list(rootPath);
-        const removed = all.filter((set) => set.path === path || set.path.startsWith(`${path}/`));
-        if (removed.length === 0)
-          throw new HeadpondError("not-found", `${path} has no artifacts: see headpond artifacts ls`);
-        await removeAll(context, removed);
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const path = parsePath(word);
+      const all = await setsOf(context).list(rootPath);
+      const removed = all.filter((set) => set.path === path || set.path.startsWith(`${path}/`));
+      if (removed.length === 0)
+        throw new HeadpondError("not-found", `${path} has no artifacts: see headpond artifacts ls`);
+      await removeAll(context, removed);
+    });
   leaf(
     artifacts,
     "prune",
@@ -189,18 +172,14 @@ function addRemove(artifacts: Command, signal: AbortSignal): void {
   )
     .option("--older <duration>", "Remove only sets older than this", pruneOlderDefault)
     .option("--plan", "List the sets without removing them")
-    .action(
-      action(signal, async (context, flags) => {
-        const savedBeforeMs = context.clock.wallMs() - parseDurationMs(String(flags["older"]));
-        const sets = setsOf(context);
-        const outdated = await outdatedSets(context.client(), await sets.list(rootPath), savedBeforeMs, signal);
-        const removed = [...outdated, ...(await sets.leftovers())];
-        if (flags["plan"] === true)
-          context.output.result(removed, () => context.output.table(removed, setColumns, "nothing to remove"));
-        else await removeAll(context, removed);
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const savedBeforeMs = context.clock.wallMs() - parseDurationMs(String(flags["older"]));
+      const sets = setsOf(context);
+      const outdated = await outdatedSets(context.client(), await sets.list(rootPath), savedBeforeMs, signal);
+      const removed = [...outdated, ...(await sets.leftovers())];
+      if (flags["plan"] === true) context.output.list(removed, setColumns, "nothing to remove");
+      else await removeAll(context, removed);
+    });
 }
 
 function addEnvironment(artifacts: Command, signal: AbortSignal): void {
@@ -212,17 +191,14 @@ function addEnvironment(artifacts: Command, signal: AbortSignal): void {
     { isCluster: true },
   )
     .argument("<directory>", "Directory for the caches")
-    .action(
-      action(signal, async (context, _flags, directory: string) => {
-        const variables = engineCaches(directory);
-        context.output.result(variables, () => {
-          for (const [name, value] of Object.entries(variables)) {
-            context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
-          }
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, directory: string) => {
+      const variables = engineCaches(directory);
+      context.output.result(variables, () => {
+        for (const [name, value] of Object.entries(variables)) {
+          context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
+        }
+      });
+    });
 }
 
 const setColumns: readonly Column<ArtifactSet>[] = [

@@ -1,8 +1,8 @@
 /** Shared by the `artifacts` commands: the options that select a set, its location, and restoring it. */
 
-import type { Command } from "commander";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
+import type { Leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelPath } from "../core/hub-path.ts";
 import { type ArtifactKey, artifactKey } from "./artifact-key.ts";
@@ -18,12 +18,12 @@ export type Flags = Readonly<Record<string, unknown>>;
 const startTimeout = "15s";
 
 /** Shortens the default `--timeout` of commands that delay an engine's start. */
-export function beforeEngine(command: Command): Command {
+export function beforeEngine(command: Leaf): Leaf {
   return command.setOptionValueWithSource("timeout", startTimeout, "default");
 }
 
 /** Adds the options that form a set's key. */
-export function withKeyFlags(command: Command): Command {
+export function withKeyFlags(command: Leaf): Leaf {
   return command
     .requiredOption("--engine <name>", "Engine and version, e.g. vllm-0.12")
     .option("--gpu <name>", "GPU model, e.g. H100; auto detects this machine's GPU", "auto")

@@ -11,7 +11,7 @@ import { delimiter, join, resolve } from "node:path";
 import type { Command } from "commander";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
-import { action, leaf } from "../core/command.ts";
+import { leaf } from "../core/command.ts";
 import type { CommonFlags, Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { type ArtifactKey, directoryName } from "./artifact-key.ts";
@@ -40,16 +40,13 @@ export function addRun(artifacts: Command, signal: AbortSignal): void {
   withKeyFlags(beforeEngine(run))
     .option("--dir <directory>", "Cache directory; use the same path on all machines (default: in ~/.cache/headpond)")
     .option("--ready <url>", "URL that returns 200 when the engine is ready (default: /health on its --port)")
-    .action(
-      action<[string, readonly string[]]>(signal, async (context, flags, word, [name = "", ...args]) => {
-        const program = findProgram(name);
-        const { directory, missing } = await prepare(context, flags, word);
-        if (missing !== undefined) saveInBackground(context.flags, flags, { ...missing, word, directory, args });
-        await context.close();
-        exec(program, [name, ...args], { ...engineCaches(directory), ...definedVariables() });
-        return 0;
-      }),
-    );
+    .run<[string, readonly string[]]>(signal, async (context, flags, word, [name = "", ...args]) => {
+      const program = findProgram(name);
+      const { directory, missing } = await prepare(context, flags, word);
+      if (missing !== undefined) saveInBackground(context.flags, flags, { ...missing, word, directory, args });
+      await context.close();
+      exec(program, [name, ...args], { ...engineCaches(directory), ...definedVariables() });
+    });
 }
 
 type Prepared = {

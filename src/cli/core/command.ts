@@ -1,6 +1,6 @@
 /** Helpers that define a command and run its action. */
 
-import { type Command, Option } from "commander";
+import { Command, Option } from "commander";
 import { errorTable, toHeadpondError } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { Context, withCommonFlags } from "./context.ts";
@@ -15,10 +15,24 @@ export type Commands = {
   readonly wholeProgram: () => Promise<Command>;
 };
 
+/** The body of a command. It resolves with the exit code, or with nothing for success. */
+type Action<Args extends readonly unknown[]> = (
+  context: Context,
+  flags: Readonly<Record<string, unknown>>,
+  ...args: Args
+) => Promise<number | undefined> | Promise<void>;
+
+/** A command without subcommands. */
+export class Leaf extends Command {
+  run<Args extends readonly unknown[]>(signal: AbortSignal, body: Action<Args>): void {
+    this.action(action(signal, body));
+  }
+}
+
 /** Wraps an action: creates its context, prints its error, sets the exit code and closes the context. */
 export function action<Args extends readonly unknown[]>(
   signal: AbortSignal,
-  run: (context: Context, flags: Readonly<Record<string, unknown>>, ...args: Args) => Promise<number | undefined>,
+  run: Action<Args>,
 ): (...words: readonly unknown[]) => Promise<void> {
   return async (...words) => {
     const command = words[words.length - 1] as Command;
@@ -52,18 +66,14 @@ type LeafOptions = {
 };
 
 /** Adds a command with the common options. `summary` is one line without a full stop, and appears in its group's help. */
-export function leaf(
-  parent: Command,
-  name: string,
-  summary: string,
-  example: string,
-  options: LeafOptions = {},
-): Command {
-  const { details, isDefault, isCluster = false } = options;
-  const command = parent.command(name, isDefault === undefined ? {} : { isDefault });
+export function leaf(parent: Command, name: string, summary: string, example: string, options: LeafOptions = {}): Leaf {
+  const { details, isDefault = false, isCluster = false } = options;
+  const command = new Leaf(name).copyInheritedSettings(parent);
+  parent.addCommand(command, { isDefault });
   command.summary(summary).description(details === undefined ? summary : `${summary}.\n\n${details}`);
-  if (isDefault === true) explainWrongVerbs(parent, command);
-  return withCommonFlags(command, { asksMasters: !isCluster }).addHelpText("after", `\nExample:\n  ${example}\n`);
+  if (isDefault) explainWrongVerbs(parent, command);
+  withCommonFlags(command, { asksMasters: !isCluster });
+  return command.addHelpText("after", `\nExample:\n  ${example}\n`);
 }
 
 /** A hidden flag accepted for compatibility with Unix tools, e.g. `ls -l`. `why` documents it in the code. */

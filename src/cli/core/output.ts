@@ -42,6 +42,16 @@ export class Output {
     else human();
   }
 
+  /** Prints `document` with `--json`, and otherwise one line of text. */
+  message(document: unknown, text: string): void {
+    this.result(document, () => this.line(text));
+  }
+
+  /** Prints the rows as an array with `--json`, and otherwise as a table. */
+  list<Row>(rows: readonly Row[], columns: readonly Column<Row>[], none?: string): void {
+    this.result(rows, () => this.table(rows, columns, none));
+  }
+
   /** One item of a stream: a line of NDJSON, else `human`. */
   item(document: unknown, human: () => void): void {
     this.result(document, human);

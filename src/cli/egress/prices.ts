@@ -7,7 +7,7 @@ import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/p
 import { internet, type LinkPrice, matchesLocation, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { PriceState } from "../../client/connect.ts";
-import { action, leaf } from "../core/command.ts";
+import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { changeLink, describePrice, type Ends, formatRate } from "./price-link.ts";
 
@@ -22,15 +22,12 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
     isDefault: true,
   })
     .option("--all", "Also list the public prices of all clouds")
-    .action(
-      action(signal, async (context, flags) => {
-        const state = await context.client().prices.state({ signal });
-        const counted = pricesBetween(state);
-        const document = { ...state, between: counted, defaults: defaultPrices };
-        context.output.result(document, () => show(context, state, counted, flags["all"] === true));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const state = await context.client().prices.state({ signal });
+      const counted = pricesBetween(state);
+      const document = { ...state, between: counted, defaults: defaultPrices };
+      context.output.result(document, () => show(context, state, counted, flags["all"] === true));
+    });
   leaf(
     prices,
     "set",
@@ -42,56 +39,49 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
     .argument("<dollars-per-gb>", "Price in dollars per GB")
     .option("--rate <rate>", "Bandwidth of the link, e.g. 10Gbit/s")
     .addHelpText("after", examples)
-    .action(
-      action(signal, async (context, flags, from: string, to: string, price: string) => {
-        const dollarsPerGb = parseDollarsPerGb(price);
-        const rate = flags["rate"] === undefined ? {} : { bytesPerSecond: parseRate(String(flags["rate"])) };
-        const { link, state } = await changeLink(
-          context.client().prices,
-          from,
-          to,
-          (ends) => ({
-            set: [{ ...ends, dollarsPerGb, ...rate }],
-          }),
-          signal,
-        );
-        warnOfUnknownLocations(context, link, state.places);
-        const set = { ...link, dollarsPerGb, ...rate };
-        context.output.result({ ...set, version: state.version }, () => context.output.line(`${describePrice(set)}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, from: string, to: string, price: string) => {
+      const dollarsPerGb = parseDollarsPerGb(price);
+      const rate = flags["rate"] === undefined ? {} : { bytesPerSecond: parseRate(String(flags["rate"])) };
+      const { link, state } = await changeLink(
+        context.client().prices,
+        from,
+        to,
+        (ends) => ({
+          set: [{ ...ends, dollarsPerGb, ...rate }],
+        }),
+        signal,
+      );
+      warnOfUnknownLocations(context, link, state.places);
+      const set = { ...link, dollarsPerGb, ...rate };
+      context.output.message({ ...set, version: state.version }, `${describePrice(set)}`);
+    });
   leaf(prices, "rm", "Remove a custom price", "headpond egress prices rm aws/us-east-1 'gcp/*'")
     .argument("<from>", "Source location or pattern")
     .argument("<to>", "Destination location or pattern")
-    .action(
-      action(signal, async (context, _flags, from: string, to: string) => {
-        const { link, before, state } = await changeLink(
-          context.client().prices,
-          from,
-          to,
-          (ends) => ({ remove: [ends] }),
-          signal,
-        );
-        if (before === undefined) {
-          throw new HeadpondError("not-found", `no price of yours is set from ${link.from} to ${link.to}`);
-        }
-        context.output.result({ removed: before, version: state.version }, () =>
-          context.output.line(`${link.from} > ${link.to} has no price of yours any more`),
-        );
-        return 0;
-      }),
-    );
-  leaf(prices, "reset", "Remove all custom prices", "headpond egress prices reset").action(
-    action(signal, async (context) => {
-      const { links, version } = await context.client().prices.state({ signal });
-      const state = await context.client().prices.change({ reset: true, ifVersion: version }, { signal });
-      context.output.result({ removed: links, version: state.version }, () =>
-        context.output.line(`${links.length} prices of yours are gone; the public ones count`),
+    .run(signal, async (context, _flags, from: string, to: string) => {
+      const { link, before, state } = await changeLink(
+        context.client().prices,
+        from,
+        to,
+        (ends) => ({ remove: [ends] }),
+        signal,
       );
-      return 0;
-    }),
-  );
+      if (before === undefined) {
+        throw new HeadpondError("not-found", `no price of yours is set from ${link.from} to ${link.to}`);
+      }
+      context.output.message(
+        { removed: before, version: state.version },
+        `${link.from} > ${link.to} has no price of yours any more`,
+      );
+    });
+  leaf(prices, "reset", "Remove all custom prices", "headpond egress prices reset").run(signal, async (context) => {
+    const { links, version } = await context.client().prices.state({ signal });
+    const state = await context.client().prices.change({ reset: true, ifVersion: version }, { signal });
+    context.output.message(
+      { removed: links, version: state.version },
+      `${links.length} prices of yours are gone; the public ones count`,
+    );
+  });
 }
 
 /** A pattern that matches no location is accepted, since one may be added later, but it may be a typo. */

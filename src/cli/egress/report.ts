@@ -12,7 +12,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
-import { action, leaf } from "../core/command.ts";
+import { leaf } from "../core/command.ts";
 import { answerOfClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 
@@ -34,36 +34,34 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
     .option("--until <time>", "End, in the same form; a day or month is included in full (default: now)")
     .option("--path <path>", "Include only models and mounts at or below this path")
     .option("--csv", "Print CSV")
-    .action(
-      action(signal, (context, flags) => {
-        const { output, clock } = context;
-        const by = parseGroups(String(flags["by"]));
-        const moment = (name: "since" | "until", edge: "start" | "end"): number | undefined =>
-          flags[name] === undefined ? undefined : parseMoment(String(flags[name]), clock.wallMs(), edge);
-        const [sinceMs, untilMs] = [moment("since", "start"), moment("until", "end")];
-        const path = flags["path"] === undefined ? undefined : parsePath(String(flags["path"]));
-        const isCsv = flags["csv"] === true;
-        if (isCsv && (output.json || context.clusters() !== undefined)) {
-          throw new HeadpondError("invalid", "--csv is for one cluster (--cluster NAME), and not for --json");
-        }
-        return answerOfClusters(context, {
-          ask: (one) =>
-            one.client().egress.report(
-              {
-                by,
-                ...(sinceMs === undefined ? {} : { sinceMs }),
-                ...(untilMs === undefined ? {} : { untilMs }),
-                ...(path === undefined ? {} : { path }),
-              },
-              { signal },
-            ),
-          show: (statement) => (isCsv ? output.raw(csvOf(statement, by)) : showStatement(output, statement, by)),
-          rows: ({ rows, total }) => (rows.length === 0 ? [total] : rows),
-          columns: [...groupColumns(by), ...sumColumns],
-          order: (a, b) => b.dollars - a.dollars,
-        });
-      }),
-    );
+    .run(signal, (context, flags) => {
+      const { output, clock } = context;
+      const by = parseGroups(String(flags["by"]));
+      const moment = (name: "since" | "until", edge: "start" | "end"): number | undefined =>
+        flags[name] === undefined ? undefined : parseMoment(String(flags[name]), clock.wallMs(), edge);
+      const [sinceMs, untilMs] = [moment("since", "start"), moment("until", "end")];
+      const path = flags["path"] === undefined ? undefined : parsePath(String(flags["path"]));
+      const isCsv = flags["csv"] === true;
+      if (isCsv && (output.json || context.clusters() !== undefined)) {
+        throw new HeadpondError("invalid", "--csv is for one cluster (--cluster NAME), and not for --json");
+      }
+      return answerOfClusters(context, {
+        ask: (one) =>
+          one.client().egress.report(
+            {
+              by,
+              ...(sinceMs === undefined ? {} : { sinceMs }),
+              ...(untilMs === undefined ? {} : { untilMs }),
+              ...(path === undefined ? {} : { path }),
+            },
+            { signal },
+          ),
+        show: (statement) => (isCsv ? output.raw(csvOf(statement, by)) : showStatement(output, statement, by)),
+        rows: ({ rows, total }) => (rows.length === 0 ? [total] : rows),
+        columns: [...groupColumns(by), ...sumColumns],
+        order: (a, b) => b.dollars - a.dollars,
+      });
+    });
 }
 
 export function parseGroups(text: string): readonly EgressGrouping[] {

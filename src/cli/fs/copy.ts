@@ -14,7 +14,7 @@ import type { FileStatus } from "../../base/file.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import { action, type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { localTree } from "../core/local-tree.ts";
 import { namedPaths } from "../core/path-arguments.ts";
@@ -31,23 +31,21 @@ export function addFsCopy({ fs, signal }: Commands): void {
     .addOption(habit("-a", "as -r"))
     .addOption(habit("-p", "times and modes are the copy's own"))
     .addOption(habit("-f", "what is there is replaced"))
-    .action(
-      action(signal, async (context, flags, words: readonly string[]) => {
-        const [to, ...reversed] = words.toReversed();
-        if (to === undefined || reversed.length === 0) {
-          throw new HeadpondError("invalid", "cp needs two paths: a source and a destination");
-        }
-        const copy = new Copy(context, {
-          recursive: ["recursive", "R", "a"].some((flag) => flags[flag] === true),
-          exclusive: flags["exclusive"] === true,
-        });
-        const target = parseLocation(to);
-        const sources = await sourcesOf(context, reversed.toReversed());
-        if (sources.length > 1) await copy.needDirectory(target, to);
-        await copy.run(sources, target);
-        return copy.finish();
-      }),
-    );
+    .run(signal, async (context, flags, words: readonly string[]) => {
+      const [to, ...reversed] = words.toReversed();
+      if (to === undefined || reversed.length === 0) {
+        throw new HeadpondError("invalid", "cp needs two paths: a source and a destination");
+      }
+      const copy = new Copy(context, {
+        recursive: ["recursive", "R", "a"].some((flag) => flags[flag] === true),
+        exclusive: flags["exclusive"] === true,
+      });
+      const target = parseLocation(to);
+      const sources = await sourcesOf(context, reversed.toReversed());
+      if (sources.length > 1) await copy.needDirectory(target, to);
+      await copy.run(sources, target);
+      return copy.finish();
+    });
 }
 
 /** Exit code for partial success. */

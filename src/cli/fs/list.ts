@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import { formatBytes, parseSizeBytes } from "../../base/units.ts";
-import { action, type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import type { Column } from "../core/output.ts";
 import { globPattern, namedPaths } from "../core/path-arguments.ts";
@@ -28,47 +28,38 @@ export function addFsList({ fs, signal }: Commands): void {
     .addOption(habit("-l", "rows are long"))
     .addOption(habit("-a", "nothing is hidden"))
     .addOption(habit("-h", "sizes have units"))
-    .action(
-      action(signal, async (context, flags, words: readonly string[]) => {
-        const { limit } = flags;
-        const most = limit === undefined ? Number.POSITIVE_INFINITY : parseCount(String(limit), "--limit");
-        const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
-        await listAll(context, paths, { recursive: flags["recursive"] === true, most });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, words: readonly string[]) => {
+      const { limit } = flags;
+      const most = limit === undefined ? Number.POSITIVE_INFINITY : parseCount(String(limit), "--limit");
+      const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
+      await listAll(context, paths, { recursive: flags["recursive"] === true, most });
+    });
 
   leaf(fs, "stat", "Show the metadata of a file or directory", "headpond fs stat /models/org/name/config.json")
     .argument("<path>", "File or directory")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const status = await context.client().stat(parsePath(word), { signal });
-        context.output.result(status, () => context.output.facts(describeStatus(status)));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const status = await context.client().stat(parsePath(word), { signal });
+      context.output.result(status, () => context.output.facts(describeStatus(status)));
+    });
 
   leaf(fs, "tree", "Show a directory tree", "headpond fs tree /models")
     .argument("[path]", "Root of the tree (default: /)")
     .option("--depth <n>", "Number of levels to show", "3")
-    .action(
-      action(signal, async (context, flags, word: string | undefined) => {
-        const depth = Math.min(treeDepthMax, parseCount(String(flags["depth"]), "--depth"));
-        const path = parsePath(word ?? "/");
-        context.output.result({ path }, () => context.output.line(path));
-        const visit = async (directory: FileStatus["path"], level: number): Promise<void> => {
-          for await (const row of context.client().list(directory, { signal })) {
-            context.output.item(row, () => {
-              const size = row.kind === "directory" ? "/" : `  ${formatBytes(row.sizeBytes)}`;
-              context.output.line(`${"  ".repeat(level)}${baseName(row.path)}${size}`);
-            });
-            if (row.kind === "directory" && level < depth) await visit(row.path, level + 1);
-          }
-        };
-        await visit(path, 1);
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, word: string | undefined) => {
+      const depth = Math.min(treeDepthMax, parseCount(String(flags["depth"]), "--depth"));
+      const path = parsePath(word ?? "/");
+      context.output.message({ path }, path);
+      const visit = async (directory: FileStatus["path"], level: number): Promise<void> => {
+        for await (const row of context.client().list(directory, { signal })) {
+          context.output.item(row, () => {
+            const size = row.kind === "directory" ? "/" : `  ${formatBytes(row.sizeBytes)}`;
+            context.output.line(`${"  ".repeat(level)}${baseName(row.path)}${size}`);
+          });
+          if (row.kind === "directory" && level < depth) await visit(row.path, level + 1);
+        }
+      };
+      await visit(path, 1);
+    });
 
   leaf(
     fs,
@@ -80,58 +71,48 @@ export function addFsList({ fs, signal }: Commands): void {
     .option("--name <pattern>", "Glob pattern for the base name, e.g. '*.json'")
     .option("--min-size <size>", "Minimum size, e.g. 1GiB")
     .option("--type <kind>", "Type of entry: file (f) or directory (d)")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const pattern = flags["name"] === undefined ? undefined : globPattern(String(flags["name"]));
-        const kind = kinds[String(flags["type"] ?? "any")];
-        if (kind === undefined)
-          throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file or directory`);
-        const least = flags["minSize"] === undefined ? 0 : parseSizeBytes(String(flags["minSize"]));
-        for await (const row of context.client().list(parsePath(word), { recursive: true, signal })) {
-          if (pattern !== undefined && !pattern.test(baseName(row.path))) continue;
-          if (row.sizeBytes < least || (kind !== "any" && row.kind !== kind)) continue;
-          context.output.item(row, () => context.output.line(row.path));
-        }
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, word: string) => {
+      const pattern = flags["name"] === undefined ? undefined : globPattern(String(flags["name"]));
+      const kind = kinds[String(flags["type"] ?? "any")];
+      if (kind === undefined) throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file or directory`);
+      const least = flags["minSize"] === undefined ? 0 : parseSizeBytes(String(flags["minSize"]));
+      for await (const row of context.client().list(parsePath(word), { recursive: true, signal })) {
+        if (pattern !== undefined && !pattern.test(baseName(row.path))) continue;
+        if (row.sizeBytes < least || (kind !== "any" && row.kind !== kind)) continue;
+        context.output.item(row, () => context.output.line(row.path));
+      }
+    });
 
   leaf(fs, "du", "Show the file count, size and cached size of trees", "headpond fs du /models/org/name")
     .argument("[paths...]", "Paths or glob patterns (default: /)")
     .addOption(habit("-s", "it sums up"))
     .addOption(habit("-h", "sizes have units"))
-    .action(
-      action(signal, async (context, _flags, words: readonly string[]) => {
-        const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
-        for (const path of paths) {
-          const sum = await usage(context, path);
-          context.output.item(sum, () =>
-            context.output.line(
-              `${formatBytes(sum.sizeBytes)} in ${sum.files} files, ${formatBytes(sum.cachedBytes)} cached  ${path}`,
-            ),
-          );
-        }
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, words: readonly string[]) => {
+      const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
+      for (const path of paths) {
+        const sum = await usage(context, path);
+        context.output.item(sum, () =>
+          context.output.line(
+            `${formatBytes(sum.sizeBytes)} in ${sum.files} files, ${formatBytes(sum.cachedBytes)} cached  ${path}`,
+          ),
+        );
+      }
+    });
 
   leaf(fs, "location", "Show which workers cache a file", "headpond fs location /models/org/name/model.safetensors")
     .argument("<path>", "File to locate")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const location = await context.client().location(parsePath(word), { signal });
-        context.output.result(location, () =>
-          context.output.table(location.holders, [
-            { title: "WORKER", value: (row) => row.worker.id },
-            { title: "PLACE", value: (row) => row.worker.place },
-            { title: "BLOCKS", value: (row) => String(row.blocks), align: "right" },
-            { title: "BYTES", value: (row) => formatBytes(row.bytes), align: "right" },
-            { title: "WHOLE", value: (row) => (row.complete ? "yes" : "no") },
-          ]),
-        );
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const location = await context.client().location(parsePath(word), { signal });
+      context.output.result(location, () =>
+        context.output.table(location.holders, [
+          { title: "WORKER", value: (row) => row.worker.id },
+          { title: "PLACE", value: (row) => row.worker.place },
+          { title: "BLOCKS", value: (row) => String(row.blocks), align: "right" },
+          { title: "BYTES", value: (row) => formatBytes(row.bytes), align: "right" },
+          { title: "WHOLE", value: (row) => (row.complete ? "yes" : "no") },
+        ]),
+      );
+    });
 }
 
 const kinds: Readonly<Record<string, "any" | FileStatus["kind"]>> = {

@@ -3,40 +3,33 @@
 import { once } from "node:events";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes, parseSizeBytes } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 
 export function addFsRead({ fs, signal }: Commands): void {
   leaf(fs, "cat", "Write files to standard output", "headpond fs cat /models/org/name/config.json")
     .argument("<paths...>", "Files or glob patterns")
-    .action(
-      action(signal, async (context, _flags, words: readonly string[]) => {
-        for (const path of await namedPaths(context.client(), words, signal)) await print(context, path, () => ({}));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, words: readonly string[]) => {
+      for (const path of await namedPaths(context.client(), words, signal)) await print(context, path, () => ({}));
+    });
   leaf(fs, "head", "Print the first bytes of a file", "headpond fs head /models/org/name/README.md -c 2KiB")
     .argument("<path>", "File to read")
     .option("-c, --bytes <size>", "Number of bytes", "1KiB")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const length = parseSizeBytes(String(flags["bytes"]));
-        return print(context, word, (sizeBytes) => ({ position: 0, length: Math.min(length, sizeBytes) }));
-      }),
-    );
+    .run(signal, async (context, flags, word: string) => {
+      const length = parseSizeBytes(String(flags["bytes"]));
+      return print(context, word, (sizeBytes) => ({ position: 0, length: Math.min(length, sizeBytes) }));
+    });
   leaf(fs, "tail", "Print the last bytes of a file", "headpond fs tail /logs/train.log -c 4KiB")
     .argument("<path>", "File to read")
     .option("-c, --bytes <size>", "Number of bytes", "1KiB")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const length = parseSizeBytes(String(flags["bytes"]));
-        return print(context, word, (sizeBytes) => {
-          const position = Math.max(0, sizeBytes - length);
-          return { position, length: sizeBytes - position };
-        });
-      }),
-    );
+    .run(signal, async (context, flags, word: string) => {
+      const length = parseSizeBytes(String(flags["bytes"]));
+      return print(context, word, (sizeBytes) => {
+        const position = Math.max(0, sizeBytes - length);
+        return { position, length: sizeBytes - position };
+      });
+    });
   leaf(
     fs,
     "checksum",
@@ -44,20 +37,17 @@ export function addFsRead({ fs, signal }: Commands): void {
     "headpond fs checksum /models/org/name/model.safetensors",
   )
     .argument("<path>", "File to read")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const path = parsePath(word);
-        const file = await context.client().open(path, { signal });
-        // Imported lazily, because it compiles WebAssembly and would slow down the other commands.
-        const { Digest } = await import("../../io/hash/hash.ts");
-        const hash = new Digest("sha256");
-        for await (const chunk of file.stream({ signal })) hash.update(chunk);
-        await file.close();
-        const document = { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.descriptor.sizeBytes };
-        context.output.result(document, () => context.output.line(`${document.value}  ${path}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const path = parsePath(word);
+      const file = await context.client().open(path, { signal });
+      // Imported lazily, because it compiles WebAssembly and would slow down the other commands.
+      const { Digest } = await import("../../io/hash/hash.ts");
+      const hash = new Digest("sha256");
+      for await (const chunk of file.stream({ signal })) hash.update(chunk);
+      await file.close();
+      const document = { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.descriptor.sizeBytes };
+      context.output.message(document, `${document.value}  ${path}`);
+    });
 }
 
 /** Streams the range that `choose` picks to stdout, with backpressure. */

@@ -7,7 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { MasterId } from "../../base/ids.ts";
 import { parseClusterId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import type { NewJournal } from "../roles/master-directory.ts";
 
@@ -20,27 +20,24 @@ export function addFormat({ program, signal }: Commands): void {
     .option("--cluster-id <id>", "Cluster id: the same on all initial members, and never reused for another cluster")
     .option("--join", "Prepare this master to be added to an existing Raft cluster")
     .option("--erase <cluster-id>", "Erase the existing journal, which must belong to this cluster id")
-    .action(
-      action(signal, async (context, flags) => {
-        const directory = flags["dir"] === undefined ? context.loadConfig().config["master.dir"] : String(flags["dir"]);
-        const erase = flags["erase"] === undefined ? undefined : String(flags["erase"]);
-        const clusterId = flags["clusterId"] === undefined ? undefined : String(flags["clusterId"]);
-        const { formatMaster } = await import("../roles/master-directory.ts");
-        const disk = new NodeDisk({ isPrivate: true });
-        const { journal, close } = await journalOf(context, disk, clusterId, flags["join"] === true);
-        try {
-          await formatMaster({ disk, clock: context.clock, directory, journal, erase });
-        } finally {
-          await close();
-        }
-        const { type } = journal;
-        context.output.result({ clusterId: journal.clusterId, directory, journal: type }, () => {
-          context.output.line(`formatted ${directory} for the cluster ${journal.clusterId}`);
-          for (const line of whatNext(journal)) context.output.line(line);
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const directory = flags["dir"] === undefined ? context.loadConfig().config["master.dir"] : String(flags["dir"]);
+      const erase = flags["erase"] === undefined ? undefined : String(flags["erase"]);
+      const clusterId = flags["clusterId"] === undefined ? undefined : String(flags["clusterId"]);
+      const { formatMaster } = await import("../roles/master-directory.ts");
+      const disk = new NodeDisk({ isPrivate: true });
+      const { journal, close } = await journalOf(context, disk, clusterId, flags["join"] === true);
+      try {
+        await formatMaster({ disk, clock: context.clock, directory, journal, erase });
+      } finally {
+        await close();
+      }
+      const { type } = journal;
+      context.output.result({ clusterId: journal.clusterId, directory, journal: type }, () => {
+        context.output.line(`formatted ${directory} for the cluster ${journal.clusterId}`);
+        for (const line of whatNext(journal)) context.output.line(line);
+      });
+    });
 }
 
 type ToFormat = { readonly journal: NewJournal; readonly close: () => Promise<void> };

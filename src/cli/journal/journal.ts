@@ -12,7 +12,7 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import type { JournalStatus } from "../../journal/journal.ts";
 import { readSharedIdentity } from "../../journal/shared/place.ts";
 import { type DumpedRecord, dumpJournal, type VerifyReport, verifyJournal } from "../../journal/tools/inspect.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { parseCount } from "../fs/list.ts";
 import { journalNamed } from "../roles/master-directory.ts";
@@ -30,8 +30,9 @@ export function addJournal(commands: Commands): void {
   addRepair(commands, journal);
   const status = leaf(journal, "status", "Show the journal's position and size", "headpond journal status");
   status.option("--store <uri>", "Read this shared store directly; no master needs to run");
-  status.option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions").action(
-    action(signal, async (context, flags) => {
+  status
+    .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
+    .run(signal, async (context, flags) => {
       const { store } = flags as { readonly store?: string };
       if (store !== undefined) return showStored(context, store, flags);
       const status = await context.client().journalStatus({ signal });
@@ -46,18 +47,16 @@ export function addJournal(commands: Commands): void {
         ]),
       );
       return 0;
-    }),
-  );
-  leaf(journal, "checkpoint", "Write a checkpoint and truncate the log", "headpond journal checkpoint").action(
-    action(signal, async (context) => {
+    });
+  leaf(journal, "checkpoint", "Write a checkpoint and truncate the log", "headpond journal checkpoint").run(
+    signal,
+    async (context) => {
       const made = await context.client().journalCheckpoint({ signal, timeoutMs: context.longTimeoutMs });
-      context.output.result(made, () =>
-        context.output.line(
-          `checkpoint at ${made.index}: ${formatBytes(made.bytes)} in ${Math.round(made.durationMs)} ms`,
-        ),
+      context.output.message(
+        made,
+        `checkpoint at ${made.index}: ${formatBytes(made.bytes)} in ${Math.round(made.durationMs)} ms`,
       );
-      return 0;
-    }),
+    },
   );
   leaf(
     journal,
@@ -69,18 +68,16 @@ export function addJournal(commands: Commands): void {
     .option("--dir <directory>", "master.dir of a stopped master, or its journal directory")
     .option("--store <uri>", "Read this shared store directly; masters may be running")
     .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
-    .action(
-      action(signal, async (context, flags) => {
-        const report = await verifyNamed(context, flags);
-        context.output.result(report, () => {
-          context.output.line(
-            `${report.entries} entries, ${formatBytes(report.bytes)}: ${report.ok ? "good" : "DAMAGED"}`,
-          );
-          for (const finding of report.findings) context.output.line(`  ${finding}`);
-        });
-        return report.ok ? 0 : 1;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const report = await verifyNamed(context, flags);
+      context.output.result(report, () => {
+        context.output.line(
+          `${report.entries} entries, ${formatBytes(report.bytes)}: ${report.ok ? "good" : "DAMAGED"}`,
+        );
+        for (const finding of report.findings) context.output.line(`  ${finding}`);
+      });
+      return report.ok ? 0 : 1;
+    });
   leaf(
     journal,
     "dump",
@@ -93,28 +90,25 @@ export function addJournal(commands: Commands): void {
     .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
     .option("--from <index>", "Index of the first entry", "1")
     .option("--limit <n>", "Maximum number of entries", "1000")
-    .action(
-      action(signal, async (context, flags) => {
-        let left = parseCount(String(flags["limit"]), "--limit");
-        const from = parseCount(String(flags["from"]), "--from");
-        const show = async (records: AsyncIterable<DumpedRecord>): Promise<void> => {
-          for await (const { type, index, term, payload } of records) {
-            if (signal.aborted) throw new HeadpondError("cancelled", "interrupted");
-            if (type !== "entry" && type !== "configuration") continue;
-            if (left-- <= 0) break;
-            const command = type === "configuration" ? describeConfigurationPayload(payload) : describePayload(payload);
-            context.output.item({ index, term, bytes: payload.length, command }, () =>
-              context.output.line(`${index} term ${term} ${payload.length} B  ${JSON.stringify(command)}`),
-            );
-          }
-        };
-        const { dir, store } = flags as { readonly dir?: string; readonly store?: string };
-        if (store !== undefined) await withSharedLog(store, storeOptions(flags), signal, (log) => show(log.dump(from)));
-        else if (dir !== undefined) await show(dumpJournal(new NodeDisk(), await logAt(dir), from));
-        else throw new HeadpondError("invalid", "name a journal: --dir DIRECTORY of a master, or --store URI");
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      let left = parseCount(String(flags["limit"]), "--limit");
+      const from = parseCount(String(flags["from"]), "--from");
+      const show = async (records: AsyncIterable<DumpedRecord>): Promise<void> => {
+        for await (const { type, index, term, payload } of records) {
+          if (signal.aborted) throw new HeadpondError("cancelled", "interrupted");
+          if (type !== "entry" && type !== "configuration") continue;
+          if (left-- <= 0) break;
+          const command = type === "configuration" ? describeConfigurationPayload(payload) : describePayload(payload);
+          context.output.item({ index, term, bytes: payload.length, command }, () =>
+            context.output.line(`${index} term ${term} ${payload.length} B  ${JSON.stringify(command)}`),
+          );
+        }
+      };
+      const { dir, store } = flags as { readonly dir?: string; readonly store?: string };
+      if (store !== undefined) await withSharedLog(store, storeOptions(flags), signal, (log) => show(log.dump(from)));
+      else if (dir !== undefined) await show(dumpJournal(new NodeDisk(), await logAt(dir), from));
+      else throw new HeadpondError("invalid", "name a journal: --dir DIRECTORY of a master, or --store URI");
+    });
 }
 
 /** Resolves a journal directory. Throws if its log is in shared storage. */

@@ -40,8 +40,9 @@ export async function migrateOnline(context: Context, flags: Readonly<Record<str
   try {
     if (isAbort) {
       const move = await driver.abort();
-      output.result({ aborted: move ?? null }, () =>
-        output.line(move === undefined ? "no move is prepared: nothing to do" : `the move ${move} was aborted`),
+      output.message(
+        { aborted: move ?? null },
+        move === undefined ? "no move is prepared: nothing to do" : `the move ${move} was aborted`,
       );
       return 0;
     }

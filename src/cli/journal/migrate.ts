@@ -12,7 +12,7 @@ import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { readMeta } from "../../journal/directory.ts";
 import { convertToLocal, convertToRaft } from "../../journal/tools/convert.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import { journalDirectory, lockMaster } from "../roles/master-directory.ts";
 
 export function addMigrate({ signal }: Commands, parent: Commands["program"]): void {
@@ -36,45 +36,42 @@ export function addMigrate({ signal }: Commands, parent: Commands["program"]): v
     .option("--dir <directory>", "Convert this master.dir of a stopped master")
     .option("--id <id>", "With --dir: the new master.id", "m1")
     .option("--listen <address>", "With --dir: the host:port at which other masters reach its journal")
-    .action(
-      action(signal, async (context, flags) => {
-        if (flags["dir"] === undefined) return (await import("./migrate-online.ts")).migrateOnline(context, flags);
-        const directory = String(flags["dir"]);
-        const to = String(flags["to"]);
-        const disk = new NodeDisk({ isPrivate: true });
-        if (to === "local") {
-          const done = await locked(disk, directory, (journal) => convertToLocal({ disk, directory: journal }));
-          context.output.result({ ...done, directory, journal: to }, () =>
-            context.output.line(
-              done.changed
-                ? `${directory} is the directory of a single master again: start it with journal.type local`
-                : `${directory} is the directory of a single master: nothing to do`,
-            ),
-          );
-          return 0;
-        }
-        if (to !== "raft") throw new HeadpondError("invalid", `--to ${to}: write raft or local`);
-        const id = parseMasterId(flags["id"]);
-        const address = reachableAddress(flags["listen"]);
-        const incarnation = randomUUID();
-        const done = await locked(disk, directory, (journal) =>
-          convertToRaft({ disk, directory: journal, id, address, incarnation }),
+    .run(signal, async (context, flags) => {
+      if (flags["dir"] === undefined) return (await import("./migrate-online.ts")).migrateOnline(context, flags);
+      const directory = String(flags["dir"]);
+      const to = String(flags["to"]);
+      const disk = new NodeDisk({ isPrivate: true });
+      if (to === "local") {
+        const done = await locked(disk, directory, (journal) => convertToLocal({ disk, directory: journal }));
+        context.output.message(
+          { ...done, directory, journal: to },
+          done.changed
+            ? `${directory} is the directory of a single master again: start it with journal.type local`
+            : `${directory} is the directory of a single master: nothing to do`,
         );
-        context.output.result({ ...done, directory, journal: to, id, address }, () => {
-          context.output.line(
-            done.changed
-              ? `${directory} is the directory of ${id} now, so far the only voter of cluster ${done.clusterId}`
-              : `${directory} is the directory of ${id} already: nothing to do`,
-          );
-          const { port } = parseAddressSetting(address);
-          context.output.line("next: start it with this in its configuration, then let others join with --join:");
-          context.output.line(`  master: { id: ${id} }`);
-          context.output.line(`  journal: { type: raft, raft: { listen: 0.0.0.0:${port} } }`);
-          context.output.line("until then `headpond journal migrate --to local` reverts this");
-        });
         return 0;
-      }),
-    );
+      }
+      if (to !== "raft") throw new HeadpondError("invalid", `--to ${to}: write raft or local`);
+      const id = parseMasterId(flags["id"]);
+      const address = reachableAddress(flags["listen"]);
+      const incarnation = randomUUID();
+      const done = await locked(disk, directory, (journal) =>
+        convertToRaft({ disk, directory: journal, id, address, incarnation }),
+      );
+      context.output.result({ ...done, directory, journal: to, id, address }, () => {
+        context.output.line(
+          done.changed
+            ? `${directory} is the directory of ${id} now, so far the only voter of cluster ${done.clusterId}`
+            : `${directory} is the directory of ${id} already: nothing to do`,
+        );
+        const { port } = parseAddressSetting(address);
+        context.output.line("next: start it with this in its configuration, then let others join with --join:");
+        context.output.line(`  master: { id: ${id} }`);
+        context.output.line(`  journal: { type: raft, raft: { listen: 0.0.0.0:${port} } }`);
+        context.output.line("until then `headpond journal migrate --to local` reverts this");
+      });
+      return 0;
+    });
 }
 
 export function reachableAddress(given: unknown): string {

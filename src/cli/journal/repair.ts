@@ -11,7 +11,7 @@ import { readMeta } from "../../journal/directory.ts";
 import { compareLogs, directoryAtRest, type JournalComparison, type LogAtRest } from "../../journal/tools/compare.ts";
 import { discardSharedState, replaceState } from "../../journal/tools/repair.ts";
 import { askMasters } from "../core/ask-masters.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { journalDirectory, journalNamed, lockMaster, stateDirectory } from "../roles/master-directory.ts";
 import { fetchBackup } from "./backup.ts";
@@ -32,34 +32,32 @@ export function addRepair({ signal }: Commands, parent: Commands["program"]): vo
     .argument("[left]", "master.dir or shared store URI to compare entry by entry")
     .argument("[right]", "The second directory or URI")
     .option("--store-option <key=value...>", "Options of the shared stores, as in journal.zookeeper.storeOptions")
-    .action(
-      action(signal, async (context, flags, left: string | undefined, right: string | undefined) => {
-        if (left === undefined) return diffRunning(context);
-        if (right === undefined)
-          throw new HeadpondError("invalid", "give two directories of masters, or URIs of shared stores, or nothing");
-        const disk = new NodeDisk({ isPrivate: true });
-        const describe = (payload: Uint8Array): string => JSON.stringify(describePayload(payload));
-        const found = await compareNamed(disk, [left, right], storeOptions(flags), signal, describe);
-        const same = found.sameCluster && found.differences.length === 0;
-        context.output.result({ ...found, same }, () => {
-          const { output } = context;
-          if (!found.sameCluster) output.line("DIFFERENT: these are journals of two clusters");
-          output.line(
-            found.compared === undefined
-              ? "the logs have no entry in common"
-              : `entries ${found.compared.fromIndex} to ${found.compared.toIndex} were compared`,
-          );
-          if (found.checkpoints.length > 0) output.line(`checkpoints at ${found.checkpoints.join(", ")} were compared`);
-          for (const { index, what, left: a, right: b } of found.differences) {
-            output.line(`DIFFERENT: ${what} at ${index}`);
-            output.line(`  left   ${a}`);
-            output.line(`  right  ${b}`);
-          }
-          if (same) output.line("same");
-        });
-        return same ? 0 : 1;
-      }),
-    );
+    .run(signal, async (context, flags, left: string | undefined, right: string | undefined) => {
+      if (left === undefined) return diffRunning(context);
+      if (right === undefined)
+        throw new HeadpondError("invalid", "give two directories of masters, or URIs of shared stores, or nothing");
+      const disk = new NodeDisk({ isPrivate: true });
+      const describe = (payload: Uint8Array): string => JSON.stringify(describePayload(payload));
+      const found = await compareNamed(disk, [left, right], storeOptions(flags), signal, describe);
+      const same = found.sameCluster && found.differences.length === 0;
+      context.output.result({ ...found, same }, () => {
+        const { output } = context;
+        if (!found.sameCluster) output.line("DIFFERENT: these are journals of two clusters");
+        output.line(
+          found.compared === undefined
+            ? "the logs have no entry in common"
+            : `entries ${found.compared.fromIndex} to ${found.compared.toIndex} were compared`,
+        );
+        if (found.checkpoints.length > 0) output.line(`checkpoints at ${found.checkpoints.join(", ")} were compared`);
+        for (const { index, what, left: a, right: b } of found.differences) {
+          output.line(`DIFFERENT: ${what} at ${index}`);
+          output.line(`  left   ${a}`);
+          output.line(`  right  ${b}`);
+        }
+        if (same) output.line("same");
+      });
+      return same ? 0 : 1;
+    });
   leaf(
     parent,
     "repair",
@@ -69,50 +67,48 @@ export function addRepair({ signal }: Commands, parent: Commands["program"]): vo
   )
     .requiredOption("--dir <directory>", "master.dir of the stopped master")
     .option("--from <id>", "Master to copy the state from (default: the leader)")
-    .action(
-      action(signal, async (context, flags) => {
-        const disk = new NodeDisk({ isPrivate: true });
-        const directory = resolve(String(flags["dir"]));
-        const journal = journalDirectory(directory);
-        await readMeta(disk, journal);
-        const lock = await lockMaster(disk, directory);
-        const removeState = (): Promise<void> => disk.removeTree(stateDirectory(directory));
-        const arriving = join(directory, "arriving");
-        try {
-          if (await discardSharedState({ disk, directory: journal, removeState })) {
-            context.output.result({ directory }, () => {
-              context.output.line(`${directory}: its state and its copies of checkpoints are thrown away`);
-              context.output.line("next: start this master; it takes the state from the store of the journal");
-            });
-            return 0;
-          }
-          await disk.removeTree(arriving);
-          const from = flags["from"] === undefined ? undefined : String(flags["from"]);
-          const { about, configuration } = await fetchBackup(context, arriving, { stateOnly: true }, from);
-          const { checkpoint, clusterId, master } = about;
-          if (checkpoint === undefined || configuration === undefined) {
-            throw new HeadpondError("invalid", `master ${master} is a single one: there is nothing to be rebuilt from`);
-          }
-          const { index } = await replaceState({
-            disk,
-            directory: journal,
-            checkpoint: { ...checkpoint, path: join(arriving, "state") },
-            clusterId,
-            configuration,
-            removeState,
-          });
-          const result = { directory, index, from: master };
-          context.output.result(result, () => {
-            context.output.line(`${directory} has the state of ${master} as of entry ${index}, and its own log`);
-            context.output.line("next: start this master; it applies the rest and compares its digest with the others");
+    .run(signal, async (context, flags) => {
+      const disk = new NodeDisk({ isPrivate: true });
+      const directory = resolve(String(flags["dir"]));
+      const journal = journalDirectory(directory);
+      await readMeta(disk, journal);
+      const lock = await lockMaster(disk, directory);
+      const removeState = (): Promise<void> => disk.removeTree(stateDirectory(directory));
+      const arriving = join(directory, "arriving");
+      try {
+        if (await discardSharedState({ disk, directory: journal, removeState })) {
+          context.output.result({ directory }, () => {
+            context.output.line(`${directory}: its state and its copies of checkpoints are thrown away`);
+            context.output.line("next: start this master; it takes the state from the store of the journal");
           });
           return 0;
-        } finally {
-          await disk.removeTree(arriving);
-          await lock.release();
         }
-      }),
-    );
+        await disk.removeTree(arriving);
+        const from = flags["from"] === undefined ? undefined : String(flags["from"]);
+        const { about, configuration } = await fetchBackup(context, arriving, { stateOnly: true }, from);
+        const { checkpoint, clusterId, master } = about;
+        if (checkpoint === undefined || configuration === undefined) {
+          throw new HeadpondError("invalid", `master ${master} is a single one: there is nothing to be rebuilt from`);
+        }
+        const { index } = await replaceState({
+          disk,
+          directory: journal,
+          checkpoint: { ...checkpoint, path: join(arriving, "state") },
+          clusterId,
+          configuration,
+          removeState,
+        });
+        const result = { directory, index, from: master };
+        context.output.result(result, () => {
+          context.output.line(`${directory} has the state of ${master} as of entry ${index}, and its own log`);
+          context.output.line("next: start this master; it applies the rest and compares its digest with the others");
+        });
+        return 0;
+      } finally {
+        await disk.removeTree(arriving);
+        await lock.release();
+      }
+    });
 }
 
 /** Compares two stored logs, each a directory or a shared store URI. Both stores use the same options. */

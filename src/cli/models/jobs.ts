@@ -4,7 +4,7 @@ import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import { answerOfClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 import { formatTime } from "../fs/list.ts";
@@ -12,54 +12,42 @@ import { follow, jobExitCode, showJob } from "./load.ts";
 
 export function addJobs({ program, signal }: Commands): void {
   const jobs = program.command("jobs").description("Inspect and control load jobs");
-  leaf(jobs, "ls", "List jobs, newest first", "headpond jobs ls", { isDefault: true }).action(
-    action(signal, (context) => {
-      const columns = jobColumns(context.output);
-      return answerOfClusters(context, {
-        ask: (one) => one.client().jobs({ signal }),
-        show: (list) => context.output.table(list, columns, "there are no jobs: headpond load starts one"),
-        rows: (list) => list,
-        columns,
-        order: (a, b) => b.createdMs - a.createdMs,
-      });
-    }),
-  );
+  leaf(jobs, "ls", "List jobs, newest first", "headpond jobs ls", { isDefault: true }).run(signal, (context) => {
+    const columns = jobColumns(context.output);
+    return answerOfClusters(context, {
+      ask: (one) => one.client().jobs({ signal }),
+      show: (list) => context.output.table(list, columns, "there are no jobs: headpond load starts one"),
+      rows: (list) => list,
+      columns,
+      order: (a, b) => b.createdMs - a.createdMs,
+    });
+  });
   leaf(jobs, "show", "Show a job's progress per worker, and its failures", "headpond jobs show 3 --json")
     .argument("<id>", "Job id")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const job = await context.client().job(parseJobId(word), { signal });
-        context.output.result(job, () => showJob(context, job));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const job = await context.client().job(parseJobId(word), { signal });
+      context.output.result(job, () => showJob(context, job));
+    });
   leaf(jobs, "watch", "Follow a job until it ends", "headpond jobs watch 3")
     .argument("<id>", "Job id")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const job = await follow(context, await context.client().job(parseJobId(word), { signal }));
-        context.output.result(job, () => showJob(context, job));
-        return jobExitCode(job);
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const job = await follow(context, await context.client().job(parseJobId(word), { signal }));
+      context.output.result(job, () => showJob(context, job));
+      return jobExitCode(job);
+    });
   leaf(jobs, "cancel", "Cancel a job; data already loaded stays cached", "headpond jobs cancel 3")
     .argument("<id>", "Job id")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const job = await context.client().cancelJob(parseJobId(word), { signal });
-        context.output.result(job, () => context.output.line(`job ${job.id} ${job.state}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const job = await context.client().cancelJob(parseJobId(word), { signal });
+      context.output.message(job, `job ${job.id} ${job.state}`);
+    });
   leaf(jobs, "retry", "Retry a job's failed files", "headpond jobs retry 3")
     .argument("<id>", "Job id")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const job = await follow(context, await context.client().retryJob(parseJobId(word), { signal }));
-        context.output.result(job, () => showJob(context, job));
-        return jobExitCode(job);
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const job = await follow(context, await context.client().retryJob(parseJobId(word), { signal }));
+      context.output.result(job, () => showJob(context, job));
+      return jobExitCode(job);
+    });
 }
 
 function jobColumns(output: Output): readonly Column<JobStatus>[] {

@@ -10,7 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { modelPath } from "../core/hub-path.ts";
@@ -36,86 +36,81 @@ export function addLoad({ program, signal }: Commands): void {
     .option("--artifacts [for]", "Also load the model's compile caches: all, or those matching e.g. vllm-0.12,h100")
     .option("--detach", "Start the job and exit without waiting")
     .option("--path", "Load onto this machine's worker and print only the model's local directory")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const path = await modelPath(context, word);
-        const wantsPath = flags["path"] === true;
-        const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
-        const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
-        const client = context.client();
-        if (wantsPath) {
-          // Reject an ambiguous path before loading every version below it.
-          const model = theModel(await client.models({ path, signal }), path);
-          const ready = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
-          // An alias pins one version, whatever its store has now.
-          if (mayHaveAlias(path) && model !== undefined && ready?.directory !== undefined) {
-            const { directory, worker } = ready;
-            context.output.result({ worker, path: model.path, directory }, () => context.output.line(directory));
-            return 0;
-          }
-        }
-        if (flags["plan"] === true) {
-          const plan = await client.planLoad(path, { ...request, signal });
-          context.output.result(plan, () => showPlan(context, plan));
-          return plan.problems.length === 0 ? 0 : 1;
-        }
-        const options = { ...request, pin: flags["pin"] === true, signal };
-        const load = await client.load(path, options);
-        const wanted = flags["artifacts"] as true | string | undefined;
-        // Artifacts are small, and an engine needs them first.
-        const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
-        const job = load.started;
-        if (!context.output.json && !wantsPath) showPlan(context, load.plan);
-        if (flags["detach"] === true) {
-          context.output.result(job, () => context.output.line(`job ${job.id}: headpond jobs watch ${job.id}`));
+    .run(signal, async (context, flags, word: string) => {
+      const path = await modelPath(context, word);
+      const wantsPath = flags["path"] === true;
+      const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
+      const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
+      const client = context.client();
+      if (wantsPath) {
+        // Reject an ambiguous path before loading every version below it.
+        const model = theModel(await client.models({ path, signal }), path);
+        const ready = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
+        // An alias pins one version, whatever its store has now.
+        if (mayHaveAlias(path) && model !== undefined && ready?.directory !== undefined) {
+          const { directory, worker } = ready;
+          context.output.message({ worker, path: model.path, directory }, directory);
           return 0;
         }
-        const finished = await follow(context, job);
-        const code = jobExitCode(finished);
-        let isPartly = (load.plan.inexpressible ?? 0) > 0;
-        for (const extra of extras) {
-          const { id, path: at, state } = await follow(context, extra);
-          if (state === "succeeded") continue;
-          isPartly = true;
-          context.output.note(`${at} was not fully loaded: headpond jobs show ${id} says why`);
-        }
-        if (wantsPath && code === 0) {
-          const workers = finished.workers.map(({ worker }) => worker);
-          const only = workers.length === 1 ? workers[0] : undefined;
-          const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)));
-          context.output.result(shown, () => context.output.line(shown.directory));
-          return 0;
-        }
-        if (wantsPath) {
-          const { state, reason = finished.failed[0]?.message ?? "headpond jobs show says why" } = finished;
-          context.output.note(`${path} was not fully loaded: job ${finished.id} ${state}: ${reason}`);
-          return code;
-        }
-        context.output.result(finished, () => showJob(context, finished));
-        return code === 0 && isPartly ? partlyDone : code;
-      }),
-    );
+      }
+      if (flags["plan"] === true) {
+        const plan = await client.planLoad(path, { ...request, signal });
+        context.output.result(plan, () => showPlan(context, plan));
+        return plan.problems.length === 0 ? 0 : 1;
+      }
+      const options = { ...request, pin: flags["pin"] === true, signal };
+      const load = await client.load(path, options);
+      const wanted = flags["artifacts"] as true | string | undefined;
+      // Artifacts are small, and an engine needs them first.
+      const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
+      const job = load.started;
+      if (!context.output.json && !wantsPath) showPlan(context, load.plan);
+      if (flags["detach"] === true) {
+        context.output.message(job, `job ${job.id}: headpond jobs watch ${job.id}`);
+        return 0;
+      }
+      const finished = await follow(context, job);
+      const code = jobExitCode(finished);
+      let isPartly = (load.plan.inexpressible ?? 0) > 0;
+      for (const extra of extras) {
+        const { id, path: at, state } = await follow(context, extra);
+        if (state === "succeeded") continue;
+        isPartly = true;
+        context.output.note(`${at} was not fully loaded: headpond jobs show ${id} says why`);
+      }
+      if (wantsPath && code === 0) {
+        const workers = finished.workers.map(({ worker }) => worker);
+        const only = workers.length === 1 ? workers[0] : undefined;
+        const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)));
+        context.output.message(shown, shown.directory);
+        return 0;
+      }
+      if (wantsPath) {
+        const { state, reason = finished.failed[0]?.message ?? "headpond jobs show says why" } = finished;
+        context.output.note(`${path} was not fully loaded: job ${finished.id} ${state}: ${reason}`);
+        return code;
+      }
+      context.output.result(finished, () => showJob(context, finished));
+      return code === 0 && isPartly ? partlyDone : code;
+    });
   leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
     details: "The files stay in the under store. Pinned files and files being loaded are skipped.",
   })
     .argument("<path>", modelHelp)
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const freed = await context.client().free(await modelPath(context, word), { signal });
-        context.output.result(freed, () => {
-          context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
-          const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
-          const say = (count: number, one: string, many: string, more: string): void => {
-            if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
-          };
-          say(skippedPinned, "pinned file was", "pinned files were", "kept");
-          say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
-          const more = "open on the machines of workers, or linked there: freed when that ends";
-          say(skippedInUse, "file is", "files are", more);
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const freed = await context.client().free(await modelPath(context, word), { signal });
+      context.output.result(freed, () => {
+        context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
+        const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
+        const say = (count: number, one: string, many: string, more: string): void => {
+          if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
+        };
+        say(skippedPinned, "pinned file was", "pinned files were", "kept");
+        say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
+        const more = "open on the machines of workers, or linked there: freed when that ends";
+        say(skippedInUse, "file is", "files are", more);
+      });
+    });
 }
 
 /** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */

@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedModel } from "../core/hub-path.ts";
 import { answerOfClusters, type Question } from "../core/many-clusters.ts";
@@ -15,43 +15,36 @@ export function addModels({ program, signal }: Commands): void {
   const models = program.command("models").description("Show models and the workers that cache them");
   leaf(models, "ls", "List models, with one row per worker", "headpond models ls /models", { isDefault: true })
     .argument("[path]", "List only the models at or below this path or name")
-    .action(
-      action(signal, (context, _flags, word: string | undefined) => {
-        const path = word === undefined ? {} : { path: namedModel(context, word) };
-        return answerOfClusters(context, {
-          ask: (one) => one.client().models({ ...path, signal }),
-          show: (list) => showModels(context, list),
-          ...picture(context),
-        });
-      }),
-    );
+    .run(signal, (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      return answerOfClusters(context, {
+        ask: (one) => one.client().models({ ...path, signal }),
+        show: (list) => showModels(context, list),
+        ...picture(context),
+      });
+    });
   leaf(models, "show", "Show one model's state on each worker", "headpond models show org/name")
     .argument("<path>", "Path or name of the model")
-    .action(
-      action(signal, (context, _flags, word: string) => {
-        const path = namedModel(context, word);
-        return answerOfClusters(context, {
-          ask: async (one) => {
-            const model = theModel(await one.client().models({ path, signal }), path);
-            if (model !== undefined) return model;
-            throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
-          },
-          show: (model) => showModels(context, [model]),
-          ...picture(context),
-          rows: (model) => regionsOf([model]),
-        });
-      }),
-    );
+    .run(signal, (context, _flags, word: string) => {
+      const path = namedModel(context, word);
+      return answerOfClusters(context, {
+        ask: async (one) => {
+          const model = theModel(await one.client().models({ path, signal }), path);
+          if (model !== undefined) return model;
+          throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
+        },
+        show: (model) => showModels(context, [model]),
+        ...picture(context),
+        rows: (model) => regionsOf([model]),
+      });
+    });
   leaf(models, "versions", "List the versions that policies and aliases manage", "headpond models versions acme/chat")
     .argument("[model]", "List only the versions of this model")
-    .action(
-      action(signal, async (context, _flags, word: string | undefined) => {
-        const path = word === undefined ? {} : { path: namedModel(context, word) };
-        const versions = await context.client().policies.versions({ ...path, signal });
-        context.output.result(versions, () => showVersions(context, versions));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const versions = await context.client().policies.versions({ ...path, signal });
+      context.output.result(versions, () => showVersions(context, versions));
+    });
 }
 
 /** One table row: a model on all workers of one region. */

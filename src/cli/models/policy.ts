@@ -13,7 +13,7 @@ import {
 import { PathPattern } from "../../base/path-pattern.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { hubRootOf } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
@@ -24,12 +24,12 @@ const stepsShownMax = 50;
 
 export function addPolicy({ program, signal }: Commands): void {
   const group = program.command("policy").description("Load and retire new model versions automatically");
-  leaf(group, "ls", "List policies and how many models each matches", "headpond policy ls", { isDefault: true }).action(
-    action(signal, async (context) => {
+  leaf(group, "ls", "List policies and how many models each matches", "headpond policy ls", { isDefault: true }).run(
+    signal,
+    async (context) => {
       const policies = await context.client().policies.list({ signal });
       context.output.result(policies, () => showPolicies(context, policies));
-      return 0;
-    }),
+    },
   );
   leaf(
     group,
@@ -52,56 +52,48 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--marker <file>", "Treat a version as published only when it contains this file")
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
-    .action(
-      action(signal, async (context, flags, name: string) => {
-        const { policy, isEverything } = policyOf(context, flags);
-        const client = context.client();
-        const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
-        if (policy.to !== undefined) {
-          const { workers } = await client.cluster({ signal });
-          const warning = warningOfNobody(policy.to, workers);
-          if (warning !== undefined) context.output.note(warning);
-        }
-        if (flags["plan"] === true) {
-          context.output.result(plan, () => {
-            showPlan(context, plan);
-            context.output.line(`policy ${name} was not set: this is its plan only`);
-          });
-          return 0;
-        }
-        const freedBytes = bytesFreedBy(name, plan);
-        if ((isEverything || freedBytes > 0) && flags["yes"] !== true) {
-          if (!context.output.json) showPlan(context, plan);
-          const why = isEverything ? "it matches every model" : `it frees ${formatBytes(freedBytes)}`;
-          throw new HeadpondError(
-            "invalid",
-            `policy ${name} was not set, because ${why}: review the plan, then add --yes`,
-          );
-        }
-        const stored = await client.policies.set(name, policy, { signal });
-        context.output.result(stored, () => {
+    .run(signal, async (context, flags, name: string) => {
+      const { policy, isEverything } = policyOf(context, flags);
+      const client = context.client();
+      const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
+      if (policy.to !== undefined) {
+        const { workers } = await client.cluster({ signal });
+        const warning = warningOfNobody(policy.to, workers);
+        if (warning !== undefined) context.output.note(warning);
+      }
+      if (flags["plan"] === true) {
+        context.output.result(plan, () => {
           showPlan(context, plan);
-          context.output.line(`policy ${name} is set`);
+          context.output.line(`policy ${name} was not set: this is its plan only`);
         });
         return 0;
-      }),
-    );
-  leaf(group, "plan", "Show what all policies would do now", "headpond policy plan").action(
-    action(signal, async (context) => {
-      const plan = await context.client().policies.plan({}, { signal });
-      context.output.result(plan, () => showPlan(context, plan));
+      }
+      const freedBytes = bytesFreedBy(name, plan);
+      if ((isEverything || freedBytes > 0) && flags["yes"] !== true) {
+        if (!context.output.json) showPlan(context, plan);
+        const why = isEverything ? "it matches every model" : `it frees ${formatBytes(freedBytes)}`;
+        throw new HeadpondError(
+          "invalid",
+          `policy ${name} was not set, because ${why}: review the plan, then add --yes`,
+        );
+      }
+      const stored = await client.policies.set(name, policy, { signal });
+      context.output.result(stored, () => {
+        showPlan(context, plan);
+        context.output.line(`policy ${name} is set`);
+      });
       return 0;
-    }),
-  );
+    });
+  leaf(group, "plan", "Show what all policies would do now", "headpond policy plan").run(signal, async (context) => {
+    const plan = await context.client().policies.plan({}, { signal });
+    context.output.result(plan, () => showPlan(context, plan));
+  });
   leaf(group, "rm", "Remove a policy; its models stay cached", "headpond policy rm chat")
     .argument("<name>", "Name of the policy")
-    .action(
-      action(signal, async (context, _flags, name: string) => {
-        await context.client().policies.remove(name, { signal });
-        context.output.result({ removed: name }, () => context.output.line(`removed policy ${name}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, name: string) => {
+      await context.client().policies.remove(name, { signal });
+      context.output.message({ removed: name }, `removed policy ${name}`);
+    });
 }
 
 function policyOf(context: Context, flags: Flags): { readonly policy: Policy; readonly isEverything: boolean } {

@@ -5,7 +5,7 @@ import { parseDurationMs } from "../../base/units.ts";
 import { searchAudit } from "../../io/audit-log.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { askMasters } from "../core/ask-masters.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { parseCount } from "../fs/list.ts";
 
@@ -20,35 +20,30 @@ export function addAudit({ program, signal }: Commands): void {
     .option("--since <duration>", "Show only entries newer than this, e.g. 2h")
     .option("--limit <n>", "Maximum number of entries; the newest are shown", "100")
     .option("--dir <directory>", "Read this local audit directory of a worker or master instead")
-    .action(
-      action(signal, async (context, flags, path: string | undefined) => {
-        const { caller, action: method, since, dir } = flags as Readonly<Record<string, string | undefined>>;
-        const limit = parseCount(String(flags["limit"]), "--limit");
-        const query: AuditQuery = {
-          ...(path === undefined ? {} : { target: path }),
-          ...(caller === undefined ? {} : { caller }),
-          ...(method === undefined ? {} : { action: method }),
-          ...(flags["refused"] === true ? { refused: true } : {}),
-          ...(since === undefined ? {} : { sinceMs: Math.max(0, context.clock.wallMs() - parseDurationMs(since)) }),
-        };
-        const entries =
-          dir === undefined
-            ? await askAll(context, query, limit)
-            : await searchAudit(new NodeDisk(), dir.replace(/\/+$/, ""), query, limit);
-        context.output.result(entries, () =>
-          context.output.table(entries, [
-            { title: "TIME", value: (row) => row.time.slice(0, 19).replace("T", " ") },
-            { title: "WHO", value: (row) => row.caller },
-            { title: "FROM", value: (row) => row.from },
-            { title: "BY", value: (row) => row.door },
-            { title: "DID", value: (row) => row.action },
-            { title: "WHAT", value: (row) => row.target },
-            { title: "OUTCOME", value: (row) => (isRefusal(row.outcome) ? `refused (${row.outcome})` : row.outcome) },
-          ]),
-        );
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, path: string | undefined) => {
+      const { caller, action: method, since, dir } = flags as Readonly<Record<string, string | undefined>>;
+      const limit = parseCount(String(flags["limit"]), "--limit");
+      const query: AuditQuery = {
+        ...(path === undefined ? {} : { target: path }),
+        ...(caller === undefined ? {} : { caller }),
+        ...(method === undefined ? {} : { action: method }),
+        ...(flags["refused"] === true ? { refused: true } : {}),
+        ...(since === undefined ? {} : { sinceMs: Math.max(0, context.clock.wallMs() - parseDurationMs(since)) }),
+      };
+      const entries =
+        dir === undefined
+          ? await askAll(context, query, limit)
+          : await searchAudit(new NodeDisk(), dir.replace(/\/+$/, ""), query, limit);
+      context.output.list(entries, [
+        { title: "TIME", value: (row) => row.time.slice(0, 19).replace("T", " ") },
+        { title: "WHO", value: (row) => row.caller },
+        { title: "FROM", value: (row) => row.from },
+        { title: "BY", value: (row) => row.door },
+        { title: "DID", value: (row) => row.action },
+        { title: "WHAT", value: (row) => row.target },
+        { title: "OUTCOME", value: (row) => (isRefusal(row.outcome) ? `refused (${row.outcome})` : row.outcome) },
+      ]);
+    });
 }
 
 /** Each master logs only the requests that it served. */

@@ -9,7 +9,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { SecretKeysReport } from "../../rpc/master-service.ts";
 import { askMasters } from "../core/ask-masters.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 
 type KeyHolder = {
@@ -27,20 +27,19 @@ export function addSecrets({ program, signal }: Commands): void {
       "The cluster keeps serving, but all masters must be reachable. Keep a copy of secrets.key apart from your backups.",
   })
     .option("--forget", "Delete the older keys; secrets in older backups can then no longer be decrypted")
-    .action(
-      action(signal, async (context, flags) =>
-        withKeyHolders(context, async (leader, others) => {
-          const { made: id = "" } = await leader.client.membership.secretKeys({ step: "make" }, { signal });
-          await share(leader, others, signal);
-          // Every master must have the key before any encrypts with it.
-          for (const { client } of [...others, leader])
-            await client.membership.secretKeys({ step: "use", id }, { signal });
-          return seal(context, leader, others, flags["forget"] === true);
-        }),
-      ),
+    .run(signal, async (context, flags) =>
+      withKeyHolders(context, async (leader, others) => {
+        const { made: id = "" } = await leader.client.membership.secretKeys({ step: "make" }, { signal });
+        await share(leader, others, signal);
+        // Every master must have the key before any encrypts with it.
+        for (const { client } of [...others, leader])
+          await client.membership.secretKeys({ step: "use", id }, { signal });
+        return seal(context, leader, others, flags["forget"] === true);
+      }),
     );
-  leaf(secrets, "share", "Copy the leader's encryption keys to the other masters", "headpond secrets share").action(
-    action(signal, async (context) =>
+  leaf(secrets, "share", "Copy the leader's encryption keys to the other masters", "headpond secrets share").run(
+    signal,
+    async (context) =>
       withKeyHolders(context, async (leader, others) => {
         const [id] = leader.report.ids;
         if (id === undefined) throw new HeadpondError("not-found", "the leader has no keys: `headpond secrets rotate`");
@@ -48,22 +47,18 @@ export function addSecrets({ program, signal }: Commands): void {
         for (const { client } of others) await client.membership.secretKeys({ step: "use", id }, { signal });
         return show(context, await reportsOf([leader, ...others], signal));
       }),
-    ),
   );
-  leaf(secrets, "seal", "Encrypt all secrets with the current key", "headpond secrets seal").action(
-    action(signal, async (context) =>
-      withKeyHolders(context, (leader, others) => seal(context, leader, others, false)),
-    ),
+  leaf(secrets, "seal", "Encrypt all secrets with the current key", "headpond secrets seal").run(
+    signal,
+    async (context) => withKeyHolders(context, (leader, others) => seal(context, leader, others, false)),
   );
 }
 
 function addList(secrets: Command, signal: AbortSignal): void {
   leaf(secrets, "ls", "Show each master's keys and which secrets are encrypted", "headpond secrets ls", {
     isDefault: true,
-  }).action(
-    action(signal, async (context) =>
-      withKeyHolders(context, async (leader, others) => show(context, [leader, ...others])),
-    ),
+  }).run(signal, async (context) =>
+    withKeyHolders(context, async (leader, others) => show(context, [leader, ...others])),
   );
 }
 
