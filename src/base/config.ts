@@ -1,6 +1,6 @@
 /**
  * The table of settings, each with its type, default and description. Validation, `config show`, `config docs` and
- * environment variable names derive from it. Precedence: flag, `HEADPOND_SECTION_KEY`, file, default.
+ * environment variable names derive from it. Precedence: flag, `HEADPOND_SECTION_KEY`, file, stored, default.
  *
  * Unknown keys and wrong units are errors, which suggest the nearest valid key. Pure: the CLI reads the file and the
  * environment.
@@ -231,13 +231,16 @@ export const settings = {
   ),
   "tls.mode": optionalChoice(
     ["off", "accept", "require"],
-    "TLS on all ports of masters and workers (docs/operations/security.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set, else `off`.",
+    "TLS on all ports of masters and workers (docs/operations/security.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set or the node has used one before, else `off`.",
   ),
   "tls.ca": optionalText("File with the CA certificates (PEM) that verify masters, workers and clients."),
   "tls.certificate": optionalText(
     "File with this process's certificate (PEM), followed by its chain. Reloaded without a restart.",
   ),
   "tls.key": optionalText("File with the private key (PEM) of `tls.certificate`."),
+  "tls.caKey": optionalText(
+    "File with the CA's private key (PEM), with which a master renews the certificates of joined nodes. Default: `ca.key` beside `tls.ca`, if it exists.",
+  ),
   "tls.serverName": optionalText(
     "A name shared by the certificates of all masters and workers, so that they need not list host names.",
   ),
@@ -247,7 +250,9 @@ export const settings = {
 export type SettingKey = keyof typeof settings;
 export type Config = { readonly [K in SettingKey]: (typeof settings)[K] extends Setting<infer T> ? T : never };
 
-export type ConfigSource = "flag" | "environment" | "file" | "default";
+export type ConfigSource = "flag" | "environment" | "file" | "stored" | "default";
+/** Unparsed values that a node remembers in its directories. */
+export type StoredSettings = Readonly<Partial<Record<SettingKey, unknown>>>;
 export type LoadedConfig = {
   readonly config: Config;
   readonly sources: Readonly<Record<SettingKey, ConfigSource>>;
@@ -261,10 +266,20 @@ export type ConfigInput = {
   readonly environment?: Readonly<Record<string, string | undefined>>;
   /** By full key. */
   readonly flags?: Readonly<Partial<Record<SettingKey, unknown>>>;
+  /** Returns values that replace defaults. Receives the configuration without them, which names the directories. */
+  readonly stored?: (config: Config) => StoredSettings;
 };
 
 /** Throws one `invalid` error that lists every problem. */
 export function loadConfig(input: ConfigInput): LoadedConfig {
+  const given = readSettings(input, {});
+  const loaded = input.stored === undefined ? given : readSettings(input, input.stored(given.config));
+  const problems = contradictions(loaded.config);
+  if (problems.length > 0) throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
+  return loaded;
+}
+
+function readSettings(input: ConfigInput, stored: StoredSettings): LoadedConfig {
   const problems: string[] = [];
   const fromFile = flatten(input.file, problems);
   const fromEnvironment = readEnvironment(input.environment ?? {}, problems);
@@ -277,6 +292,7 @@ export function loadConfig(input: ConfigInput): LoadedConfig {
       ["flag", input.flags?.[key]],
       ["environment", fromEnvironment.get(key)],
       ["file", fromFile.get(key)],
+      ["stored", stored[key]],
       ["default", setting.initial],
     ]);
     sources[key] = source;
@@ -288,7 +304,6 @@ export function loadConfig(input: ConfigInput): LoadedConfig {
       problems.push(`${key} (from ${describeSource(source, key)}): ${(error as Error).message}`);
     }
   }
-  if (problems.length === 0) problems.push(...contradictions(config as Config));
   if (problems.length > 0) {
     throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
   }

@@ -5,6 +5,7 @@ import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
+import { holderOf } from "../io/tls/certificates.ts";
 import { daysLeft, isOverdue, shownCertificate } from "../io/tls/expiry.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { JournalStatus } from "../journal/journal.ts";
@@ -21,6 +22,7 @@ type Finding = {
   readonly message: string;
 };
 
+const workersNamedMax = 10;
 const nodeMajorMin = 24;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
@@ -114,30 +116,47 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
   const { clock } = context;
   const check = "certificates";
   const parts = new MutualTls({ ...tls, clock });
-  const runtime = [
-    ...status.masters.filter(({ reachable }) => reachable !== false).map(({ id, address }) => ({ id, address })),
-    ...status.workers.filter(({ state }) => state !== "lost").map(({ id, data }) => ({ id, address: data })),
+  const nodes = [
+    ...status.masters
+      .filter(({ reachable }) => reachable !== false)
+      .map(({ id, address }) => ({ id, address, isWorker: false })),
+    ...status.workers
+      .filter(({ state }) => state !== "lost")
+      .map(({ id, data }) => ({ id, address: data, isWorker: true })),
   ];
   const nowMs = clock.wallMs();
-  const shown = await Promise.all(
-    runtime.map(async ({ id, address }): Promise<{ readonly daysLeft: number; readonly finding?: Finding }> => {
+  const findings: Finding[] = [];
+  const unrestricted: string[] = [];
+  let first = Number.POSITIVE_INFINITY;
+  await Promise.all(
+    nodes.map(async ({ id, address, isWorker }) => {
       try {
         const seen = await shownCertificate(parts, parseAddress(address), askTimeoutMs);
-        const left = seen === undefined ? Number.POSITIVE_INFINITY : daysLeft(seen, nowMs);
-        if (seen === undefined || !isOverdue(seen, nowMs)) return { daysLeft: left };
+        if (seen === undefined) return;
+        const left = daysLeft(seen, nowMs);
+        first = Math.min(first, left);
+        if (isWorker && holderOf(seen).limitedTo !== "worker") unrestricted.push(id);
         const message = `the certificate of ${id} expires in ${left} days: renew it, the new one is taken without a restart`;
-        return { daysLeft: left, finding: { check, state: "warning", message } };
+        if (isOverdue(seen, nowMs)) findings.push({ check, state: "warning", message });
       } catch (error) {
-        const message = `${id}: ${toHeadpondError(error).message}`;
-        return { daysLeft: Number.POSITIVE_INFINITY, finding: { check, state: "problem", message } };
+        findings.push({ check, state: "problem", message: `${id}: ${toHeadpondError(error).message}` });
       }
     }),
   );
-  const findings = shown.flatMap(({ finding }) => finding ?? []);
-  if (findings.length > 0) return findings;
-  const first = Math.min(...shown.map((one) => one.daysLeft));
-  const message = Number.isFinite(first) ? `the first expires in ${first} days` : "no node presents one: TLS is off";
-  return [{ check, state: Number.isFinite(first) ? "ok" : "warning", message }];
+  if (findings.length === 0) {
+    const message = Number.isFinite(first) ? `the first expires in ${first} days` : "no node presents one: TLS is off";
+    findings.push({ check, state: Number.isFinite(first) ? "ok" : "warning", message });
+  }
+  return [...findings, ...unrestrictedWorkers(unrestricted.toSorted())];
+}
+
+function unrestrictedWorkers(ids: readonly string[]): Finding[] {
+  if (ids.length === 0) return [];
+  const named =
+    ids.slice(0, workersNamedMax).join(", ") +
+    (ids.length > workersNamedMax ? ` and ${ids.length - workersNamedMax} more` : "");
+  const message = `${named}: the certificate grants full access, like a master's: replace it with \`headpond certs issue --role worker\` or a new invitation`;
+  return [{ check: "worker certificates", state: "warning", message }];
 }
 
 /** Checks that mount secrets are encrypted, and that all masters can decrypt them. */

@@ -7,8 +7,9 @@ import { parseMasterId } from "../base/ids.ts";
 import { explainSystemError } from "../base/system-errors.ts";
 import { action, type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
+import type { Role } from "./core/stored-tls.ts";
 import type { JoinOptions } from "./roles/joining.ts";
-import type { Served } from "./roles/serve.ts";
+import type { Runtime, Served } from "./roles/serve.ts";
 import type { Joined } from "./security/join-by-token.ts";
 
 export function addRoles({ program, signal }: Commands): void {
@@ -23,13 +24,11 @@ export function addRoles({ program, signal }: Commands): void {
     .option("--learner", "With --join: replicate the log without voting")
     .action(
       action(signal, async (context, flags) =>
-        serveRole(context, context.loadConfig().config, async (given) => {
-          const { config, masters } = await withToken(context, "master", flags["join"]);
+        serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
           // A token without masters is for the initial masters, and provides only the certificate.
           const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
-          const { makeRuntime, serveMaster } = await loadMaster();
-          const join = joinOptions({ ...flags, join: seeds }, context, signal);
-          return serveMaster(config ?? given, makeRuntime(config ?? given), { join });
+          const { serveMaster } = await loadMaster();
+          return serveMaster(config, runtime, { join: joinOptions({ ...flags, join: seeds }, context, signal) });
         }),
       ),
     );
@@ -37,27 +36,34 @@ export function addRoles({ program, signal }: Commands): void {
     details:
       "Workers cache file data and serve it to clients and to each other. Runs in the foreground until SIGINT or SIGTERM.",
   })
-    .option("--join <token>", "Obtain this machine's certificate with a token from `certs invite`")
+    .option("--join <token>", "Obtain or renew this machine's certificate with a token from `certs invite`")
     .action(
       action(signal, async (context, flags) =>
-        serveRole(context, context.loadConfig().config, async (given) => {
-          const { config = given } = await withToken(context, "worker", flags["join"]);
-          const { makeRuntime, serveWorker } = await loadWorker();
-          return serveWorker(config, makeRuntime(config));
-        }),
+        serveRole(context, "worker", flags["join"], async (config, runtime) =>
+          (await loadWorker()).serveWorker(config, runtime),
+        ),
       ),
     );
 }
 
-/** Returns an empty object if `join` is not a token. Throws `invalid` in that case for a worker. */
-async function withToken(context: Context, role: "master" | "worker", join: unknown): Promise<Partial<Joined>> {
-  if (join === undefined) return {};
-  const { isToken } = await import("../io/tls/invitation.ts");
-  if (isToken(String(join))) {
+/** Loads a role's configuration, after redeeming `join` if it is a token. A worker accepts nothing else. */
+async function prepareRole(
+  context: Context,
+  role: Role,
+  join: unknown,
+): Promise<{ readonly config: Config } & Partial<Joined>> {
+  const { loadCommandRoleConfig } = await import("./roles/role-config.ts");
+  if (join !== undefined && (await import("../io/tls/invitation.ts")).isToken(String(join))) {
     const { joinByToken } = await import("./security/join-by-token.ts");
-    return joinByToken(context.loadConfig(), role, String(join));
+    const joined = await joinByToken(
+      loadCommandRoleConfig(context, role, { masters: [] }),
+      role,
+      String(join),
+      context.clock.wallMs(),
+    );
+    return { ...joined, config: loadCommandRoleConfig(context, role, joined) };
   }
-  if (role === "master") return {};
+  if (join === undefined || role === "master") return { config: loadCommandRoleConfig(context, role) };
   throw new HeadpondError(
     "invalid",
     "--join takes a token of `headpond certs invite`; set the masters in worker.masters",
@@ -99,13 +105,25 @@ export async function loadWorker(): Promise<
   return { ...(await import("./roles/serve.ts")), ...(await import("./roles/serve-worker.ts")) };
 }
 
-/** Starts a role, prints the ready line, waits for a signal and shuts down. */
+/** Starts a role, prints the ready line, waits for a signal and shuts down. `masters` are those of a join token. */
 async function serveRole(
   context: Context,
-  config: Config,
-  start: (config: Config) => Promise<Served>,
+  role: Role,
+  join: unknown,
+  serve: (config: Config, runtime: Runtime, masters: readonly string[] | undefined) => Promise<Served>,
 ): Promise<number> {
-  const served = await start(config).catch((error: unknown) => {
+  const start = async (): Promise<Served> => {
+    const { config, masters, warnings = [] } = await prepareRole(context, role, join);
+    const [{ makeRuntime }, { withTls }] = await Promise.all([
+      import("./roles/serve.ts"),
+      import("./roles/with-tls.ts"),
+    ]);
+    const runtime = makeRuntime(config);
+    for (const warning of warnings) runtime.logger.warn(warning);
+    const started = await withTls(await serve(config, runtime, masters), config, role, runtime);
+    return { ...started, warnings: [...warnings, ...(started.warnings ?? [])] };
+  };
+  const served = await start().catch((error: unknown) => {
     throw startError(error);
   });
   announce(context, served);

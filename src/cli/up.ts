@@ -7,18 +7,30 @@
 import { randomBytes } from "node:crypto";
 import { homedir } from "node:os";
 import { join, resolve } from "node:path";
-import { type Config, loadConfig, type SettingKey } from "../base/config.ts";
+import { isDeepStrictEqual } from "node:util";
+import { formatAddress } from "../base/address.ts";
+import {
+  type Config,
+  type ConfigInput,
+  environmentName,
+  type LoadedConfig,
+  loadConfig,
+  type SettingKey,
+} from "../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { parsePath } from "../base/path.ts";
 import { type ConnectOptions, connect } from "../client/connect.ts";
 import type { Disk } from "../io/disk/disk.ts";
+import type { Network } from "../io/network.ts";
 import { readMeta } from "../journal/directory.ts";
 import { readIdentity } from "../journal/raft/identity.ts";
 import { action, type Commands, leaf } from "./core/command.ts";
+import { storedForRole } from "./core/stored-tls.ts";
 import { parsePairs } from "./fs/change.ts";
 import { parseCount } from "./fs/list.ts";
 import type { JoinOptions } from "./roles/joining.ts";
 import { journalDirectory } from "./roles/master-directory.ts";
+import { configInput, loadRoleConfig } from "./roles/role-config.ts";
 import type { Runtime, Served } from "./roles/serve.ts";
 import { announce, loadMaster, loadWorker, startError, whenStopped } from "./roles.ts";
 
@@ -39,8 +51,8 @@ type UpOptions = {
   /** Default: from the environment, or the public Hub. */
   readonly hub: string | undefined;
   readonly mounts: Readonly<Record<string, string>>;
-  /** Settings from `--set`. They may not include those that `up` sets itself. */
-  readonly settings: Partial<Record<SettingKey, unknown>>;
+  /** The configuration file, the environment and `--set`. They may not contradict what `up` sets itself. */
+  readonly input: ConfigInput;
 };
 
 export function addUp({ program, signal }: Commands): void {
@@ -70,7 +82,7 @@ export function addUp({ program, signal }: Commands): void {
           portBase: parseCount(String(flags["portBase"]), "--port-base"),
           hub: flags["hub"] === undefined ? undefined : String(flags["hub"]),
           mounts: parsePairs((flags["mount"] as readonly string[] | undefined) ?? [], "/models=file:///srv/models"),
-          settings: context.settings,
+          input: configInput(context),
         };
         if (options.workers > workersMax) {
           throw new HeadpondError("invalid", `--workers ${options.workers}: at most ${workersMax} in one process`);
@@ -84,7 +96,10 @@ export function addUp({ program, signal }: Commands): void {
           throw startError(error);
         });
         try {
-          const warnings = await mountAll({ masters: served.masters, token: partToken }, options.mounts);
+          const warnings = await mountAll(
+            { masters: served.masters, token: partToken, network: served.network },
+            options.mounts,
+          );
           announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
           await whenStopped(signal);
         } finally {
@@ -95,10 +110,15 @@ export function addUp({ program, signal }: Commands): void {
     );
 }
 
-async function serveAll(options: UpOptions, partToken: string, signal: AbortSignal): Promise<Served> {
-  const { directory, portBase } = options;
+async function serveAll(
+  options: UpOptions,
+  partToken: string,
+  signal: AbortSignal,
+): Promise<Served & { readonly network: Network }> {
+  const { directory } = options;
   const { makeRuntime, serveMaster } = await loadMaster();
   const { serveWorker } = await loadWorker();
+  const { withTls } = await import("./roles/with-tls.ts");
   const masters: Served[] = [];
   const workers: Served[] = [];
   const close = async (): Promise<void> => {
@@ -106,40 +126,45 @@ async function serveAll(options: UpOptions, partToken: string, signal: AbortSign
     // Close them together, or the last one would wait for a successor.
     await Promise.all(masters.map((served) => served.close()));
   };
+  // All nodes share one runtime. The first master's directory remembers its TLS settings.
+  const shared = sharedConfig(options);
+  const runtime: Runtime = { ...makeRuntime(shared), partToken };
+  const plans = await masterPlans(options, runtime.disk, signal);
+  const workerConfigs = Array.from({ length: options.workers }, (_, index) => workerConfig(options, index, plans));
   try {
-    const runtime: Runtime = { ...makeRuntime(configOf(options, {})), partToken };
-    for (const { config, join: joins } of await masterPlans(options, runtime.disk, signal)) {
+    for (const { config, join: joins } of plans) {
       masters.push(await serveMaster(config, runtime, { join: joins, handsOver: false }));
     }
-    const addresses = masters.flatMap((served) => served.masters);
-    for (let index = 0; index < options.workers; index++) {
-      const at = (port: number): string => `127.0.0.1:${portBase + 10 + index * 10 + port}`;
-      const workerConfig = configOf(options, {
-        "worker.id": `worker-${index + 1}`,
-        "worker.masters": addresses,
-        "worker.place": `local/local/local/worker-${index + 1}`,
-        "worker.advertise": "127.0.0.1",
-        "worker.dirs": [{ path: join(directory, `worker-${index + 1}`) }],
-        "worker.data": at(workerPorts.data),
-        "worker.http": at(workerPorts.http),
-        "gateways.s3": at(workerPorts.s3),
-        "gateways.hf": at(workerPorts.hf),
-        "gateways.files": at(workerPorts.files),
-        ...(options.hub === undefined ? {} : { "hub.endpoint": options.hub }),
-      });
-      workers.push(await serveWorker(workerConfig, { ...runtime, logger: runtime.logger }));
-    }
+    for (const config of workerConfigs) workers.push(await serveWorker(config, runtime));
   } catch (error) {
     await close();
     throw error;
   }
-  return {
-    masters: masters.flatMap((served) => served.masters),
+  const served = {
+    masters: masters.flatMap((master) => master.masters),
     endpoints: { ...workers[0]?.endpoints, ...masters[0]?.endpoints },
-    workers: workers.flatMap((served) => served.workers),
+    workers: workers.flatMap((worker) => worker.workers),
     directory,
     close,
   };
+  return { ...(await withTls(served, shared, "master", runtime)), network: runtime.network };
+}
+
+function workerConfig(options: UpOptions, index: number, masters: readonly MasterPlan[]): Config {
+  const at = (port: number): string => `127.0.0.1:${options.portBase + 10 + index * 10 + port}`;
+  return configOf(options, {
+    "worker.id": `worker-${index + 1}`,
+    "worker.masters": masters.map(({ config }) => formatAddress(config["master.rpc"])),
+    "worker.place": `local/local/local/worker-${index + 1}`,
+    "worker.advertise": "127.0.0.1",
+    "worker.dirs": [{ path: join(options.directory, `worker-${index + 1}`) }],
+    "worker.data": at(workerPorts.data),
+    "worker.http": at(workerPorts.http),
+    "gateways.s3": at(workerPorts.s3),
+    "gateways.hf": at(workerPorts.hf),
+    "gateways.files": at(workerPorts.files),
+    ...(options.hub === undefined ? {} : { "hub.endpoint": options.hub }),
+  });
 }
 
 type MasterPlan = { readonly config: Config; readonly join: JoinOptions | undefined };
@@ -197,22 +222,41 @@ async function isMasterThere(disk: Disk, directory: string): Promise<boolean> {
   }
 }
 
-/** Throws `invalid` if `--set` names a setting that `up` controls. */
-function configOf({ settings }: UpOptions, own: Partial<Record<SettingKey, unknown>>): Config {
-  const decided = Object.keys(settings).find((key) => Object.hasOwn(own, key));
-  if (decided !== undefined) {
-    throw new HeadpondError(
-      "invalid",
-      `--set ${decided}: \`headpond up\` decides this itself, by its own options; \`headpond master\` and \`headpond worker\` take every setting`,
-    );
-  }
-  return loadConfig({ environment: pickEnvironment(), flags: { ...settings, ...own } }).config;
+/** The settings that are the same for all nodes. The log is quiet unless a level is set. */
+function sharedConfig({ input, directory }: UpOptions): Config {
+  const flags = { ...input.flags, "master.dir": join(directory, "master") };
+  const { config, sources } = loadRoleConfig({ ...input, flags }, "master");
+  return sources["log.level"] === "default" ? { ...config, "log.level": "warn" } : config;
 }
 
-/** `up` sets addresses and directories itself, and takes only the log level and Hub settings from the environment. */
-function pickEnvironment(): Record<string, string | undefined> {
-  const ofHub = Object.entries(process.env).filter(([name]) => name.startsWith("HEADPOND_HUB_"));
-  return { ...Object.fromEntries(ofHub), HEADPOND_LOG_LEVEL: process.env["HEADPOND_LOG_LEVEL"] ?? "warn" };
+/** Throws `invalid` if the configuration has another value for a setting that `up` controls. */
+function configOf({ input, directory }: UpOptions, own: Partial<Record<SettingKey, unknown>>): Config {
+  const load = (flags: ConfigInput["flags"]): LoadedConfig =>
+    loadConfig({
+      ...input,
+      flags: { ...input.flags, ...flags },
+      stored: (config) => storedForRole({ ...config, "master.dir": join(directory, "master") }, "master"),
+    });
+  const [given, { config }] = [load({}), load(own)];
+  for (const key of Object.keys(own) as SettingKey[]) {
+    const source = given.sources[key];
+    // Commands read `worker.masters` to find this cluster, and `--hub` overrides `hub.endpoint` as any option does.
+    const isHonoured =
+      key === "worker.masters" || key === "hub.endpoint" || isDeepStrictEqual(given.config[key], config[key]);
+    if (source === "default" || (source !== "flag" && isHonoured)) continue;
+    const what =
+      source === "flag"
+        ? `--set ${key}`
+        : source === "environment"
+          ? environmentName(key)
+          : `${key} in the configuration file`;
+    throw new HeadpondError(
+      "invalid",
+      `${what}: \`headpond up\` decides this itself, by its own options; \`headpond master\` and \`headpond worker\` take every setting` +
+        (source === "file" ? ". To ignore the file, pass --config /dev/null" : ""),
+    );
+  }
+  return config;
 }
 
 /** Returns the warnings of new mounts. */

@@ -1,9 +1,10 @@
-/** Reads and writes certificate and key files. Keys are readable only by their owner, and writes are atomic. */
+/** Reads and writes certificate and key files. Keys are readable only by their owner, and writes are atomic and durable. */
 
-import { readFileSync, renameSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { closeSync, fsyncSync, openSync, renameSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { Issued } from "../../io/tls/authority.ts";
+import { readPemFile } from "../../io/tls/pem-file.ts";
 
 /** Throws `not-found` with a hint, or `denied`. */
 export function readAuthority(directory: string): Issued {
@@ -12,8 +13,9 @@ export function readAuthority(directory: string): Issued {
 
 export function readText(path: string): string {
   try {
-    return readFileSync(path, "utf8");
+    return readPemFile(path);
   } catch (error) {
+    if (error instanceof HeadpondError) throw error;
     const hint = /\bca\.(pem|key)$/.test(path) ? ": `headpond certs init` creates a CA" : "";
     const code = errnoOf(error) === "ENOENT" ? "not-found" : "denied";
     throw new HeadpondError(code, `${(error as Error).message}${hint}`, { cause: error });
@@ -28,6 +30,14 @@ export function writePair(at: { readonly certificate: string; readonly key: stri
 
 export function replaceFile(path: string, text: string, mode: number): void {
   const next = `${path}.new`;
-  writeFileSync(next, text, { mode });
+  writeFileSync(next, text, { mode, flush: true });
   renameSync(next, path);
+  // Windows cannot sync a directory.
+  if (process.platform === "win32") return;
+  const directory = openSync(dirname(path), "r");
+  try {
+    fsyncSync(directory);
+  } finally {
+    closeSync(directory);
+  }
 }

@@ -1,6 +1,6 @@
 /**
- * `certs invite`: creates a token for one new machine and waits to issue its certificate. It runs where the CA key is,
- * so that key never has to be on the cluster.
+ * `certs invite`: creates a token for one new machine and waits to issue its certificate. It runs where the CA key is.
+ * A worker receives a worker certificate.
  */
 
 import type { Command } from "commander";
@@ -11,8 +11,7 @@ import { readAuthority } from "../core/certificate-files.ts";
 import { action, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
-
-const certificateDays = 365;
+import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
 
 export function addInvite(certs: Command, signal: AbortSignal): void {
   leaf(
@@ -26,6 +25,8 @@ export function addInvite(certs: Command, signal: AbortSignal): void {
     },
   )
     .argument("[names...]", "Host names and IP addresses for the certificate (default: those that the machine reports)")
+    .option("--role <role>", "Accept only a worker or only a master (default: the role that the machine starts)")
+    .option("--days <count>", "Validity of the certificate in days", String(certificateDays))
     .option("--dir <directory>", "Directory of the CA", "certs")
     .option("--listen <address>", "Address on which to wait for the new machine", "0.0.0.0:7079")
     .option("--advertise <host>", "Host name by which the new machine reaches this one")
@@ -40,6 +41,8 @@ async function invite(
 ): Promise<number> {
   const { clock, output, signal } = context;
   const authority = readAuthority(String(flags["dir"]));
+  const invited = parseRole(flags["role"], ["master", "worker"]);
+  const days = parseDays(flags["days"]);
   const goodForMs = parseDurationMs(String(flags["for"]));
   const listen = parseAddressSetting(flags["listen"]);
   const isWildcard = listen.host === "0.0.0.0" || listen.host === "::";
@@ -48,18 +51,31 @@ async function invite(
     import("../../io/tls/authority.ts"),
     import("../../io/tls/invitation.ts"),
   ]);
-  let issuedFor: readonly string[] = [];
+  let issued: { readonly names: readonly string[]; readonly role: string } = { names: [], role: "" };
   const invitation = await Invitation.open({
     ...(await makeAuthority("an invitation", clock.wallMs(), 2)),
     listen,
     advertisedHost: String(flags["advertise"] ?? own),
     masters: knownMasters(context),
     clock,
-    admit: async ({ publicKey, names }) => {
+    admit: async ({ publicKey, names, role: asked }) => {
+      // Release 0.1.0 does not state its role.
+      const role = asked ?? invited ?? "master";
+      if (invited !== undefined && role !== invited) {
+        throw new HeadpondError(
+          "denied",
+          `the token is for a ${invited}, and this machine needs a ${role}'s certificate`,
+        );
+      }
       const wanted = [...new Set([...(given.length > 0 ? given : names), ...ownNames])];
-      const options = { names: wanted, use: "part", nowMs: clock.wallMs(), days: certificateDays } as const;
+      const options = {
+        names: wanted,
+        use: role === "worker" ? "worker" : "part",
+        nowMs: clock.wallMs(),
+        days,
+      } as const;
       const certificate = await issueTo(publicKey, authority, options);
-      issuedFor = wanted;
+      issued = { names: wanted, role };
       return { ca: authority.certificate, certificate };
     },
   });
@@ -69,10 +85,10 @@ async function invite(
   try {
     output.item({ token: invitation.token }, () => {
       output.line("on the new machine, within " + formatDuration(goodForMs) + ":");
-      output.line(`headpond worker --join ${invitation.token}`);
+      output.line(`headpond ${invited ?? "worker"} --join ${invitation.token}`);
     });
     await Promise.race([invitation.used, late]);
-    output.item({ names: issuedFor }, () => output.line(`issued for ${issuedFor.join(", ")}`));
+    output.item(issued, () => output.line(`issued for ${issued.names.join(", ")} as a ${issued.role}`));
     return 0;
   } finally {
     late.catch(() => {});

@@ -7,25 +7,25 @@ import { randomBytes, type X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
-import { certificatesIn } from "../../io/tls/certificates.ts";
+import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { daysLeft, isOverdue } from "../../io/tls/expiry.ts";
 import { readAuthority, readText, writePair } from "../core/certificate-files.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
 import { addInvite } from "./certs-invite.ts";
+import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
 
 const directoryDefault = "certs";
 const authorityDays = 3650;
-const certificateDays = 365;
-const daysMax = 36_500;
 const cluster = { isCluster: true };
 
 export function addCerts({ program, signal }: Commands): void {
   const certs = program.command("certs").description("Create a CA and issue TLS certificates for the cluster");
   leaf(certs, "init", "Create a certificate authority (CA)", "headpond certs init --dir certs", {
     ...cluster,
-    details: "Writes ca.pem and ca.key. Keep ca.key off the cluster.",
+    details:
+      "Writes ca.pem and ca.key. A master that has ca.key renews the certificates of joined nodes. Never copy it to a worker.",
   })
     .option("--dir <directory>", "Directory for the CA files", directoryDefault)
     .option("--days <count>", "Validity in days", String(authorityDays))
@@ -53,10 +53,12 @@ export function addCerts({ program, signal }: Commands): void {
             [ca, "its certificate, for every machine of the cluster"],
             [
               key,
-              "its key, which can issue access to the cluster. Keep it off the cluster, and a copy in a safe place",
+              "its key, which can issue access to the cluster. Keep it off the workers, and a copy in a safe place",
             ],
           ]);
-          context.output.line(`next, for each machine: headpond certs issue NAME --dir ${directory}`);
+          context.output.line(
+            `next, for each machine: headpond certs issue NAME --dir ${directory} (add --role worker for a worker)`,
+          );
         });
         return 0;
       }),
@@ -74,7 +76,8 @@ export function addCerts({ program, signal }: Commands): void {
   )
     .argument("[names...]", "Host names and IP addresses (default: those of this machine)")
     .option("--dir <directory>", "Directory of the CA, and for the new files", directoryDefault)
-    .option("--client", "Issue a client certificate, which cannot act as a master or worker")
+    .option("--role <role>", "master (full access), worker (no administration) or client (default: master)")
+    .option("--client", "Same as --role client, which cannot act as a master or worker")
     .option("--days <count>", "Validity in days", String(certificateDays))
     .action(action(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given)));
   addInvite(certs, signal);
@@ -113,7 +116,11 @@ async function issueFiles(
 ): Promise<number> {
   const directory = String(flags["dir"]);
   const days = parseDays(flags["days"]);
-  const use = flags["client"] === true ? "client" : "part";
+  const role =
+    parseRole(flags["role"], ["master", "worker", "client"]) ?? (flags["client"] === true ? "client" : "master");
+  if (flags["client"] === true && role !== "client")
+    throw new HeadpondError("invalid", `--client contradicts --role ${role}`);
+  const use = role === "master" ? "part" : role;
   if (use === "client" && given.length === 0)
     throw new HeadpondError("invalid", "--client needs a name: that of the user or program");
   const wanted = given.length > 0 ? given : namesOfThisMachine();
@@ -140,7 +147,7 @@ async function issueFiles(
 
 type Row = {
   readonly file: string;
-  readonly use: "authority" | "part" | "client" | "server";
+  readonly use: "authority" | "part" | "worker" | "client" | "server";
   readonly names: readonly string[];
   readonly expires: string;
   readonly days: number;
@@ -155,7 +162,13 @@ function describe(file: string, certificate: X509Certificate, nowMs: number): Ro
   const isExpired = validToDate.getTime() <= nowMs;
   return {
     file,
-    use: ca ? "authority" : isServer && isClient ? "part" : isServer ? "server" : "client",
+    use: ca
+      ? "authority"
+      : isServer && isClient
+        ? (holderOf(certificate).limitedTo ?? "part")
+        : isServer
+          ? "server"
+          : "client",
     names: names ?? [/^CN=(.*)$/m.exec(subject)?.[1] ?? subject],
     expires: validToDate.toISOString(),
     days: daysLeft(certificate, nowMs),
@@ -171,10 +184,4 @@ function knownFiles(context: Context, directory: string): string[] {
   const unique = [...new Map(paths.map((path) => [resolve(path), path])).values()];
   if (unique.length > 0) return unique;
   throw new HeadpondError("not-found", `no certificates in ${directory}, and none in the configuration: name files`);
-}
-
-function parseDays(raw: unknown): number {
-  const days = Number(raw);
-  if (Number.isInteger(days) && days >= 1 && days <= daysMax) return days;
-  throw new HeadpondError("invalid", `--days ${String(raw)}: write a whole number from 1 to ${daysMax}`);
 }

@@ -1,45 +1,78 @@
 /**
- * `--join TOKEN`: obtains this machine's certificate from `headpond certs invite`, and saves it at the configured paths
- * or in `tls` beside the role's directory. Later starts find the files and do not redeem the token, so it can stay in a
- * service file.
+ * `--join TOKEN`: obtains this machine's certificate from `headpond certs invite`, and saves it at the paths of the
+ * `tls` settings. A new token replaces an existing certificate. A redeemed one is skipped, so it can stay in a service
+ * file.
  */
 
+import type { X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { type Config, type LoadedConfig, withSettings } from "../../base/config.ts";
-import { applyFor, readToken } from "../../io/tls/invitation.ts";
+import { dirname } from "node:path";
+import type { Config } from "../../base/config.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
+import { applyFor, bareToken, readToken } from "../../io/tls/invitation.ts";
+import { isPemText, readPem } from "../../io/tls/pem-file.ts";
 import { replaceFile, writePair } from "../core/certificate-files.ts";
 import { namesOfThisMachine } from "../core/machine-names.ts";
+import { isJoined, type Role, readJoinRecord, writeJoinRecord } from "../core/stored-tls.ts";
+import { tlsOf } from "../core/tls-settings.ts";
+import { journalDirectory } from "../roles/master-directory.ts";
 
 export type Joined = {
-  /** Includes the certificate, and the token's masters if the configuration names none. */
-  readonly config: Config;
+  /** The masters that the token names. */
   readonly masters: readonly string[];
+  readonly warnings: readonly string[];
 };
 
-/** Throws the inviter's error, or `invalid` for a damaged token. */
-export async function joinByToken(loaded: LoadedConfig, role: "master" | "worker", word: string): Promise<Joined> {
-  const { config, sources } = loaded;
+const tokensRememberedMax = 100;
+
+/** Throws `invalid` for a damaged token, or the inviter's error unless the machine has a valid certificate. */
+export async function joinByToken(config: Config, role: Role, word: string, nowMs: number): Promise<Joined> {
   const token = readToken(word);
-  const own = role === "master" ? config["master.dir"] : (config["worker.dirs"][0]?.path ?? "");
-  const beside = join(dirname(own), "tls");
-  const ca = config["tls.ca"] ?? join(beside, "ca.pem");
-  const certificate = config["tls.certificate"] ?? join(beside, "machine.pem");
-  const key = config["tls.key"] ?? join(beside, "machine.key");
-  if (!existsSync(certificate) || !existsSync(key)) {
-    const advertised = config[`${role}.advertise`];
-    const names = [...new Set([...(advertised === undefined ? [] : [advertised]), ...namesOfThisMachine()])];
-    const admitted = await applyFor(token, names);
-    for (const path of [ca, certificate, key]) mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-    replaceFile(ca, admitted.ca, 0o644);
-    writePair({ certificate, key }, admitted);
+  const { masters } = token;
+  const tls = tlsOf(config);
+  if (tls === undefined) return { masters, warnings: ["the token of --join was not used, because tls.mode is off"] };
+  const { ca, certificate, key } = tls;
+  if ([ca, certificate, key].some(isPemText)) {
+    throw new HeadpondError("invalid", "--join writes tls.ca, tls.certificate and tls.key: set them to paths");
   }
-  const asksToken = sources["worker.masters"] === "default" && token.masters.length > 0;
-  const settings = {
-    "tls.ca": ca,
-    "tls.certificate": certificate,
-    "tls.key": key,
-    ...(asksToken ? { "worker.masters": token.masters } : {}),
-  };
-  return { config: withSettings(config, settings), masters: token.masters };
+  const current = [ca, certificate, key].every((path) => existsSync(path)) ? certificateAt(certificate) : undefined;
+  const before = readJoinRecord(certificate);
+  const hash = digestHex("sha256", bareToken(word));
+  if (current !== undefined && before.tokens.includes(hash)) return { masters, warnings: [] };
+  // A master on this machine may use the same files, and must not be left with a worker certificate.
+  const isShared =
+    current !== undefined &&
+    holderOf(current).limitedTo === undefined &&
+    existsSync(journalDirectory(config["master.dir"]));
+  const advertised = [config[`${role}.advertise`] ?? [], role === "worker" ? config["worker.cards"] : []].flat();
+  const names = [...new Set([...advertised, ...namesOfThisMachine()])];
+  for (const path of [ca, certificate, key]) mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  let admitted: Awaited<ReturnType<typeof applyFor>>;
+  try {
+    admitted = await applyFor(token, names, { role: isShared ? "master" : role });
+  } catch (error) {
+    // Release 0.1.0 did not record its token, which may still be in a service file.
+    if (current === undefined || current.validToDate.getTime() <= nowMs) throw error;
+    const reason = toHeadpondError(error).message;
+    if (before.masters.length === 0 && isJoined(config, role)) writeJoinRecord(certificate, { ...before, masters });
+    return { masters, warnings: [`the token of --join was not redeemed, so ${certificate} stays in use: ${reason}`] };
+  }
+  replaceFile(ca, admitted.ca, 0o644);
+  writePair({ certificate, key }, admitted);
+  writeJoinRecord(certificate, {
+    masters: masters.length > 0 ? masters : before.masters,
+    tokens: [...before.tokens, hash].slice(-tokensRememberedMax),
+  });
+  return { masters, warnings: [] };
+}
+
+/** Undefined if the file is damaged, which a token repairs. */
+function certificateAt(path: string): X509Certificate | undefined {
+  try {
+    return certificatesIn(path, readPem(path))[0];
+  } catch {
+    return undefined;
+  }
 }
