@@ -114,7 +114,7 @@ test("a truncated version in worker storage does not move the alias, and all com
     };
     const upload = async (version: string, weights: Uint8Array): Promise<void> => {
       await writeModel(join(directory, version), { "model.safetensors": weights });
-      await ok("fs", "cp", "-r", join(directory, version), `/models/acme/chat/${version}`);
+      await ok("fs", "cp", "-r", `file://${join(directory, version)}`, `/models/acme/chat/${version}`);
     };
     const weights = safetensors([100_000]);
     await ok("mount", "/models", "workers://", "--option", "copies=1");

@@ -89,9 +89,9 @@ function hasVersions(
   return others.length === 0 && !namesIn(directory).some(isConfiguration);
 }
 
-/** The version directory of a known series that contains `directory`, if any. */
-function versionAbove(directory: Path, isSeries: IsSeries): Path | undefined {
-  for (let at = parentPath(directory); at !== undefined; at = parentPath(at)) {
+/** The version directory of a known series that contains this path, if any. */
+export function versionAbove(path: Path, isSeries: IsSeries): Path | undefined {
+  for (let at = parentPath(path); at !== undefined; at = parentPath(at)) {
     const parent = parentPath(at);
     if (parent !== undefined && isVersionName(baseName(at)) && isSeries(parent)) return at;
   }

@@ -14,6 +14,7 @@ import {
   modelRoots,
   repositoryOf,
   seriesOf,
+  versionAbove,
 } from "../../base/models/model-roots.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
@@ -326,11 +327,18 @@ export class ModelLines {
       // Nothing has been published there yet.
       if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
     }
-    const roots = modelRoots(
-      found.map(({ path }) => path),
-      this.#hubRoot,
-      (directory) => this.isSeries(directory),
-    );
+    const answers = new Map<Path, boolean>();
+    const isSeries = (directory: Path): boolean => {
+      if (!answers.has(directory)) answers.set(directory, this.isSeries(directory));
+      return answers.get(directory) === true;
+    };
+    const paths = found.map(({ path }) => path);
+    const roots = new Set(modelRoots(paths, this.#hubRoot, isSeries));
+    // A version whose weights have not arrived is listed too, with that as its reason.
+    for (const path of paths) {
+      const version = modelOf(path, roots) === undefined ? versionAbove(path, isSeries) : undefined;
+      if (version !== undefined) roots.add(version);
+    }
     const groups = Map.groupBy(found, ({ path }) => modelOf(path, roots));
     const unfinished = unfinishedIn(roots, temporary, found);
     // One file stands for the weights that lie beside version directories.

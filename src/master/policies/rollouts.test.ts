@@ -104,6 +104,27 @@ for (const mount of ["/models", "/m"]) {
       assert.deepEqual([await history(), (await aliases()).length], [["checkpoint-1"], 1]);
     });
 
+    it("says when the weights of a version have not arrived, and keeps the alias when its version changes", async () => {
+      await begin({});
+      for (const name of ["v1", "v2"]) await publish(name);
+      put("v2", { "README.md": "notes", "optimizer.pt": "", "logs/train.log": "x" });
+      put("v3", { "config.json": "{}", "tokenizer.json": "{}" });
+      await blocked("v3", /^it has no weights$/);
+      put("v3", { "model.safetensors.part": "x" });
+      await blocked("v3", /^model.safetensors is still being copied/);
+      await publish("v3");
+      assert.deepEqual(await history(), ["v1", "v2", "v3"]);
+    });
+
+    it("leaves a version that is damaged after its rollout, and returns when it is repaired", async () => {
+      await begin({});
+      for (const name of ["v1", "v2"]) await publish(name);
+      put("v2", { "model.safetensors": sound.subarray(0, 300) });
+      await reaches("v1");
+      await blocked("v2", /is truncated/);
+      await publish("v2");
+    });
+
     it("waits for every component of a diffusers pipeline", async () => {
       await begin({});
       const index = JSON.stringify({ unet: ["diffusers", "UNet"], vae: ["diffusers", "VAE"], checker: [null, null] });

@@ -24,7 +24,7 @@ export function essentialAmong(paths: readonly string[]): string[] {
 /** Describes what the names alone show to be missing. */
 export function missingFile(paths: readonly string[]): string | undefined {
   const names = essentialAmong(paths);
-  if (!names.some(isModelWeights)) return "it has no weights, only training state or temporary files";
+  if (!names.some(isModelWeights)) return "it has no weights";
   const hasAdapter = names.some((name) => /^adapter_model\.(?:safetensors|bin)$/.test(name));
   if (hasAdapter && !names.includes("adapter_config.json"))
     return "adapter_config.json, which an adapter needs, is missing";

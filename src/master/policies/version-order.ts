@@ -63,7 +63,7 @@ function place(sorted: readonly Version[], aliased: Path | undefined): readonly 
     if (rival === undefined || version === current || version.publishedMs !== undefined) return version;
     const remedy = "rename one of them, or set the alias by hand";
     const waits = `the names do not say whether ${nameOf(version)} is newer than ${nameOf(rival)}: ${remedy}`;
-    return { ...version, ignored: "ambiguous", waits };
+    return { ...version, ignored: "ambiguous", waits: version.waits ?? waits };
   };
   const foreign = schemes.flatMap((each) => {
     const rival = current ?? schemes.find((other) => other !== each)?.at(-1);
