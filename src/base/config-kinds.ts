@@ -8,6 +8,7 @@ import {
   parseMasterAddresses,
 } from "./address.ts";
 import type { TokenIssuer } from "./auth/access.ts";
+import { checkIssuers } from "./auth/issuers.ts";
 import { HeadpondError } from "./errors.ts";
 import { parseMasterId } from "./ids.ts";
 import { type Place, parsePlace } from "./place.ts";
@@ -222,7 +223,7 @@ export function issuers(help: string): Setting<readonly TokenIssuer[]> {
   const parse = (raw: unknown): readonly TokenIssuer[] => {
     const items: unknown = typeof raw === "string" ? raw.split(",").map(parseIssuerText) : raw;
     if (!Array.isArray(items)) throw wrong(raw, "a list of { issuer, audience }");
-    return items.map((item: unknown) => {
+    const all = items.map((item: unknown) => {
       const given = (typeof item === "object" && item !== null ? item : {}) as Record<string, unknown>;
       const other = Object.keys(given).find((key) => !known.includes(key));
       if (other !== undefined)
@@ -231,9 +232,14 @@ export function issuers(help: string): Setting<readonly TokenIssuer[]> {
       if (typeof issuer !== "string" || !URL.canParse(issuer)) throw wrong(issuer, "the address of an issuer");
       if (typeof audience !== "string" || audience === "") throw wrong(audience, "the audience that its tokens name");
       if (keys !== undefined && !URL.canParse(String(keys))) throw wrong(keys, "the address of its keys");
-      const parsed = { issuer, audience, name: String(name), groups: String(groups), prefix: String(prefix) };
+      if (typeof name !== "string" || name === "") throw wrong(name, "the name of one claim");
+      if (typeof groups !== "string") throw wrong(groups, "the name of one claim");
+      if (typeof prefix !== "string") throw wrong(prefix, 'a prefix: write it in quotes, e.g. "sso:"');
+      const parsed = { issuer, audience, name, groups, prefix };
       return keys === undefined ? parsed : { ...parsed, keys: String(keys) };
     });
+    checkIssuers(all);
+    return all;
   };
   return { kind: "list of { issuer, audience, keys, name, groups, prefix }", initial: [], help, parse };
 }

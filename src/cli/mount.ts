@@ -1,11 +1,13 @@
 /** `mount`, `unmount`, `mounts`. */
 
 import { createInterface } from "node:readline";
-import { Writable } from "node:stream";
+import { Readable, Writable } from "node:stream";
+import { buffer } from "node:stream/consumers";
 import { ownNetwork } from "../base/egress/prices.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
+import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import { parsePairs } from "./fs/change.ts";
 
@@ -26,8 +28,10 @@ Use workers:// for short-lived data, such as checkpoints that are replaced every
 /** Reads one secret per line from standard input, without echo. */
 async function readSecrets(names: readonly string[]): Promise<Readonly<Record<string, string>>> {
   if (names.length === 0) return {};
+  const { stdin } = process;
   const silent = new Writable({ write: (_chunk, _encoding, done) => done() });
-  const lines = createInterface({ input: process.stdin, output: silent, terminal: process.stdin.isTTY === true });
+  const input = stdin.isTTY ? stdin : Readable.from([decodeTextFile(await buffer(stdin), "standard input")]);
+  const lines = createInterface({ input, output: silent, terminal: stdin.isTTY === true });
   const given = lines[Symbol.asyncIterator]();
   const secrets: Record<string, string> = {};
   try {

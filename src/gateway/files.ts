@@ -85,12 +85,14 @@ export class FilesGateway {
       case "HEAD": {
         const path = decodePath(request.path);
         if (caller.isAnonymous && !mayHaveAlias(path) && !caller.maySee(path)) throw needsToken(path);
+        caller.declare(request, "read", path);
         return this.#get(client, path, request, response);
       }
       case "PUT": {
         const path = decodePath(request.path);
         refuseForeignPage(request);
         caller.require("write", path);
+        caller.declare(request, "write", path);
         return this.#put(client, path, request, response);
       }
       default: {

@@ -1,6 +1,7 @@
 /**
- * Authenticates gateway callers against the masters. Results are cached, so most requests need no RPC, and a revoked
- * token or permission takes effect within `knownMs`. While no master is reachable, the last result stays valid.
+ * Authenticates gateway callers against the masters. Results are cached, so most requests need no RPC, and are dropped
+ * when the worker learns of a newer policy. While no master is reachable, the last result stays valid unless the policy
+ * is known to have changed since.
  *
  * With access control off, one cached result covers all callers.
  */
@@ -16,14 +17,17 @@ import {
 import type { CallerRates } from "../base/auth/caller-rates.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { MetadataCache } from "../client/metadata-cache.ts";
 import type { Clock } from "../io/clock.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
+import type { HttpHandler } from "../io/http/server.ts";
 import { clientFor, type GatewayClient, type Rights, refused } from "./gateway-client.ts";
 import { HubConsents } from "./hub/consent.ts";
+import { type Authenticated, RunningRequests } from "./running-requests.ts";
 
 /** How long a cached identity is trusted. */
 export const knownMs = 10_000;
@@ -42,6 +46,28 @@ export type GatewayCallersParts = {
   readonly clock: Clock;
   /** Per-caller rate limits. Default: none. */
   readonly rates?: CallerRates;
+  /** The worker's knowledge of access control. Without it, a revocation takes effect within `knownMs`. */
+  readonly access?: WorkerAccess;
+};
+
+type WorkerAccess = {
+  readonly isOn: boolean;
+  /** `isOn` only because no master has answered the worker yet. */
+  readonly isAssumed: boolean;
+  /** The newest policy version that a master has reported. */
+  readonly version: number;
+  onChange(listener: () => void): void;
+};
+
+const unknownAccess: WorkerAccess = { isOn: false, isAssumed: false, version: 0, onChange: () => {} };
+
+/** The parts that all callers of a gateway share. */
+type Shared = {
+  /** The gateway's own client. */
+  readonly client: HeadpondClient;
+  readonly hub: HubConsents;
+  readonly running: RunningRequests;
+  readonly rates: CallerRates | undefined;
 };
 
 type Known = { readonly caller: GatewayCaller; readonly atMs: number };
@@ -49,7 +75,8 @@ type Refusal = { readonly error: HeadpondError; readonly atMs: number };
 
 export class GatewayCallers {
   readonly #parts: GatewayCallersParts;
-  readonly #hub: HubConsents;
+  readonly #shared: Shared;
+  readonly #access: WorkerAccess;
   readonly #fallback: MetadataCache;
   /** Separate cache for JWTs: a timeout may mean that their issuer is down, not the masters. */
   readonly #jwtFallback: MetadataCache;
@@ -63,14 +90,23 @@ export class GatewayCallers {
 
   constructor(parts: GatewayCallersParts) {
     this.#parts = parts;
-    this.#hub = new HubConsents(parts);
+    const { client, clock, rates, access = unknownAccess } = parts;
+    const identify = async (credential: Credential) => (await this.find(credential)).identity;
+    const running = new RunningRequests({ access, identify, clock });
+    this.#access = access;
+    this.#shared = { client, hub: new HubConsents(parts), running, rates };
+    access.onChange(() => {
+      this.#known.clear();
+      if (access.isOn) this.#everybody = undefined;
+      void running.check();
+    });
     this.#fallback = new MetadataCache(parts);
     this.#jwtFallback = new MetadataCache(parts);
   }
 
-  /** Whether a master has ever reported that access control is on. */
-  get haveBeenLimited(): boolean {
-    return this.#limitedMs > Number.NEGATIVE_INFINITY;
+  /** Wraps a gateway's handler, so that a request ends when its caller loses access. */
+  revocable(handler: HttpHandler): HttpHandler {
+    return this.#shared.running.track(handler);
   }
 
   /** Returns a cached caller synchronously. Rejects with `unauthenticated` if the credential is not valid. */
@@ -107,13 +143,19 @@ export class GatewayCallers {
         const options = { timeoutMs: isFirst ? firstTimeoutMs : timeoutMs };
         return client.identify(isNobody ? { isNobody } : credential, options);
       });
+      if (this.#isOutdated(identity)) {
+        throw new HeadpondError(
+          "unavailable",
+          "no master has confirmed this credential since access control was changed",
+        );
+      }
       if ((identity.expiresMs ?? Number.POSITIVE_INFINITY) <= clock.wallMs()) {
         throw new HeadpondError("unauthenticated", `the credential of ${identity.caller.name} has expired`);
       }
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       // The masters predate access control. Check the method, because the error code has other causes too.
-      if (error.details?.["missingMethod"] === "identify") return this.#allowAll(atMs);
+      if (error.details?.["missingMethod"] === "identify" && !this.#access.isOn) return this.#allowAll(atMs);
       // The masters last reported that access control is off, which applies to all callers.
       const isUnreachable = !isJwt && isHeadpondError(error, "unavailable", "not-leader", "timeout");
       if (isUnreachable && this.#everybody !== undefined) return this.#allowAll(atMs);
@@ -126,14 +168,20 @@ export class GatewayCallers {
     const now = isNobody ? { ...identity, caller: anonymousCaller } : identity;
     const before = this.#known.get(key);
     const isSame = before !== undefined && "caller" in before && before.caller.isAs(now);
-    const caller = isSame ? before.caller : new GatewayCaller(now, client, this.#hub, this.#parts.rates);
+    const caller = isSame ? before.caller : new GatewayCaller({ credential, identity: now }, this.#shared);
     this.#known.set(key, { caller, atMs });
     return caller;
   }
 
+  /** Whether the response predates what the worker knows. It may come from the fallback cache or a lagging master. */
+  #isOutdated(identity: Identification): boolean {
+    const { isOn, isAssumed, version } = this.#access;
+    return isOn && !isAssumed && (identity.isOn ? identity.version < version : identity.version <= version);
+  }
+
   #allowAll(atMs: number): GatewayCaller {
-    const caller = this.#everybody?.caller ?? new GatewayCaller(undefined, this.#parts.client, this.#hub);
-    if (atMs < this.#limitedMs) return caller;
+    const caller = this.#everybody?.caller ?? new GatewayCaller(undefined, this.#shared);
+    if (atMs < this.#limitedMs || this.#access.isOn) return caller;
     this.#everybody = { caller, atMs };
     this.#known.clear();
     return caller;
@@ -144,34 +192,44 @@ export class GatewayCallers {
 export class GatewayCaller implements Rights {
   /** A client restricted to this caller's permissions. */
   readonly client: GatewayClient;
+  /** Undefined if access control is off, in which case everything is allowed. */
   readonly #identity: Identification | undefined;
-  readonly #own: HeadpondClient;
-  readonly #hub: HubConsents;
-  readonly #rates: CallerRates | undefined;
+  readonly #authenticated: Authenticated | undefined;
+  readonly #shared: Shared;
 
-  /** `identity` is undefined if access control is off, in which case everything is allowed. */
-  constructor(identity: Identification | undefined, own: HeadpondClient, hub: HubConsents, rates?: CallerRates) {
-    this.#rates = rates;
-    this.#identity = identity;
-    this.#own = own;
-    this.#hub = hub;
+  constructor(authenticated: Authenticated | undefined, shared: Shared) {
+    this.#authenticated = authenticated;
+    this.#identity = authenticated?.identity;
+    this.#shared = shared;
     this.client = this.clientWith(undefined);
   }
 
   /** Like `client`, for a caller that also presented a Hub token. */
   clientWith(hubToken: string | undefined): GatewayClient {
-    return this.#identity === undefined ? this.#own : clientFor(this, this.#hub.of(hubToken), this.#own);
+    const { client, hub } = this.#shared;
+    return this.#identity === undefined ? client : clientFor(this, hub.of(hubToken), client);
+  }
+
+  get identity(): Identification | undefined {
+    return this.#identity;
   }
 
   get name(): string {
     return this.#identity?.caller.name ?? anonymousCaller.name;
   }
 
-  /** Attributes the request to this caller, for the rate limit and the audit log. Throws `overloaded`. */
+  /** Attributes the request to this caller, for the rate limit, the audit log and revocation. Throws `overloaded`. */
   enter(request: Pick<HttpRequest, "caller">): void {
+    this.#shared.running.enter(request, this.#authenticated);
     if (this.#identity === undefined) return;
     request.caller = this.name;
-    this.#rates?.take(this.#identity.caller);
+    this.#shared.rates?.take(this.#identity.caller);
+  }
+
+  /** Declares the only permission that a request needs, so that it survives the loss of any other. */
+  declare(request: Pick<HttpRequest, "caller">, right: Right, path: Path): void {
+    // An alias has the permissions of its target.
+    if (!mayHaveAlias(path) && this.mayDo(right, path)) this.#shared.running.declare(request, { right, path });
   }
 
   /** Whether access control is on. */

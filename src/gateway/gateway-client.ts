@@ -7,6 +7,7 @@
  */
 
 import type { Right } from "../base/auth/access.ts";
+import { redactError, redactStatus } from "../base/auth/redaction.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import type { MountId } from "../base/ids.ts";
@@ -42,10 +43,24 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     const path = parsePath(text);
     if (!rights.mayDo("write", path)) throw refused("write", path, rights);
   };
+  /** The gateway's own client gets errors that may name any path. */
+  const redacted = (error: unknown, path: string): unknown =>
+    rights.mayDo("read", rootPath)
+      ? error
+      : redactError(error, { sees: (named) => rights.maySee(named), known: [path] });
+  const orRedacted = <T>(request: Promise<T>, path: string): Promise<T> =>
+    request.catch((error: unknown) => {
+      throw redacted(error, path);
+    });
+  const shown = (status: FileStatus): FileStatus =>
+    status.kind === "file" || rights.mayDo("read", status.target ?? status.path) ? status : redactStatus(status);
   /** Reports hidden and missing paths with the same error. */
   const orHidden = <T>(request: Promise<T>, path: Path): Promise<T> =>
     request.catch((error: unknown) => {
-      throw isHeadpondError(error, "not-found") ? hidden(path, rights) : error;
+      // A path that may be an alias is looked up before its permission is known.
+      const isHidden =
+        isHeadpondError(error, "not-found") || (isHeadpondError(error, "not-a-directory") && !rights.maySee(path));
+      throw isHidden ? hidden(path, rights) : redacted(error, path);
     });
   const stat: GatewayClient["stat"] = async (text, options) => {
     const path = parsePath(text);
@@ -55,7 +70,7 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     if (isMaybeAlias && !rights.maySee(status.target ?? path)) throw hidden(path, rights);
     const consent = hub.require(status.target ?? path, status.mount, "names");
     if (consent !== undefined) await orHidden(consent, path);
-    return status;
+    return shown(status);
   };
   return {
     stat,
@@ -73,7 +88,7 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
       for await (const row of client.list(path, rest)) {
         if (count >= limit) return;
         if (!rights.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
-        yield row;
+        yield shown(row);
         count++;
       }
     },
@@ -94,19 +109,19 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     },
     write: async (path, body, options) => {
       writable(path);
-      return client.write(path, body, options);
+      return orRedacted(client.write(path, body, options), path);
     },
     mkdir: async (path, options) => {
       writable(path);
-      return client.mkdir(path, options);
+      return orRedacted(client.mkdir(path, options), path);
     },
     remove: async (path, options) => {
       writable(path);
-      return client.remove(path, options);
+      return orRedacted(client.remove(path, options), path);
     },
     setAttributes: async (path, changes, options) => {
       writable(path);
-      return client.setAttributes(path, changes, options);
+      return orRedacted(client.setAttributes(path, changes, options), path);
     },
   };
 }

@@ -162,6 +162,7 @@ export class Master {
     await Promise.all([rpc.close(), http.close()]);
     orders.close();
     await this.#ticking;
+    await this.#parts.access.refresh();
     await this.#roleChange;
     await this.#stopLeading();
     leader.sync.close();
@@ -250,6 +251,7 @@ export class Master {
       await this.#clock.sleep(workerTickMs, signal).catch(() => {});
       if (signal.aborted) return;
       registry.tick();
+      void this.#parts.access.refresh();
       this.#followTime(tick % clocksEveryTicks === 0);
       // Events trigger most refreshes; this catches a term change without one.
       lists.refresh();

@@ -17,6 +17,7 @@ import { type Journal } from "../journal/journal.ts";
 import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
 import { type RecoveryToken } from "./auth/access.ts";
+import type { AccessMemory } from "./auth/enforced-policy.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
 import { type MasterLimits } from "./limits.ts";
@@ -59,6 +60,8 @@ export type MasterOptions = {
   readonly partToken?: string | undefined;
   /** Recovery token of a locked-out operator who can write to the master's directory. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
+  /** The access setting on this master's disk. Absent: the state is trusted from the start. */
+  readonly accessMemory?: AccessMemory;
   /** External token issuers. The caller closes their client. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   readonly openUnderStore: OpenUnderStore;

@@ -139,7 +139,7 @@ export function makeMaster(context: MasterContext) {
     automation,
     hooks,
   };
-  const { handlers, housekeeping } = makeServices(context, parts);
+  const { handlers, housekeeping, access } = makeServices(context, parts);
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics });
   const admin = new Admin({ id, handlers, hooks: hooks.incoming, metrics, clock, version, notReady: life.notReady });
@@ -153,5 +153,5 @@ export function makeMaster(context: MasterContext) {
       tls: network.tls,
       admits: "pages",
     });
-  return { ...parts, housekeeping, handlers, rpc, http };
+  return { ...parts, housekeeping, access, handlers, rpc, http };
 }

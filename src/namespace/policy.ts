@@ -26,7 +26,14 @@ export type StoredCredential = {
   readonly madeMs: number;
   /** Name of who made it. */
   readonly madeBy: string;
+  /** Id of the token that created it, and with which it ends. */
+  readonly madeWith?: string;
+  /** Set if a user of this external issuer created it for itself. */
+  readonly issuer?: string;
 };
+
+/** A grant with the fields that master/auth/stored-grants.ts adds. The state machine stores them without reading them. */
+export type StoredGrant = Grant & { readonly spelled?: string; readonly isLocal?: boolean };
 
 export type Policy = {
   /** Of the state as of the last change: grows with each. */
@@ -34,7 +41,7 @@ export type Policy = {
   /** False: access control is off. */
   readonly isOn: boolean;
   /** At most one for a name and path. */
-  readonly grants: readonly Grant[];
+  readonly grants: readonly StoredGrant[];
   readonly credentials: ReadonlyMap<string, StoredCredential>;
 };
 

@@ -70,8 +70,13 @@ export const AccessChange = Type.Object({
     Type.Array(Type.Object({ to: NameText, right: RightSchema, path: PathText }), { maxItems: 1000 }),
   ),
   revoke: Type.Optional(Type.Array(Type.Object({ to: NameText, path: PathText }), { maxItems: 1000 })),
+  // The common fields of a mutation replace these two. Fields are positional, so later additions must follow them.
+  origin: Type.Optional(Type.Object({})),
+  requestId: Type.Optional(Type.Object({})),
+  /** Keep the tokens and keys that were created with `removeCredentials`. Needs `admin` on the root. */
+  keepCreated: Type.Optional(Type.Boolean()),
 });
-export type AccessChange = Static<typeof AccessChange>;
+export type AccessChange = Omit<Static<typeof AccessChange>, "origin" | "requestId">;
 
 /** A listed token or key, without its secret or hash. */
 export const CredentialInfo = Type.Object({
@@ -86,6 +91,8 @@ export const CredentialInfo = Type.Object({
   madeBy: Type.String(),
   /** Last use at the responding master since it started. */
   usedMs: Type.Optional(TimeMs),
+  /** Id of the token that created it. It is revoked with that token, and `expiresMs` is no later than that token's. */
+  madeWith: Type.Optional(Type.String()),
 });
 export type CredentialInfo = Static<typeof CredentialInfo>;
 

@@ -12,7 +12,7 @@ import type { FileVersionId, MountId } from "../base/ids.ts";
 import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
 import type { TicketKey } from "./access-updates.ts";
 
-/** Lifetime of a ticket, and so the longest that revoked access to data can persist. */
+/** Lifetime of a ticket, and so the longest that revoked access persists at a worker that reaches no master. */
 export const ticketMs = 10 * 60_000;
 
 /** Permission to read a content, or to write one to a key of a mount. */
@@ -26,19 +26,38 @@ export function newTicketKey(): TicketKey {
   return { id: random(9), secret: random(32) };
 }
 
-/** `caller` is the caller's name, for logs. */
+/** The holder of a ticket, and the credential and grant (`bases`) that entitled it under policy `version`. */
+export type TicketHolder = { readonly name: string; readonly version: number; readonly bases: readonly string[] };
+
+/** Encodes a holder as the `caller` of a ticket, which workers of earlier releases verify but do not interpret. */
+export function encodeHolder({ name, version, bases }: TicketHolder): string {
+  return JSON.stringify([name, version, ...bases]);
+}
+
+/** Masters of earlier releases sign only a name. Their tickets cannot be revoked. */
+export function decodeHolder(caller: string): TicketHolder {
+  const nameOnly = { name: caller, version: Number.POSITIVE_INFINITY, bases: [] };
+  if (!caller.startsWith('["')) return nameOnly;
+  try {
+    const [name, version, ...bases] = JSON.parse(caller) as [string, number, ...string[]];
+    return { name, version, bases };
+  } catch {
+    return nameOnly;
+  }
+}
+
 export function signTicket(key: TicketKey, subject: TicketSubject, caller: string, expiresMs: number): string {
   const claims = `${key.id}.${Math.floor(expiresMs)}.${Buffer.from(caller).toString("base64url")}`;
   return `${claims}.${macOf(key, claims, subject)}`;
 }
 
 /**
- * Returns the caller's name. Throws `unauthenticated` with `details.ticket`, which means that a new ticket may help.
+ * Returns the signed `caller`. Throws `unauthenticated` with `details.ticket`, which means that a new ticket may help.
  */
 export function checkTicket(
   ticket: string,
   subject: TicketSubject,
-  keys: ReadonlyMap<string, TicketKey>,
+  keys: Pick<ReadonlyMap<string, TicketKey>, "get">,
   nowMs: number,
 ): string {
   const [id = "", expires = "", caller = "", mac = ""] = ticket.split(".");

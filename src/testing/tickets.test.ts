@@ -28,7 +28,8 @@ before(async () => {
   });
   ann = connect({ masters: cluster.masters, token: "hp_ann_ann" });
   await eventually("both workers know that access is on", async () => {
-    const answers = await Promise.all(cluster.workers.map(({ wire }) => ask(wire.address, "1-1")));
+    // A worker closes the requests that it is serving when it learns of it.
+    const answers = await Promise.all(cluster.workers.map(({ wire }) => ask(wire.address, "1-1").catch(() => 0)));
     return answers.every((status) => status === 401);
   });
 });

@@ -6,7 +6,8 @@
 
 import { isSealed } from "../base/auth/sealed.ts";
 import { nearestName } from "../base/config.ts";
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { decodeTextFile } from "../base/text-file.ts";
 import { parseDurationMs, parseSizeBytes } from "../base/units.ts";
 import type { Disk } from "../io/disk/disk.ts";
 
@@ -105,11 +106,12 @@ export class OptionReader {
       try {
         const buffer = new Uint8Array(secretBytesMax);
         const count = await file.read(buffer, 0);
-        return new TextDecoder().decode(buffer.subarray(0, count)).trim();
+        return decodeTextFile(buffer.subarray(0, count), `option ${name}: ${path}`).trim();
       } finally {
         await file.close();
       }
     } catch (error) {
+      if (isHeadpondError(error, "invalid")) throw error;
       throw new HeadpondError("invalid", `option ${name}: ${path} cannot be read on this machine`, { cause: error });
     }
   }

@@ -1,54 +1,90 @@
 /** The `http` port of a worker: health, readiness, metrics, status. */
 
+import { redactMetrics } from "../base/auth/metric-redaction.ts";
+import { redactProblems } from "../base/auth/redaction.ts";
 import { HeadpondError } from "../base/errors.ts";
+import { type Path, rootPath } from "../base/path.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";
 import type { Metrics } from "../io/metrics.ts";
+import type { AccessState } from "./serve/access-state.ts";
 import type { WorkerReport, WorkerStatus } from "./status.ts";
+
+/** An authenticated client. */
+type StatusReader = {
+  mayDo(right: "read", path: Path): boolean;
+  /** Throws unless it has a grant. */
+  requireMember(): void;
+};
 
 export type WorkerAdminOptions = {
   readonly metrics: Metrics;
   readonly status: Pick<WorkerStatus, "report" | "expiredCertificate">;
-  /** Throws if the client may not see the status, which names files. Absent: open to all. */
-  readonly admits?: ((request: HttpRequest) => Promise<void>) | undefined;
+  readonly access: Pick<AccessState, "isOn" | "firstContact">;
+  /** Called only while access control is on. Rejects for an invalid token. Absent: no client can be authenticated. */
+  readonly callerOf?: ((request: HttpRequest) => Promise<StatusReader | undefined>) | undefined;
 };
 
 export class WorkerAdmin {
-  readonly #metrics: Metrics;
-  readonly #status: WorkerAdminOptions["status"];
-  readonly #admits: WorkerAdminOptions["admits"];
+  readonly #options: WorkerAdminOptions;
 
   constructor(options: WorkerAdminOptions) {
-    this.#metrics = options.metrics;
-    this.#admits = options.admits;
-    this.#status = options.status;
+    this.#options = options;
   }
 
   async serve(request: HttpRequest, response: HttpResponse): Promise<void> {
     if (request.method !== "GET" && request.method !== "HEAD") {
       throw new HeadpondError("unsupported", `${request.method} ${request.path}: this port is read-only`);
     }
+    const { status, access, metrics } = this.#options;
     switch (request.path) {
       case "/healthz":
         return response.text(200, "ok\n");
       case "/readyz": {
-        const reason = this.#status.expiredCertificate() ?? unreadiness(this.#status.report());
+        const reason = status.expiredCertificate() ?? unreadiness(status.report(), access.isOn);
         return reason === undefined ? response.text(200, "ready\n") : response.text(503, `${reason}\n`);
       }
       case "/metrics":
-        return response.text(200, await this.#metrics.text(), { "content-type": this.#metrics.contentType });
+        return response.text(200, await this.#metrics(request), { "content-type": metrics.contentType });
       case "/v1/status":
-        await this.#admits?.(request);
-        return response.json(200, this.#status.report());
+        return response.json(200, await this.#report(request));
       default:
         throw new HeadpondError("not-found", `${request.path.slice(0, 200)}: there is nothing here`);
     }
   }
+
+  /** A scrape never fails for lack of a credential: it gets the metrics without names. */
+  async #metrics(request: HttpRequest): Promise<string> {
+    const { access, callerOf, metrics } = this.#options;
+    await access.firstContact;
+    const caller = access.isOn ? await callerOf?.(request).catch(() => undefined) : undefined;
+    const text = await metrics.text();
+    return !access.isOn || caller?.mayDo("read", rootPath) === true ? text : redactMetrics(text);
+  }
+
+  async #report(request: HttpRequest): Promise<WorkerReport> {
+    const { access, callerOf, status } = this.#options;
+    await access.firstContact;
+    if (!access.isOn) return status.report();
+    const caller = await callerOf?.(request);
+    if (caller === undefined) throw new HeadpondError("unavailable", "this worker cannot authenticate clients yet");
+    caller.requireMember();
+    const { shown, ...report } = status.report();
+    return {
+      ...report,
+      problems: caller.mayDo("read", rootPath) ? report.problems : redactProblems(report.problems),
+      ...(shown === undefined ? {} : { shown: shown.filter(({ path }) => caller.mayDo("read", path)) }),
+    };
+  }
 }
 
 /** The reason why the worker cannot serve anything, if any. */
-function unreadiness({ capacityBytes, problems, masters, files }: WorkerReport): string | undefined {
-  if (capacityBytes === 0) return `no cache directory is in service: ${problems.join("; ")}`;
+function unreadiness(
+  { capacityBytes, problems, masters, files }: WorkerReport,
+  isLimited: boolean,
+): string | undefined {
+  if (capacityBytes === 0)
+    return `no cache directory is in service: ${isLimited ? "see /v1/status" : problems.join("; ")}`;
   if (files === 0 && !masters.some((master) => master.attached)) {
     const reasons = masters.map(({ name, problem = "no answer yet" }) => `${name}: ${problem}`);
     return `the cache is empty and the worker is not attached to any master (${reasons.join("; ")})`;

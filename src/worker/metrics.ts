@@ -111,6 +111,7 @@ export class WorkerMetrics {
 
 export type MeasuredParts = {
   readonly tlsThreads?: { readonly connectionCount: number } | undefined;
+  readonly access: { readonly isOn: boolean };
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
   readonly server: DataServer;
@@ -155,6 +156,7 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
     "1 while this worker receives blocks much more slowly than its peers, which then bypass it.",
     () => Number(pace.isSlow),
   );
+  metrics.gauge(name("access_on"), "1 while this worker enforces access control.", () => Number(parts.access.isOn));
   metrics.gauge(name("masters_attached"), "Masters that this worker is attached to.", () => links.attached().length);
 }
 

@@ -58,6 +58,7 @@ import { Holders } from "./peers/holders.ts";
 import { LoadingDomains } from "./peers/loading-domains.ts";
 import { Members } from "./peers/members.ts";
 import { Pace } from "./peers/pace.ts";
+import type { AccessState } from "./serve/access-state.ts";
 import { Admission } from "./serve/admission.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
@@ -109,8 +110,10 @@ export type WorkerOptions = {
   readonly cardHosts?: readonly string[];
   /** `host:port` of the gateways that run beside this worker. */
   readonly gateways?: () => Readonly<Record<string, string>>;
-  /** Throws for who may not see the worker's status. */
-  readonly admits?: WorkerAdminOptions["admits"];
+  /** Authenticates a request for the status or the metrics. */
+  readonly callerOf?: WorkerAdminOptions["callerOf"];
+  /** The configuration is one for access control, so the worker enforces it until a master says otherwise. */
+  readonly expectsAccess?: boolean;
   /** Threads that move bytes, where the system has them; they stay their maker's. */
   readonly sender?: FileSender | undefined;
   readonly lanes?: Lanes | undefined;
@@ -131,6 +134,7 @@ export type WorkerOptions = {
 type Given = Omit<WorkerOptions, "id" | "limits"> & {
   readonly id: WorkerId;
   readonly book: EgressStore;
+  readonly access: AccessState;
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
   readonly limits: WorkerLimits;
@@ -151,7 +155,7 @@ export function makeWorker(given: Given) {
   const damage = new DamageLog();
   const bottleneck = makeBottleneck(given, metrics, fetching);
   const status = new WorkerStatus({ ...given, ...others, ...fetching, ...serving, damage, metrics, bottleneck });
-  const admin = new WorkerAdmin({ metrics: given.metrics, status, admits: given.admits });
+  const admin = new WorkerAdmin({ metrics: given.metrics, status, access: given.access, callerOf: given.callerOf });
   const http = new HttpServer({
     clock,
     logger,
@@ -183,7 +187,7 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
   const peers = new PeerClient({ http: bulk, control, clock, limits: limits.peer, onBytes });
   const pace = new Pace({ clock, random, members, peers, receivedBytes: () => metrics.receivedBytes });
   const { masters, connectMaster: connect } = given;
-  const admission = new Admission({ clock, partToken });
+  const admission = new Admission({ clock, partToken, state: given.access });
   const prices = new KnownPrices();
   const links = new MasterLinks({
     masters,
@@ -193,6 +197,7 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
     logger,
     limits: limits.masterLink,
     onAccess: (news) => admission.learn(news),
+    onFailure: (master, isRefusal) => given.access.noteFailure(master, isRefusal),
     onPrices: (table) => prices.learn(table),
     onAliases: (tag) => given.files?.noteAliases(tag),
   });

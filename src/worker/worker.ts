@@ -20,6 +20,7 @@ import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
 import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
+import { AccessState } from "./serve/access-state.ts";
 import type { Reader } from "./serve/reader.ts";
 import type { WorkerReport } from "./status.ts";
 import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
@@ -27,6 +28,7 @@ import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
 export class Worker {
   readonly id: WorkerId;
   readonly cache: BlockCache;
+  readonly access: AccessState;
   /** Exports READY models as files; undefined if that is off. */
   readonly files: ModelFiles | undefined;
   readonly members: Members;
@@ -43,9 +45,15 @@ export class Worker {
   #dataAddress: Address;
   #httpAddress: Address;
 
-  private constructor(options: WorkerOptions, id: WorkerId, { cache, files, book }: Opened, limits: WorkerLimits) {
+  private constructor(
+    options: WorkerOptions,
+    id: WorkerId,
+    { cache, files, book, access }: Opened,
+    limits: WorkerLimits,
+  ) {
     this.id = id;
     this.cache = cache;
+    this.access = access;
     this.files = files;
     this.#options = options;
     this.#limits = limits;
@@ -53,7 +61,7 @@ export class Worker {
     this.#dataAddress = options.data;
     this.#httpAddress = options.http;
     const address = (): WorkerAddress => this.address();
-    this.#parts = makeWorker({ ...options, id, cache, files, book, limits, logger: this.#logger, address });
+    this.#parts = makeWorker({ ...options, id, cache, files, book, access, limits, logger: this.#logger, address });
     this.members = this.#parts.members;
     this.fetcher = this.#parts.fetcher;
     this.reader = this.#parts.reader;
@@ -68,14 +76,21 @@ export class Worker {
     const limits = { ...workerLimits, ...options.limits };
     const { files, cache } = await openCache(options, limits);
     const book = await openBook(options, cache);
+    const access = await AccessState.open({
+      ...options,
+      directories: cache.directories,
+      masters: options.masters.map(({ name }) => name),
+      isExpected: options.expectsAccess === true,
+      hasCredentials: options.partToken !== undefined || options.tls !== undefined,
+    });
     let worker: Worker | undefined;
     try {
       const id = await resolveId(options, cache);
-      worker = new Worker(options, id, { cache, files, book }, limits);
+      worker = new Worker(options, id, { cache, files, book, access }, limits);
       await worker.#open();
       return worker;
     } catch (error) {
-      if (worker === undefined) await Promise.all([cache.close(), book.close()]);
+      if (worker === undefined) await Promise.all([access.close(), cache.close(), book.close()]);
       else await worker.close();
       throw error;
     }
@@ -127,6 +142,7 @@ export class Worker {
     await this.files?.close();
     await egressReports.close();
     await links.close();
+    await this.access.close();
     await scrub.close();
     await loads.close();
     await claims.close();
@@ -196,7 +212,12 @@ export class Worker {
   }
 }
 
-type Opened = { readonly cache: BlockCache; readonly files: ModelFiles | undefined; readonly book: EgressStore };
+type Opened = {
+  readonly cache: BlockCache;
+  readonly files: ModelFiles | undefined;
+  readonly book: EgressStore;
+  readonly access: AccessState;
+};
 
 /** Opens the egress store in the first working cache directory. */
 function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
@@ -205,7 +226,7 @@ function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCach
   return EgressStore.open(disk, `${path}/headpond-egress`, logger, (error) => directory?.writeFailed(error));
 }
 
-async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Omit<Opened, "book">> {
+async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Pick<Opened, "cache" | "files">> {
   const { links, showsModels, disk, clock, logger, hubRoot = hubRootDefault } = options;
   let files: ModelFiles | undefined;
   const openExports = async (cache: BlockCache): Promise<ModelFiles | undefined> => {

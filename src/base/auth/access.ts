@@ -116,10 +116,19 @@ export function isFor({ to }: Pick<Grant, "to">, { name, groups }: Pick<Caller, 
 
 /** Names appear in lists and logs, so they have no spaces or control characters, and cannot look like a group. */
 export function isCallerName(name: string): boolean {
-  return isWord(name) && name !== "everyone" && name !== anonymousCaller.name && !name.startsWith("group:");
+  return isWord(name) && !isReservedName(name);
 }
 
-/** Whether `to` can receive a grant. */
+export function isReservedName(name: string): boolean {
+  return name === "everyone" || name === anonymousCaller.name || name.startsWith("group:");
+}
+
+/** The wider rule for users and groups of issuers, such as `auth0|5f7c`, `ML Team` or `/research/vision`. */
+export function isPrintableName(name: string): boolean {
+  return name === name.trim() && /^[^\p{C}\p{Zl}\p{Zp}]+$/u.test(name);
+}
+
+/** Whether a grant can be stored under this name. */
 export function isGrantee(to: string): boolean {
   return to === "everyone" || isCallerName(to) || (to.startsWith("group:") && isWord(to.slice("group:".length)));
 }

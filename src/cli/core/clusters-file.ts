@@ -8,6 +8,7 @@ import { homedir } from "node:os";
 import { dirname, resolve } from "node:path";
 import { type Config, loadConfig, nearestName, settings } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import type { TlsOptions } from "../../client/connect.ts";
 import { readConfigFile } from "./config-file.ts";
@@ -86,7 +87,7 @@ export function tokenOfCluster({ name, tokenFile }: NamedCluster): string | unde
   if (tokenFile === undefined) return undefined;
   let token: string | undefined;
   try {
-    token = readFileSync(tokenFile, "utf8").trim();
+    token = decodeTextFile(readFileSync(tokenFile), tokenFile).trim();
   } catch (error) {
     throw new HeadpondError("invalid", `the token of cluster ${name}: ${(error as Error).message}`, { cause: error });
   }

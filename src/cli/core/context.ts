@@ -6,6 +6,7 @@ import type { Command } from "commander";
 import { formatAddress, parseMasterAddresses } from "../../base/address.ts";
 import { type LoadedConfig, loadConfig, type SettingKey, settings } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -200,7 +201,7 @@ function tokenFor(masters: readonly string[]): ConnectOptions["token"] {
 
 function tokenIn(file: string): string {
   try {
-    return readFileSync(file, "utf8");
+    return decodeTextFile(readFileSync(file), file);
   } catch (error) {
     throw new HeadpondError("invalid", `HEADPOND_TOKEN_FILE: ${file} cannot be read: ${(error as Error).message}`);
   }

@@ -7,6 +7,7 @@ import { chmodSync, mkdirSync, readFileSync, renameSync, rmSync, statSync, write
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 
 type SavedToken = { readonly masters: readonly string[]; readonly token: string };
 
@@ -54,7 +55,7 @@ function read(file: string): readonly SavedToken[] {
     if ((mode & 0o077) !== 0) {
       throw new HeadpondError("invalid", `${file} can be read by others: chmod 600 it, and revoke its tokens`);
     }
-    text = readFileSync(file, "utf8");
+    text = decodeTextFile(readFileSync(file), file);
   } catch (error) {
     if (errnoOf(error) === "ENOENT") return [];
     throw error;

@@ -26,6 +26,12 @@ import { journalDirectory, lockMaster } from "../roles/master-directory.ts";
 import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 
+/** The source cannot know what was revoked after it was taken. */
+const accessWarning =
+  "access control is restored as of that entry: tokens, S3 keys and grants that were revoked later are valid again, and " +
+  "it is off if it was turned on later. Before clients connect, check `headpond tokens ls` and `headpond access ls`, " +
+  "and repeat the revocations in the old masters' audit logs (`headpond audit --action changeAccess --dir DIRECTORY`)";
+
 export function addBackup({ signal }: Commands, parent: Commands["program"]): void {
   leaf(parent, "backup", "Back up the journal of a running cluster", "headpond journal backup /backups/2026-11-24", {
     details:
@@ -139,7 +145,7 @@ async function restoreToDirectory(
       },
     });
     bar.clear();
-    const result = { ...done, directory, formerClusterId: from.clusterId, forced };
+    const result = { ...done, directory, formerClusterId: from.clusterId, forced, warnings: [accessWarning] };
     context.output.result(result, () => explain(context, result, from));
     return 0;
   } finally {
@@ -186,7 +192,13 @@ async function restoreToStore(
       signal: context.signal,
       ...(flags["index"] === undefined ? {} : { toIndex: parseCount(String(flags["index"]), "--index") }),
     });
-    const result = { ...done, directory: store.uri, formerClusterId: source.clusterId, forced };
+    const result = {
+      ...done,
+      directory: store.uri,
+      formerClusterId: source.clusterId,
+      forced,
+      warnings: [accessWarning],
+    };
     context.output.result(result, () => explain(context, result, source));
     return 0;
   } finally {
@@ -239,6 +251,7 @@ function explain(
     output.line("what may appear: entries that this one received and were not yet acknowledged.");
     output.line("never start a master of the old cluster again: clients that reach it would see a different history");
   }
+  output.line(`warning: ${accessWarning}`);
   const next = isStore
     ? "start masters on empty directories, with this as journal.zookeeper.store and a journal.zookeeper.root of their own"
     : "start a master on the directory, and others with --join";

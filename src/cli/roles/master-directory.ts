@@ -8,6 +8,7 @@ import { basename, join } from "node:path";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
+import { accessRecordName } from "../../io/access-record.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import { readMeta } from "../../journal/directory.ts";
@@ -30,6 +31,8 @@ const ignoredNames: readonly string[] = [
   secretsName,
   `${secretsName}.new`,
   "audit",
+  accessRecordName,
+  `${accessRecordName}.new`,
 ];
 
 export function journalDirectory(masterDirectory: string): string {

@@ -3,7 +3,7 @@
  * accepts for a few minutes. Write access to that directory already implies full control.
  */
 
-import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { chownSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { RecoveryToken } from "../../master/auth/access.ts";
 
@@ -24,6 +24,9 @@ export function writeRecovery(directory: string, token: RecoveryToken): void {
   const path = join(directory, recoveryName);
   rmSync(`${path}.new`, { force: true });
   writeFileSync(`${path}.new`, JSON.stringify(token), { mode: 0o600, flag: "wx" });
+  // Under sudo, the master could not read a file that belongs to root.
+  const { uid, gid } = statSync(directory);
+  if (process.getuid?.() === 0) chownSync(`${path}.new`, uid, gid);
   renameSync(`${path}.new`, path);
 }
 

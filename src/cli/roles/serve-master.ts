@@ -6,10 +6,12 @@
 import { join } from "node:path";
 import { formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
+import { issuerWarnings } from "../../base/auth/issuers.ts";
 import { type Config, withSettings } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
+import { readAccessRecord, writeAccessRecord } from "../../io/access-record.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
 import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
@@ -75,11 +77,13 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     closers.push(() => audit.close());
     const namespace = await openNamespace(config, runtime);
     closers.push(() => namespace.close());
-    const outside = new HttpClient({ clock });
+    // Clusters often distribute only the intermediate CA that signed the issuer's certificate.
+    const outside = new HttpClient({ clock, tls: { allowPartialTrustChain: true } });
     closers.push(() => outside.close());
     // Guarded, because users who create webhooks choose where this machine connects.
     const receivers = new HttpClient({ clock, guard: given.storeGuard });
     closers.push(() => receivers.close());
+    const record = await readAccessRecord(disk, directory);
     const trusted = config["access.issuers"];
     const issuers = trusted.length === 0 ? undefined : new TokenIssuers({ issuers: trusted, http: outside, clock });
     // The journal announces this master's addresses as soon as it listens.
@@ -114,6 +118,11 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       alarm: () => journal.alarm,
       partToken: given.partToken,
       recovery: () => readRecovery(directory),
+      accessMemory: {
+        record: (record?.clusterId ?? clusterId) === clusterId ? record : undefined,
+        isExpected: config["access.tokenFile"] !== undefined,
+        save: (policy) => writeAccessRecord(disk, directory, { clusterId, ...policy }),
+      },
       issuers,
       secrets,
       audit,
@@ -141,8 +150,8 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       isTlsRequired: runtime.network.tls?.mode === "require",
       isAccessOn: namespace.policy.isOn,
     });
-    if (warning !== undefined) logger.warn(warning);
-    const warnings = warning === undefined ? [] : [warning];
+    const warnings = [...(warning === undefined ? [] : [warning]), ...issuerWarnings(trusted)];
+    for (const text of warnings) logger.warn(text);
     return { masters: [rpc], endpoints: { rpc, http: `http://${http}` }, workers: [], directory, warnings, close };
   } catch (error) {
     // Open resources would keep the process alive, so that it would not be restarted.

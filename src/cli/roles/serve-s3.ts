@@ -4,6 +4,7 @@ import { readFileSync } from "node:fs";
 import { isLoopback } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { clusterS3Keys, fixedS3Keys, type S3Keys } from "../../gateway/s3/keys.ts";
@@ -75,15 +76,15 @@ function readS3Keys(config: Config): S3Keys {
 }
 
 function readKeysFile(path: string): Readonly<Record<string, string>> {
-  let text: string;
+  let bytes: Uint8Array;
   try {
-    text = readFileSync(path, "utf8");
+    bytes = readFileSync(path);
   } catch (error) {
     const message = `gateways.s3KeysFile: ${path} cannot be read (${errnoOf(error)})`;
     throw new HeadpondError("invalid", message, { cause: error });
   }
   const secrets: Record<string, string> = {};
-  for (const [index, line] of text.split(/\r?\n/).entries()) {
+  for (const [index, line] of decodeTextFile(bytes, `gateways.s3KeysFile: ${path}`).split("\n").entries()) {
     if (line.trim() === "" || line.startsWith("#")) continue;
     const [, id, secret] = /^\s*([^\s:]+)\s*:\s*(\S+)\s*$/.exec(line) ?? [];
     if (id === undefined || secret === undefined) {

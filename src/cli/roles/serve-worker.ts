@@ -5,7 +5,7 @@ import { totalmem } from "node:os";
 import { type Address, formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
 import type { Config } from "../../base/config.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
@@ -17,7 +17,6 @@ import { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { HuggingFaceGateway } from "../../gateway/hub/hugging-face.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { shownTokens } from "../../io/http/shown-tokens.ts";
 import { MachineMeter } from "../../io/system/machine-load.ts";
@@ -25,9 +24,11 @@ import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
+import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
 import { hubOriginSettings } from "../core/hub-path.ts";
 import { version } from "../version.ts";
+import { closeCacheToOthers } from "./cache-permissions.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { openS3 } from "./serve-s3.ts";
 import { modelCatalogue } from "./shown-models.ts";
@@ -46,19 +47,11 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const threads = await openThreads(config["worker.threads"], logger);
   // The gateways' client reads through the worker, so the worker must start first.
   const known: { callers?: GatewayCallers } = {};
-  const admits = async (request: HttpRequest): Promise<void> => {
-    const { own } = shownTokens(request.headers);
-    const { callers } = known;
-    try {
-      (await callers?.find(own === undefined ? {} : { token: own }))?.requireMember();
-    } catch (error) {
-      // As for data reads: until a master has responded, access control is not known to be on.
-      const isUnknown =
-        callers?.haveBeenLimited === false && isHeadpondError(error, "unavailable", "timeout", "not-leader");
-      if (!isUnknown) throw error;
-    }
+  const callerOf: WorkerOptions["callerOf"] = async ({ headers }) => {
+    const { own } = shownTokens(headers);
+    return known.callers?.find(own === undefined ? {} : { token: own });
   };
-  const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, admits }).catch(
+  const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, callerOf }).catch(
     async (error: unknown) => {
       // Its threads would keep the process alive.
       await closeThreads(threads);
@@ -88,7 +81,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       network,
       logger,
     });
-    const callers = new GatewayCallers({ client, clock, rates });
+    const callers = new GatewayCallers({ client, clock, rates, access: worker.access });
     known.callers = callers;
     warnIfOpen(config, runtime, callers);
     for await (const gateway of openGateways(config, runtime, {
@@ -129,7 +122,7 @@ async function startWorker(
     readonly threads: WorkerThreads;
     readonly host: string;
     readonly gateways: () => Readonly<Record<string, string>>;
-    readonly admits: (request: HttpRequest) => Promise<void>;
+    readonly callerOf: WorkerOptions["callerOf"];
   },
 ): Promise<Worker> {
   const { clock, disk, room, network, logger } = runtime;
@@ -148,6 +141,10 @@ async function startWorker(
     clusterId === undefined ? undefined : running.worker?.cache.refusal(clusterId);
   const connectMaster = (text: string): RpcMaster =>
     new RpcMaster({ address: parseAddressSetting(text), network, clock, logger, self, refuses });
+  await closeCacheToOthers(
+    config["worker.dirs"].map(({ path }) => path),
+    runtime,
+  );
   const worker = await Worker.start({
     ...parts.threads,
     ...(id === undefined ? {} : { id: id as WorkerId }),
@@ -171,7 +168,8 @@ async function startWorker(
     advertisedHost: parts.host,
     cardHosts: config["worker.cards"],
     gateways: parts.gateways,
-    admits: parts.admits,
+    callerOf: parts.callerOf,
+    expectsAccess: config["access.tokenFile"] !== undefined,
     machine: new MachineMeter(),
     tls: network.tls,
     partToken: runtime.partToken,
@@ -200,7 +198,7 @@ async function* openGateways(
     const server = new HttpServer({
       clock,
       logger: logger.child({ gateway: name }),
-      handler: audited(name, handler, audit),
+      handler: audited(name, callers.revocable(handler), audit),
       tls: runtime.network.tls,
       tlsThreads,
       admits: "anyone",

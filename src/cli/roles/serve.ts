@@ -5,6 +5,7 @@ import { CallerRates } from "../../base/auth/caller-rates.ts";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Place } from "../../base/place.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { AddressGuard } from "../../io/address-guard.ts";
 import { AuditLog } from "../../io/audit-log.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -80,7 +81,7 @@ function readPartToken(file: string | undefined): string | undefined {
   if (file === undefined) return undefined;
   let token: string;
   try {
-    token = readFileSync(file, "utf8").trim();
+    token = decodeTextFile(readFileSync(file), file).trim();
   } catch (error) {
     throw new HeadpondError("invalid", `access.tokenFile: ${(error as Error).message}`, { cause: error });
   }

@@ -1,12 +1,14 @@
 /** `access`: turns access control on and off, and manages grants. */
 
 import { createHash, randomBytes } from "node:crypto";
+import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import { savedTokensFile, saveToken } from "../core/saved-tokens.ts";
+import { journalDirectory } from "../roles/master-directory.ts";
 import { recoveryMs, removeRecovery, writeRecovery } from "../roles/recovery.ts";
 import { drawToken } from "./new-tokens.ts";
 
@@ -73,6 +75,8 @@ function addSwitch(access: Command, signal: AbortSignal): void {
         if (before.isOn) {
           throw new HeadpondError("already-exists", "access is on already: `headpond tokens add` makes more tokens");
         }
+        const { workers } = await context.client().cluster({ signal });
+        const lost = workers.filter(({ state }) => state === "lost").map(({ id }) => id);
         await permissions.change(
           { isOn: true, addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
           { signal },
@@ -81,6 +85,11 @@ function addSwitch(access: Command, signal: AbortSignal): void {
         const keptIn = saveError === undefined ? { keptIn: savedTokensFile() } : {};
         context.output.result({ isOn: true, name, token: secret, ...keptIn }, () => {
           context.output.line(secret);
+          if (lost.length > 0) {
+            context.output.note(
+              `${lost.join(", ")} cannot be reached, and may serve cached files without a ticket until they reach a master`,
+            );
+          }
           const [tokens, grants] = [before.credentials.length, before.grants.length];
           // Any client could have created these while access control was off.
           if (tokens + grants > 0) {
@@ -129,7 +138,10 @@ function addRecover(access: Command, signal: AbortSignal): void {
     "recover",
     "Create an administrator after all tokens are lost",
     "headpond access recover --dir /var/lib/headpond/master",
-    { details: "Run it on the leader's machine, as the user that runs the master." },
+    {
+      details:
+        "Run it on the leader's machine, as the user that runs the master. On another master it names the leader.",
+    },
   )
     .requiredOption("--dir <directory>", "master.dir of the leader")
     .option("--name <name>", "Name of the administrator", "admin")
@@ -139,6 +151,12 @@ function addRecover(access: Command, signal: AbortSignal): void {
         const { secret, credential } = drawToken();
         const token = `${recoveryPrefix}${randomBytes(32).toString("base64url")}`;
         const hash = createHash("sha256").update(token).digest("hex");
+        if (!existsSync(journalDirectory(directory))) {
+          throw new HeadpondError(
+            "invalid",
+            `${directory} is not a master.dir that this user can read: run this on the leader's machine, as the user that runs the master`,
+          );
+        }
         writeRecovery(directory, { hash, untilMs: context.clock.wallMs() + recoveryMs });
         const client = context.connect({ masters: context.masters(), timeoutMs: context.timeoutMs, token });
         try {

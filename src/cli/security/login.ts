@@ -5,6 +5,7 @@
 
 import type { Identification } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { action, type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { forgetToken, savedTokensFile, saveToken } from "../core/saved-tokens.ts";
@@ -63,7 +64,7 @@ async function readToken(context: Context): Promise<string> {
   if (!stdin.isTTY) {
     const chunks: Buffer[] = [];
     for await (const chunk of stdin as AsyncIterable<Buffer>) chunks.push(chunk);
-    return Buffer.concat(chunks).toString("utf8");
+    return decodeTextFile(Buffer.concat(chunks), "standard input");
   }
   context.output.transient("Token (it is not shown): ");
   stdin.setRawMode(true);

@@ -1,5 +1,6 @@
 /** `tokens`: manages the tokens and S3 keys that authenticate users and programs. */
 
+import { descendantsOf } from "../../base/auth/lineage.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
@@ -27,13 +28,15 @@ export function addTokens({ program, signal }: Commands): void {
           },
           { title: "EXPIRES", value: ({ expiresMs }) => until(expiresMs, nowMs) },
           { title: "USED", value: (row) => used(row, nowMs) },
+          { title: "ENDS WITH", value: ({ madeWith = "" }) => madeWith },
         ]),
       );
       return 0;
     }),
   );
   leaf(tokens, "add", "Create a token or an S3 access key", "headpond tokens add ci --for 90d --only read:/models", {
-    details: "The secret is shown only once. Give its owner permissions with `headpond access grant`.",
+    details:
+      "The secret is shown only once. The new token ends when the token that you present is revoked or expires. Give its owner permissions with `headpond access grant`.",
   })
     .argument("<name>", "Name of the user or program that owns it")
     .option("--group <group...>", "Groups that the owner belongs to")
@@ -79,14 +82,30 @@ export function addTokens({ program, signal }: Commands): void {
         return 0;
       }),
     );
-  leaf(tokens, "rm", "Revoke tokens and keys", "headpond tokens rm k3x9w2mfa7")
+  leaf(tokens, "rm", "Revoke tokens and keys", "headpond tokens rm k3x9w2mfa7", {
+    details:
+      "Also revokes the tokens and keys that were created with them, and ends their open connections. An administrator keeps the token that runs this command.",
+  })
     .argument("<ids...>", "Ids from `tokens ls`, or complete tokens")
+    .option("--keep-created", "Keep the tokens and keys that were created with them; for administrators")
     .action(
-      action(signal, async (context, _flags, ids: readonly string[]) => {
+      action(signal, async (context, flags, ids: readonly string[]) => {
         // Accept a complete token in place of its id.
         const removed = ids.map((text) => /^hp_([^_]+)_/.exec(text)?.[1] ?? text);
-        await context.client().permissions.change({ removeCredentials: removed }, { signal });
-        context.output.result({ removed }, () => context.output.line(`revoked: ${removed.join(", ")}`));
+        const { permissions } = context.client();
+        const keepCreated = flags["keepCreated"] === true;
+        const created = keepCreated ? [] : descendantsOf(removed, (await permissions.state({ signal })).credentials);
+        await permissions.change({ removeCredentials: removed, keepCreated }, { signal });
+        // This fails if the caller has revoked its own token, in which case none was kept.
+        const left = created.length === 0 ? undefined : await permissions.state({ signal }).catch(() => undefined);
+        const kept = new Set(left?.credentials.map(({ id }) => id));
+        const ended = created.filter(({ id }) => !kept.has(id));
+        context.output.result({ removed, ended: ended.map(({ id }) => id) }, () => {
+          context.output.line(`revoked: ${removed.join(", ")}`);
+          for (const { id, name, madeWith } of ended) {
+            context.output.line(`also revoked: ${id} of ${name}, which was created with ${madeWith}`);
+          }
+        });
         return 0;
       }),
     );

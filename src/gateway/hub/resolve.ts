@@ -68,6 +68,7 @@ async function serveFile(
   const commit = await repositories.commit(repository, revision, { ...caller, to: "bytes" });
   const entry = commit.entry(path);
   if (entry?.kind !== "file") throw entryNotFound(repository.name, path, commit.commit);
+  caller.identity.declare(request, "read", entry.file.path);
   const { sizeBytes, modifiedMs } = entry.file;
   const headers = fileHeaders(entry, commit);
   const verdict = judge(refused.followed(entry.file, request.headers), { etag: headers.etag, modifiedMs, sizeBytes });

@@ -21,6 +21,8 @@ export function requireAccess({ identity }: S3Caller, request: HttpRequest, buck
   // Key listings are filtered and batch deletes are checked per key. Upload listings show everything.
   const isList = key === "" && (isRead ? !request.query.has("uploads") : request.query.has("delete"));
   const right: Right = isRead ? "read" : "write";
+  // A copy also needs to read its source.
+  if (!isList && request.headers["x-amz-copy-source"] === undefined) identity.declare(request, right, path);
   if (isList ? identity.maySee(path) : identity.mayDo(right, path)) return;
   // An alias has the permissions of its target, which the caller's client checks.
   if (isRead && key !== "" && mayHaveAlias(key) && identity.maySee(bucket)) return;

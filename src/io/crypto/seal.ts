@@ -11,6 +11,7 @@
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto";
 import { sealedPrefix } from "../../base/auth/sealed.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { type Disk, readFully, replaceFile } from "../disk/disk.ts";
 
 /** One key, as written in the key file. */
@@ -141,7 +142,7 @@ async function readSecretKeys(disk: Disk, path: string): Promise<readonly Secret
     if (errnoOf(error) === "ENOENT") return [];
     throw error;
   }
-  return parseSecretKeys(Buffer.from(buffer.subarray(0, length)).toString(), path);
+  return parseSecretKeys(decodeTextFile(buffer.subarray(0, length), path), path);
 }
 
 /** Replaces the file atomically. Throws `read-only`, with the remedy, if it cannot be written. */

@@ -8,17 +8,14 @@
  */
 
 import type { JSONWebKeySet, JWTPayload } from "jose";
-import { isLoopback } from "../../base/address.ts";
 import type { TokenIssuer } from "../../base/auth/access.ts";
+import { isTrustedKeysUrl, ownerOf, type TokenOwner } from "../../base/auth/issuers.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import { digestHex } from "../hash/hash.ts";
 import type { HttpClientRequest } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
-
-/** The identity in a verified token. */
-export type TokenOwner = { readonly name: string; readonly groups: readonly string[]; readonly expiresMs: number };
 
 /** Normally an `HttpClient`. */
 type Requester = {
@@ -48,9 +45,13 @@ const documentBytesMax = 1024 * 1024;
 const requestTimeoutMs = 5000;
 const clockToleranceSeconds = 30;
 const ownersMax = 10_000;
+/** Google writes its `iss` with or without the scheme. */
+const googleIssuer = "accounts.google.com";
+/** The Kubernetes API server serves its keys only as the first type. */
+const accept = "application/jwk-set+json, application/json";
 
 export class TokenIssuers {
-  readonly #issuers: ReadonlyMap<string, TokenIssuer>;
+  readonly #issuers: Map<string, TokenIssuer>;
   readonly #http: Requester;
   readonly #clock: Clock;
   readonly #keys = new Map<string, Keys>();
@@ -60,6 +61,8 @@ export class TokenIssuers {
 
   constructor(parts: { readonly issuers: readonly TokenIssuer[]; readonly http: Requester; readonly clock: Clock }) {
     this.#issuers = new Map(parts.issuers.map((issuer) => [issuer.issuer, issuer]));
+    const google = this.#issuers.get(`https://${googleIssuer}`);
+    if (google !== undefined) this.#issuers.set(googleIssuer, google);
     this.#http = parts.http;
     this.#clock = parts.clock;
   }
@@ -87,7 +90,11 @@ export class TokenIssuers {
         `tokens of ${whose} are not accepted: access.issuers does not list this issuer`,
       );
     }
-    const owner = ownerOf(await this.#verify(token, issuer), issuer);
+    const owner = ownerOf(await this.#verify(token, issuer), issuer, [...this.#issuers.values()]);
+    // The clock tolerance is for `nbf`.
+    if (owner.expiresMs <= this.#clock.wallMs()) {
+      throw new HeadpondError("unauthenticated", `the token of ${issuer.issuer} has expired`);
+    }
     this.#owners.set(digestHex("sha256", token), owner);
     return owner;
   }
@@ -96,7 +103,6 @@ export class TokenIssuers {
     const { createLocalJWKSet, errors, jwtVerify } = await import("jose");
     const verify = async (keys: Keys): Promise<JWTPayload> => {
       const { payload } = await jwtVerify(token, createLocalJWKSet(keys.set), {
-        issuer: issuer.issuer,
         audience: issuer.audience,
         algorithms,
         requiredClaims: ["exp"],
@@ -137,6 +143,7 @@ export class TokenIssuers {
     const discovery = `${issuer.issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
     const at = issuer.keys ?? String((await this.#read(discovery))["jwks_uri"]);
     const set = (await this.#read(at)) as unknown as JSONWebKeySet;
+    if (!Array.isArray(set?.keys)) throw new HeadpondError("unavailable", `${at} is not a JSON Web Key Set`);
     const keys = { set, atMs };
     this.#keys.set(issuer.issuer, keys);
     return keys;
@@ -147,13 +154,10 @@ export class TokenIssuers {
       new HeadpondError("unavailable", `cannot fetch the token issuer's keys from ${url}: ${why}`, {
         cause,
       });
-    const { protocol, hostname } = URL.canParse(url) ? new URL(url) : { protocol: "", hostname: "" };
-    // Any server that can supply these keys can forge tokens.
-    if (protocol !== "https:" && !isLoopback({ host: hostname, port: 0 }))
-      throw problem("it must be an https:// address");
+    if (!isTrustedKeysUrl(url)) throw problem("it must be an https:// address");
     try {
       const signal = AbortSignal.timeout(requestTimeoutMs);
-      const answer = await this.#http.request({ method: "GET", url, headers: { accept: "application/json" }, signal });
+      const answer = await this.#http.request({ method: "GET", url, headers: { accept }, signal });
       const text = await answer.text(documentBytesMax);
       if (answer.status === 200) return JSON.parse(text) as Readonly<Record<string, unknown>>;
       throw problem(`status ${answer.status}`);
@@ -161,20 +165,4 @@ export class TokenIssuers {
       throw isHeadpondError(error) && error.message.includes(url) ? error : problem((error as Error).message, error);
     }
   }
-}
-
-function ownerOf(claims: JWTPayload, issuer: TokenIssuer): TokenOwner {
-  const { prefix } = issuer;
-  const name = claims[issuer.name];
-  if (typeof name !== "string" || name === "") {
-    throw new HeadpondError(
-      "unauthenticated",
-      `the token of ${issuer.issuer} has no name: it lacks the claim ${issuer.name}`,
-    );
-  }
-  if (issuer.name === "email" && claims["email_verified"] === false) {
-    throw new HeadpondError("unauthenticated", `the token of ${issuer.issuer} has an unverified email address`);
-  }
-  const groups = [claims[issuer.groups] ?? []].flat().filter((group) => typeof group === "string");
-  return { name: prefix + name, groups: groups.map((group) => prefix + group), expiresMs: Number(claims.exp) * 1000 };
 }

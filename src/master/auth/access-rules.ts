@@ -5,6 +5,8 @@
  */
 
 import type { Right } from "../../base/auth/access.ts";
+import { redactProblems } from "../../base/auth/redaction.ts";
+import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { fileVersionId, type InodeId, type JobId, type WorkerId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -14,6 +16,15 @@ import type { ChangeEvent, MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, Method, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import type { Requester } from "./access.ts";
+import {
+  shownAlias,
+  shownCluster,
+  shownEgress,
+  shownJob,
+  shownMaster,
+  shownMount,
+  shownStatus,
+} from "./partial-views.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
 /** Resolves the ids in requests to paths and owners. */
@@ -40,8 +51,8 @@ export type Rule<Request, Answer> = {
   readonly names: (request: Request) => string;
   /** Widens the request of a caller with partial access, so that enough remains after filtering. */
   readonly asks?: (request: Request) => Request;
-  /** Adds the ticket that workers require for the data in the reply. */
-  readonly ticketed?: (answer: Answer, ticket: (subject: TicketSubject) => string) => Answer;
+  /** Adds the ticket that workers require for the data in the reply. `path` defaults to that of the request. */
+  readonly ticketed?: (answer: Answer, ticket: (subject: TicketSubject, path?: string) => string) => Answer;
   readonly view?: (requester: Requester, request: Request) => View<Answer>;
 };
 
@@ -136,7 +147,15 @@ export const rules: Rules = {
   unmount: administrator,
   checkChain: seen,
 
-  stat: seen,
+  stat: {
+    ...seen,
+    view: (requester) => ({
+      show: (reply) => {
+        const status = shownStatus(reply.status, requester);
+        return status === reply.status ? reply : { ...reply, status };
+      },
+    }),
+  },
   list: {
     ...seen,
     asks: ({ limit: _limit, ...request }) => request,
@@ -145,7 +164,7 @@ export const rules: Rules = {
       const show = (page: ItemOf<MasterMethods["list"]>): typeof page => {
         const entries = page.entries.filter(({ path }) => requester.sees(path)).slice(0, left);
         left -= entries.length;
-        return { ...page, entries };
+        return { ...page, entries: entries.map((status) => shownStatus(status, requester)) };
       };
       return { show, isFull: () => left === 0 };
     },
@@ -153,16 +172,21 @@ export const rules: Rules = {
   mounts: {
     ...member,
     view: (requester) => ({
-      show: (reply) => ({ ...reply, mounts: reply.mounts.filter(({ path }) => requester.sees(path)) }),
+      show: (reply) => ({
+        ...reply,
+        mounts: reply.mounts.filter(({ path }) => requester.sees(path)).map((mount) => shownMount(mount, requester)),
+      }),
     }),
   },
   watch: {
     ...seen,
     view: (requester) => {
       let silent = 0;
+      let isFirst = true;
       const show = ({ events, index }: ItemOf<MasterMethods["watch"]>) => {
         const shown = events.flatMap((event) => seenChange(event, requester));
-        silent = shown.length > 0 || silent >= silentChangesMax ? 0 : silent + events.length;
+        silent = isFirst || shown.length > 0 || silent >= silentChangesMax ? 0 : silent + events.length;
+        isFirst = false;
         return silent > 0 ? undefined : { events: shown, index };
       };
       return { show };
@@ -173,7 +197,7 @@ export const rules: Rules = {
   open: { ...to("read"), ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }) }) },
   describe: {
     ...member,
-    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }) }),
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }, reply.file.path) }),
     view: (requester) => ({
       show: (reply) => {
         const [file, ...places] = [reply.file, ...(reply.places ?? [])].filter(({ path }) =>
@@ -196,13 +220,21 @@ export const rules: Rules = {
   revision: to("read"),
 
   planLoad: to("load"),
-  load: to("load"),
+  load: {
+    ...to("load"),
+    view: (requester) => ({ show: (reply) => ({ ...reply, job: shownJob(reply.job, requester) }) }),
+  },
   free: to("load"),
   jobs: {
     ...member,
     asks: () => ({ limit: listedMax }),
     view: (requester, { limit }) => ({
-      show: ({ jobs }) => ({ jobs: jobs.filter(({ path }) => requester.may("read", path)).slice(0, limit) }),
+      show: ({ jobs }) => ({
+        jobs: jobs
+          .filter(({ path }) => requester.may("read", path))
+          .slice(0, limit)
+          .map((job) => shownJob(job, requester)),
+      }),
     }),
   },
   job: onJob("read"),
@@ -210,9 +242,18 @@ export const rules: Rules = {
   cancelJob: onJob("load"),
   retryJob: onJob("load"),
   drain: administrator,
-  drains: member,
-  models: {
+  drains: {
     ...member,
+    view: () => ({
+      show: ({ drains }) => ({
+        drains: drains.map((drain) => ({ ...drain, problems: redactProblems(drain.problems) })),
+      }),
+    }),
+  },
+  models: {
+    allows: (requester, { path }, where) =>
+      path === undefined ? member.allows(requester, {}, where) : requester.sees(path),
+    names: ({ path }) => (path === undefined ? member.names({}) : `read ${path}`),
     asks: (request) => ({ ...request, limit: listedMax }),
     view: (requester, { limit }) => ({
       show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)).slice(0, limit) }),
@@ -223,13 +264,18 @@ export const rules: Rules = {
     ...member,
     view: (requester) => ({
       show: ({ aliases }) => ({
-        aliases: aliases.filter(({ path }) => requester.may("read", splitAlias(path).series)),
+        aliases: aliases
+          .filter(
+            ({ path, target }) => requester.may("read", splitAlias(path).series) && requester.may("read", target.path),
+          )
+          .map((alias) => shownAlias(alias, requester)),
       }),
     }),
   },
   setAlias: {
     allows: (requester, { path, target }) => administers(requester, path) && requester.may("read", target),
     names: ({ path, target }) => `admin ${path} and read ${target}`,
+    view: (requester) => ({ show: (alias) => shownAlias(alias, requester) }),
   },
   versions: {
     ...member,
@@ -251,24 +297,32 @@ export const rules: Rules = {
       policy === undefined ? requester.may("admin", rootPath) : administersAll(requester, policy),
     names: ({ policy }) => `admin ${policy?.match.join(", ") ?? "/"}`,
     view: (requester, { policy: { name } = { name: "" } }) => ({
-      show: ({ steps, models, problems, ...plan }) => ({
-        ...plan,
-        steps: steps.filter(({ path }) => requester.may("admin", path)),
-        models: { [name]: models[name] ?? 0 },
-        problems: problems.filter((problem) => problem.startsWith(`${name}: `)),
-      }),
+      show: ({ steps: all, models, problems }) => {
+        const steps = all.filter(({ path }) => requester.may("admin", path));
+        const sum = (kind: string): number =>
+          steps.reduce((bytes, step) => bytes + (step.kind === kind ? step.bytes : 0), 0);
+        const dollars = steps.flatMap((step) => step.dollars ?? []);
+        return {
+          steps,
+          models: { [name]: models[name] ?? 0 },
+          loadBytes: sum("load"),
+          freeBytes: sum("free"),
+          ...(dollars.length === 0 ? {} : { dollars: dollars.reduce((total, each) => total + each, 0) }),
+          problems: problems.filter((problem) => problem.startsWith(`${name}: `)),
+        };
+      },
     }),
   },
   removeAlias: { allows: (requester, { path }) => administers(requester, path), names: ({ path }) => `admin ${path}` },
 
   masters: anyone,
-  members: member,
+  members: { ...member, view: () => ({ show: (reply) => ({ ...reply, members: reply.members.map(shownMaster) }) }) },
   addMember: administrator,
   promoteMember: administrator,
   removeMember: administrator,
   transferLeadership: administrator,
 
-  clusterStatus: member,
+  clusterStatus: { ...member, view: () => ({ show: shownCluster }) },
   journalStatus: member,
   journalCheckpoint: administrator,
   // Exposes the whole state, including encrypted secrets.
@@ -303,6 +357,7 @@ export const rules: Rules = {
   egress: {
     allows: (requester, { path = rootPath }) => requester.may("read", path),
     names: ({ path = rootPath }) => `read ${path}`,
+    view: (requester) => ({ show: (statement) => shownEgress(statement, requester) }),
   },
 
   attachWorker: {
@@ -340,10 +395,11 @@ function speaksFor<Request>(workerOf: (request: Request) => WorkerId): Check<Req
   };
 }
 
-function onJob(right: Right): Check<{ readonly id: JobId }> {
+function onJob(right: Right): Rule<{ readonly id: JobId }, JobStatus> {
   return {
     allows: (requester, { id }, { job }) => requester.may(right, job(id)),
     names: ({ id }) => `${right} what job ${id} is about`,
+    view: (requester) => ({ show: (job) => shownJob(job, requester) }),
   };
 }
 

@@ -1,14 +1,17 @@
 /**
  * Access control RPCs. An administrator may do everything, and the administrator of a path grants and revokes
- * permissions there. Any caller may create and revoke its own tokens, which never exceed the token that it presents.
+ * permissions there. Any caller may create and revoke its own tokens, which never exceed the token that it presents
+ * and end with it.
  */
 
 import { anonymousCaller, type Caller, contains, type Limit } from "../../base/auth/access.ts";
+import { descendantsOf, expiryOf, generationsMax, lineageOf } from "../../base/auth/lineage.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import type { ChangeAccess, NamedCredential } from "../../namespace/command.ts";
-import type { StoredCredential } from "../../namespace/policy.ts";
+import { grantName, type StoredCredential } from "../../namespace/policy.ts";
 import type { CredentialInfo, NewCredential } from "../../rpc/access-schemas.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -16,6 +19,7 @@ import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import type { FeatureLevels } from "../state/feature-levels.ts";
 import { type Access, accessKeyContext, type Requester } from "./access.ts";
+import { grantsLeftBy, storedGrant, storedGrantee } from "./stored-grants.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -34,6 +38,8 @@ export type AccessServiceDependencies = {
 
 export class AccessService {
   readonly #deps: AccessServiceDependencies;
+  /** A command is derived from the current policy, so changes run one at a time. */
+  readonly #changing = new Mutex();
 
   constructor(dependencies: AccessServiceDependencies) {
     this.#deps = dependencies;
@@ -60,42 +66,116 @@ export class AccessService {
       grants: grants.filter(
         (grant) => requester === undefined || requester.may("admin", grant.path) || requester.grants.includes(grant),
       ),
-      credentials: shown.map((credential) => infoOf(credential, access.usedMs(credential.id))),
+      credentials: shown.map((credential) => infoOf(credential, credentials, access.usedMs(credential.id))),
     };
   }
 
-  async change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
+  change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
     const { access, leadership, features } = this.#deps;
-    const { proposer } = leadership;
-    const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
-    if (requester !== undefined) this.#check(request, requester);
-    else if (request.isOn === true) this.#checkWorkers();
-    const { isOn, addCredentials = [], removeCredentials = [], grant = [], revoke = [] } = request;
-    const command: ChangeAccess = {
+    return this.#changing.run(async () => {
+      const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
+      if (requester !== undefined) this.#check(request, requester);
+      else if (request.isOn === true) this.#checkWorkers();
+      const command = this.#commandOf(request, requester);
+      await features.allow(command, context.signal);
+      const { version } = await leadership.proposer.propose(command);
+      await access.refresh();
+      return { version };
+    });
+  }
+
+  /** The command spells out every consequence, so that masters of earlier releases reach the same state. */
+  #commandOf(request: Request<"changeAccess">, requester: Requester | undefined): ChangeAccess {
+    const { access, leadership } = this.#deps;
+    const { isOn, addCredentials = [], removeCredentials = [], grant = [] } = request;
+    const { ended, kept } = this.#createdWith(request, requester);
+    const removed = [...removeCredentials, ...ended];
+    const revoke = (request.revoke ?? []).map(({ to, path }) => ({ to: storedGrantee(to), path: parsePath(path) }));
+    const revoked = new Set(revoke.map(grantName));
+    const left = grantsLeftBy(
+      removed.flatMap((id) => access.policy.credentials.get(id) ?? []),
+      access.storedPolicy,
+    );
+    return {
       kind: "change-access",
       ...(isOn === undefined ? {} : { isOn }),
-      addCredentials: addCredentials.map((made) => this.#stored(made, requester?.caller.name ?? "anonymous")),
-      removeCredentials,
-      grant: grant.map(({ to, right, path }) => ({ to, right, path: parsePath(path) })),
-      revoke: revoke.map(({ to, path }) => ({ to, path: parsePath(path) })),
-      ...stampOf(request, proposer.nowMs()),
+      // A kept credential is replaced by a copy without its parent.
+      removeCredentials: [...removed, ...kept.map(({ id }) => id)],
+      addCredentials: [
+        ...kept.map(({ madeWith: _parent, madeMs: _madeMs, ...credential }) => credential),
+        ...addCredentials.map((made) => this.#stored(made, requester, removed)),
+      ],
+      grant: [
+        ...left.filter((each) => !revoked.has(grantName(each))),
+        ...grant.map(({ to, right, path }) => storedGrant({ to, right, path: parsePath(path) })),
+      ],
+      revoke,
+      ...stampOf(request, leadership.proposer.nowMs()),
     };
-    await features.allow(command, context.signal);
-    const { version } = await proposer.propose(command);
-    return { version };
   }
 
-  #stored({ secret, within, ...made }: NewCredential, madeBy: string): NamedCredential {
-    const { id, hash, groups = [] } = made;
+  /**
+   * The ids that end with the removed tokens, and the credentials that outlive their parent. An administrator keeps the
+   * token that it presents, so that it can replace its own.
+   */
+  #createdWith(
+    { removeCredentials = [], keepCreated }: Request<"changeAccess">,
+    requester: Requester | undefined,
+  ): { readonly ended: readonly string[]; readonly kept: readonly StoredCredential[] } {
+    const presented = requester?.may("admin", rootPath) === true ? requester.source.credentialId : undefined;
+    const kept: StoredCredential[] = [];
+    const ended = descendantsOf(removeCredentials, this.#deps.access.policy.credentials.values(), (child) => {
+      const isKept = keepCreated === true || child.id === presented;
+      if (isKept) kept.push(child);
+      return isKept;
+    });
+    return { ended: ended.map(({ id }) => id), kept };
+  }
+
+  /** The fields that tie a new credential to the caller. */
+  #originOf(
+    name: string,
+    requester: Requester | undefined,
+    removed: readonly string[],
+  ): Pick<NamedCredential, "madeBy" | "madeWith" | "issuer"> {
+    if (requester === undefined) return { madeBy: anonymousCaller.name };
+    const { credentials } = this.#deps.access.policy;
+    const { caller, source } = requester;
+    const { credentialId = "", issuer } = source;
+    const origin = { madeBy: caller.name, ...(issuer !== undefined && name === caller.name ? { issuer } : {}) };
+    const parent = credentials.get(credentialId);
+    if (parent === undefined) return origin;
+    if (removed.includes(parent.id)) {
+      if (requester.may("admin", rootPath)) return origin;
+      throw new HeadpondError("denied", `${caller.name} may not create a token with a token that it revokes`);
+    }
+    if ((lineageOf(parent, credentials)?.length ?? 0) >= generationsMax) {
+      throw new HeadpondError(
+        "invalid",
+        `token ${parent.id} ends a chain of ${generationsMax} tokens that created each other: use an earlier one`,
+      );
+    }
+    return { ...origin, madeWith: parent.id };
+  }
+
+  #stored(
+    { secret, within, ...made }: NewCredential,
+    requester: Requester | undefined,
+    removed: readonly string[],
+  ): NamedCredential {
+    const { id, name, hash, groups = [], expiresMs, isPart } = made;
     if ((hash === undefined) === (secret === undefined)) {
       throw new HeadpondError("invalid", `${id}: give the hash of a token's secret, or the secret of an access key`);
     }
     return {
-      ...made,
-      groups,
+      // A JSON request can carry additional fields, which must not reach the state.
+      ...{ id, name, groups },
+      ...(hash === undefined ? {} : { hash }),
+      ...(expiresMs === undefined ? {} : { expiresMs }),
+      ...(isPart === undefined ? {} : { isPart }),
       ...(secret === undefined ? {} : { sealed: this.#deps.secrets.seal(secret, accessKeyContext(id)) }),
       ...(within === undefined ? {} : { within: within.map(({ right, path }) => ({ right, path: parsePath(path) })) }),
-      madeBy,
+      ...this.#originOf(name, requester, removed),
     };
   }
 
@@ -125,6 +205,7 @@ export class AccessService {
       throw new HeadpondError("denied", `${name} may not ${what}`);
     };
     if (request.isOn !== undefined) refuse("turn access control on or off: that needs `admin` on /");
+    if (request.keepCreated === true) refuse("keep the tokens that a revoked token created: that needs `admin` on /");
     for (const { to, path } of [...(request.grant ?? []), ...(request.revoke ?? [])]) {
       if (!requester.may("admin", path))
         refuse(`change the permissions of ${to} on ${path}: that needs \`admin\` there`);
@@ -169,8 +250,14 @@ function isWithinScope(limits: readonly Limit[] | undefined, { within }: Caller)
   return limits?.every(isCovered) ?? false;
 }
 
-function infoOf(credential: StoredCredential, usedMs: number | undefined): CredentialInfo {
-  const { id, hash, name, groups, isPart = false, within, expiresMs, madeMs, madeBy } = credential;
+function infoOf(
+  credential: StoredCredential,
+  all: ReadonlyMap<string, StoredCredential>,
+  usedMs: number | undefined,
+): CredentialInfo {
+  const { id, hash, name, groups, isPart = false, within, madeMs, madeBy, madeWith } = credential;
+  const lineage = lineageOf(credential, all);
+  const expiresMs = lineage === undefined ? madeMs : expiryOf(lineage);
   return {
     id,
     kind: hash === undefined ? "key" : "token",
@@ -180,7 +267,8 @@ function infoOf(credential: StoredCredential, usedMs: number | undefined): Crede
     madeMs,
     madeBy,
     ...(within === undefined ? {} : { within }),
-    ...(expiresMs === undefined ? {} : { expiresMs }),
+    ...(expiresMs === Number.POSITIVE_INFINITY ? {} : { expiresMs }),
+    ...(madeWith === undefined ? {} : { madeWith }),
     ...(usedMs === undefined ? {} : { usedMs }),
   };
 }

@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
+import type { TokenOwner } from "../../base/auth/issuers.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { newSecretKey, SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import type { TokenOwner } from "../../io/http/token-issuers.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -27,7 +27,8 @@ const made = (id: string, name: string, more = {}) => ({
 const elsewhere = {
   isChecked: false,
   known: (token: string): TokenOwner | undefined => {
-    const owner = { name: "pod", groups: ["research"], expiresMs: Date.now() + 60_000 };
+    const issuer = { issuer: "https://elsewhere.test", prefix: "" };
+    const owner = { name: "pod", groups: ["pods"], expiresMs: Date.now() + 60_000, issuer };
     return elsewhere.isChecked && token === "eyJ.good" ? owner : undefined;
   },
   check: async (token: string): Promise<TokenOwner> => {
@@ -47,6 +48,7 @@ before(async () => {
       { to: "root", right: "admin", path: "/" },
       { to: "ann", right: "write", path: "/ann" },
       { to: "group:research", right: "read", path: "/papers" },
+      { to: "group:pods", right: "read", path: "/papers" },
     ],
   });
   admin = test1.connect(tokenOf("root"));

@@ -16,16 +16,26 @@ import {
   reachOf,
   recoveryPrefix,
 } from "../../base/auth/access.ts";
+import { hasOwnNames, type TokenOwner } from "../../base/auth/issuers.ts";
+import { expiryOf, lineageOf } from "../../base/auth/lineage.ts";
+import type { Visibility } from "../../base/auth/redaction.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { TokenIssuers } from "../../io/http/token-issuers.ts";
+import type { Logger } from "../../io/logger.ts";
 import type { Policy, StoredCredential } from "../../namespace/policy.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import { newTicketKey, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
+import { encodeHolder, newTicketKey, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
+import { type AccessMemory, EnforcedPolicy } from "./enforced-policy.ts";
+import { credentialBasis, grantBasis, Revocations } from "./revocations.ts";
+import { localGrantees } from "./stored-grants.ts";
+
+/** The stored token or key that a caller presented, and the external issuer that vouches for its name. */
+type CallerSource = { readonly credentialId?: string; readonly issuer?: string | undefined };
 
 /** A caller and its grants under one version of the policy. */
 export class Requester {
@@ -34,13 +44,15 @@ export class Requester {
   /** The policy that authenticated the caller. */
   readonly policy: Policy;
   readonly expiresMs: number;
+  readonly source: CallerSource;
   /** Permitted path prefixes per right (`/a/` for all below `/a`), so that most paths need no parsing. */
   readonly #prefixes: { readonly [R in Right]: readonly string[] };
   /** The caller may read everything. */
   readonly seesAll: boolean;
 
-  constructor(caller: Caller, policy: Policy, expiresMs = Number.POSITIVE_INFINITY) {
+  constructor(caller: Caller, policy: Policy, expiresMs = Number.POSITIVE_INFINITY, source: CallerSource = {}) {
     this.caller = caller;
+    this.source = source;
     this.policy = policy;
     this.expiresMs = expiresMs;
     this.grants = policy.grants.filter((grant) => isFor(grant, caller));
@@ -63,6 +75,11 @@ export class Requester {
   /** Whether listings show the path to the caller. */
   sees(path: string): boolean {
     return this.#isBelow("read", path) || maySee(this.caller, parsePath(path), this.grants);
+  }
+
+  /** The paths that messages to the caller may name. `sent` are those of its request. */
+  visibility(sent: readonly string[] = []): Visibility {
+    return { sees: (path) => this.sees(path), known: [...sent, ...reachOf(this.caller, "read", this.grants)] };
   }
 
   #isBelow(right: Right, path: string): boolean {
@@ -102,7 +119,13 @@ export type AccessDependencies = {
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Returns the recovery token in this master's directory, if any. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
+  readonly memory?: AccessMemory | undefined;
+  /** Whether the state has included all acknowledged changes at some time since the start. */
+  readonly hasCaughtUp: () => boolean;
+  /** Returns this master's id and address. Throws `not-leader` unless it leads. */
+  readonly asLeader: () => string;
   readonly clock: Clock;
+  readonly logger: Logger;
 };
 
 export class Access {
@@ -114,13 +137,55 @@ export class Access {
   readonly #ticketKey = newTicketKey();
   /** Last use of each token or key in this process. */
   readonly #usedMs = new Map<string, number>();
+  readonly #enforced: EnforcedPolicy;
+  readonly #revocations: Revocations;
+  readonly #watchers = new Set<() => void>();
+  /** The policy up to which revocations were noted. */
+  #noted: Policy;
+  #local: { readonly policy: Policy; readonly grantees: ReadonlySet<string> } | undefined;
 
   constructor(dependencies: AccessDependencies) {
     this.#deps = dependencies;
+    this.#enforced = new EnforcedPolicy(dependencies);
+    this.#revocations = new Revocations(dependencies.clock);
+    this.#noted = this.policy;
   }
 
   get policy(): Policy {
-    return this.#deps.namespace.policy;
+    return this.#enforced.current;
+  }
+
+  /** The policy in the form that commands change. */
+  get storedPolicy(): Policy {
+    return this.#enforced.stored;
+  }
+
+  /** Throws `unavailable` while this master cannot tell which callers to admit. */
+  requireCurrent(): void {
+    if (!this.#enforced.isBehind) return;
+    throw new HeadpondError(
+      "unavailable",
+      "this master admits only masters and workers until it has caught up with a leader: access control may be on, and its own state may be outdated",
+    );
+  }
+
+  /** Calls `check` whenever a caller may have lost access. Returns a function that unsubscribes. */
+  watch(check: () => void): () => void {
+    this.#watchers.add(check);
+    return () => void this.#watchers.delete(check);
+  }
+
+  /** Applies policy changes and expiries to open streams and tickets. Resolves when the setting is on disk. */
+  refresh(): Promise<void> {
+    this.#noteRevocations();
+    for (const check of this.#watchers) check();
+    return this.#enforced.save();
+  }
+
+  #noteRevocations(): void {
+    const { policy } = this;
+    if (policy !== this.#noted) this.#revocations.note(this.#noted, policy);
+    this.#noted = policy;
   }
 
   /** Throws `unauthenticated` if the token is unknown, expired or revoked. */
@@ -150,6 +215,7 @@ export class Access {
 
   /** Only cluster nodes may look up access keys. Any holder of a token may look that token up. */
   identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
+    this.requireCurrent();
     if (!this.policy.isOn || isNobody === true)
       return this.#identification(new Requester(anonymousCaller, this.policy));
     if (token !== undefined) return this.#identification(this.#byToken(token));
@@ -172,13 +238,28 @@ export class Access {
 
   /** Sent to workers with each heartbeat reply. */
   news(): AccessUpdates {
-    const { isOn, version } = this.policy;
-    return { isOn, version, key: this.#ticketKey };
+    const { isOn, version } = this.storedPolicy;
+    const update = { isOn, version, key: this.#ticketKey };
+    if (this.#enforced.isBehind) return { ...update, isBehind: true };
+    this.#noteRevocations();
+    const revoked = this.#revocations.list();
+    return revoked.length === 0 ? update : { ...update, revoked };
   }
 
-  /** The ticket that the caller presents to workers for these bytes. */
-  ticket({ caller }: Requester, subject: TicketSubject): string {
-    return signTicket(this.#ticketKey, subject, caller.name, this.#deps.clock.wallMs() + ticketMs);
+  /** The ticket that the caller presents to workers for the bytes of `path`. It ends with its credential and grant. */
+  ticket(requester: Requester, subject: TicketSubject, path: string): string {
+    const { caller, grants, policy, source } = requester;
+    // The policy that the ticket rests on must be known in order to detect its revocations.
+    this.#noteRevocations();
+    const [right, at] = ["read" in subject ? "read" : "write", parsePath(path)] as const;
+    const grant = caller.isPart ? undefined : grants.find((each) => mayDo(caller, right, at, [each]));
+    const bases = [
+      ...(source.credentialId === undefined ? [] : [credentialBasis(source.credentialId)]),
+      ...(grant === undefined ? [] : [grantBasis(grant)]),
+    ];
+    const holder = encodeHolder({ name: caller.name, version: policy.version, bases });
+    const expiresMs = Math.min(requester.expiresMs, this.#deps.clock.wallMs() + ticketMs);
+    return signTicket(this.#ticketKey, subject, holder, expiresMs);
   }
 
   usedMs(id: string): number | undefined {
@@ -200,14 +281,11 @@ export class Access {
     if (partToken !== undefined && equalSecrets(token, partToken)) {
       return new Requester({ name: "this process", groups: [], isPart: true }, this.policy);
     }
-    if (token.startsWith(recoveryPrefix) && this.#isRecovery(token)) {
-      return new Requester({ name: "recovery", groups: [], isPart: true }, this.policy, this.#deps.clock.wallMs());
-    }
+    if (token.startsWith(recoveryPrefix)) return this.#byRecoveryToken(token);
+    // The credentials are not known yet. Anything but finding the leader is refused by `requireCurrent`.
+    if (this.#enforced.isBehind) return new Requester(anonymousCaller, this.policy);
     const owner = this.#deps.issuers?.known(token);
-    if (owner !== undefined) {
-      const { name, groups, expiresMs } = owner;
-      return new Requester({ name, groups, isPart: false }, this.policy, expiresMs);
-    }
+    if (owner !== undefined) return this.#byIssuer(owner);
     const [, id = "", secret = ""] = /^hp_([A-Za-z0-9-]+)_([A-Za-z0-9_-]+)$/.exec(token) ?? [];
     const credential = this.policy.credentials.get(id);
     // The secret is long and random, so one round of hashing protects it.
@@ -221,11 +299,36 @@ export class Access {
     return this.#used(credential);
   }
 
-  #isRecovery(token: string): boolean {
-    const known = this.#deps.recovery?.();
-    return (
-      known !== undefined && !this.#isExpired(known.untilMs) && equalSecrets(digestHex("sha256", token), known.hash)
+  #byRecoveryToken(token: string): Requester {
+    const { recovery, asLeader, clock } = this.#deps;
+    const known = recovery?.();
+    if (
+      known !== undefined &&
+      !this.#isExpired(known.untilMs) &&
+      equalSecrets(digestHex("sha256", token), known.hash)
+    ) {
+      return new Requester({ name: "recovery", groups: [], isPart: true }, this.policy, clock.wallMs());
+    }
+    throw new HeadpondError(
+      "unauthenticated",
+      `the leader is ${asLeader()}, and that directory is not its master.dir: run \`headpond access recover\` on its machine`,
     );
+  }
+
+  /** Local users and groups take precedence over an issuer whose names look like theirs. */
+  #byIssuer({ name, groups, expiresMs, issuer }: TokenOwner): Requester {
+    const policy = this.storedPolicy;
+    if (this.#local?.policy !== policy) this.#local = { policy, grantees: localGrantees(policy) };
+    const { grantees } = this.#local;
+    const isLocal = (grantee: string): boolean => !hasOwnNames(issuer) && grantees.has(grantee);
+    if (isLocal(name)) {
+      throw new HeadpondError(
+        "unauthenticated",
+        `${name} is a local user, so the user ${name} of ${issuer.issuer} is refused: give the issuer a prefix such as "sso:" in access.issuers`,
+      );
+    }
+    const caller = { name, groups: groups.filter((group) => !isLocal(`group:${group}`)), isPart: false };
+    return new Requester(caller, this.policy, expiresMs, { issuer: issuer.issuer });
   }
 
   #byAccessKey(id: string): Identification {
@@ -238,12 +341,18 @@ export class Access {
   }
 
   #used(credential: StoredCredential): Requester {
-    const { id, name, expiresMs = Number.POSITIVE_INFINITY } = credential;
+    const { id, name, issuer } = credential;
+    const lineage = lineageOf(credential, this.policy.credentials);
+    // A leader of an earlier release revokes a token without its descendants.
+    if (lineage === undefined) {
+      throw new HeadpondError("unauthenticated", `${id} of ${name} was revoked with the token that created it`);
+    }
+    const expiresMs = expiryOf(lineage);
     if (this.#isExpired(expiresMs)) {
       throw new HeadpondError("unauthenticated", `${id} of ${name} expired at ${new Date(expiresMs).toISOString()}`);
     }
     this.#usedMs.set(id, this.#deps.clock.wallMs());
-    return new Requester(callerOf(credential), this.policy, expiresMs);
+    return new Requester(callerOf(credential), this.policy, expiresMs, { credentialId: id, issuer });
   }
 
   /** Whether the caller's credential has expired. */

@@ -7,6 +7,7 @@ import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
 import { rootPath } from "../../base/path.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
@@ -213,7 +214,8 @@ test("who watches and may see nothing of what happens hears all the same how far
   const heard = Array.from({ length: 200 }, (_, index) => view?.show({ events, index })).filter((item) => item);
   assert.deepEqual(
     heard.map((item) => item?.events),
-    [[]],
+    [[], []],
+    "at the start, and after a thousand hidden changes",
   );
 });
 
@@ -231,7 +233,14 @@ test("a watcher receives nothing after its token has expired", async () => {
   };
   const grants = [{ to: "ann", right: "read", path: rootPath } as const];
   const policy = { version: 1, isOn: true, grants, credentials: new Map([["ann", ann]]) };
-  const access = new Access({ namespace: { policy }, secrets: new SecretKeys(), clock });
+  const access = new Access({
+    namespace: { policy },
+    secrets: new SecretKeys(),
+    clock,
+    logger: silentLogger,
+    hasCaughtUp: () => true,
+    asLeader: () => "m1",
+  });
   const watch = async function* (): AsyncGenerator<Item> {
     for (;;) yield { events: [], index: 1 };
   };

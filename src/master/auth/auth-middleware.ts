@@ -5,6 +5,7 @@
 
 import { anonymousCaller } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { rootPath } from "../../base/path.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
@@ -54,7 +55,9 @@ class Guard {
       if (view === undefined && ticketed === undefined) return handler(request, context);
       const finish = (reply: unknown): unknown => {
         const shown = view === undefined ? reply : view.show(reply);
-        return ticketed === undefined ? shown : ticketed(shown, (subject) => access.ticket(requester, subject));
+        return ticketed === undefined
+          ? shown
+          : ticketed(shown, (subject, path = pathOf(request)) => access.ticket(requester, subject, path));
       };
       const reply = handler(view === undefined ? request : (asks?.(request) ?? request), context);
       return reply instanceof Promise ? reply.then(finish) : finish(reply);
@@ -63,7 +66,9 @@ class Guard {
       if (!access.policy.isOn) return handler(request, context);
       const requester = this.#admit(rule, request, context);
       return requester instanceof Promise
-        ? requester.then((admitted) => answer(request, context, admitted))
+        ? requester.then((admitted) =>
+            admitted === undefined ? handler(request, context) : answer(request, context, admitted),
+          )
         : answer(request, context, requester);
     };
   }
@@ -80,22 +85,38 @@ class Guard {
         view: requester === undefined || requester.seesAll ? undefined : rule.view?.(requester, request),
       };
     };
+    const isOutdated = ({ policy, requester }: Pass): boolean =>
+      policy !== access.policy || (requester !== undefined && access.isOver(requester));
     const serve = async function* (
       request: unknown,
-      context: RequestContext,
+      context: EndableContext,
       begun: AsyncIterable<unknown> | undefined,
     ): AsyncGenerator<unknown> {
       let pass = await admit(request, context);
-      const asked = pass.view === undefined ? request : (rule.asks?.(request) ?? request);
-      for await (const item of begun ?? (handler(asked, context) as AsyncIterable<unknown>)) {
-        const isOver = pass.requester !== undefined && access.isOver(pass.requester);
-        if (isOver || pass.policy !== access.policy) pass = await admit(request, context);
-        const shown = pass.view === undefined ? item : pass.view.show(item);
-        if (shown !== undefined) yield shown;
-        if (pass.view?.isFull?.() === true) return;
+      let renewing: Promise<void> | undefined;
+      const renew = (): Promise<void> =>
+        (renewing ??= admit(request, context)
+          .then((next) => void (pass = next), context.end)
+          .finally(() => (renewing = undefined)));
+      // An idle stream must end too.
+      const unwatch = access.watch(() => void (isOutdated(pass) && !context.isEnded && renew()));
+      try {
+        const asked = pass.view === undefined ? request : (rule.asks?.(request) ?? request);
+        for await (const item of begun ?? (handler(asked, context) as AsyncIterable<unknown>)) {
+          if (isOutdated(pass)) await renew();
+          if (context.isEnded) return;
+          const shown = pass.view === undefined ? item : pass.view.show(item);
+          if (shown !== undefined) yield shown;
+          if (pass.view?.isFull?.() === true) return;
+        }
+      } finally {
+        unwatch();
+        // The refusal replaces the outcome of the cancelled handler.
+        context.throwIfEnded();
       }
     };
-    return (request, context) => {
+    return (request, given) => {
+      const context = new EndableContext(given);
       const begun = access.policy.isOn ? undefined : (handler(request, context) as AsyncIterable<unknown>);
       return serve(request, context, begun);
     };
@@ -103,9 +124,14 @@ class Guard {
 
   /**
    * Throws or rejects with `denied` or `unauthenticated`. Catches up with the newest policy before it refuses, because
-   * the permission may just have been granted.
+   * the permission may just have been granted. Resolves to undefined if access control turns out to be off.
    */
-  #admit(rule: AnyRule, request: unknown, context: RequestContext, hasLearnt = false): Requester | Promise<Requester> {
+  #admit(
+    rule: AnyRule,
+    request: unknown,
+    context: RequestContext,
+    hasLearnt = false,
+  ): Requester | Promise<Requester | undefined> {
     try {
       return this.#admitNow(rule, request, context);
     } catch (error) {
@@ -114,7 +140,7 @@ class Guard {
       const newer = this.#deps.catchUp();
       if (newer === undefined) throw error;
       return newer.then(
-        () => this.#admitNow(rule, request, context),
+        () => (this.#deps.access.policy.isOn ? this.#admitNow(rule, request, context) : undefined),
         () => {
           throw error;
         },
@@ -125,19 +151,64 @@ class Guard {
   #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Requester {
     const requester = this.#deps.access.requesterOf(context);
     if (rule.allows(requester, request, this.#deps.where)) return requester;
-    throw refusal(requester, rule.names(request));
+    this.#deps.access.requireCurrent();
+    throw new Refusal(requester, rule.names(request));
   }
 }
 
-function refusal({ caller }: Requester, what: string): HeadpondError {
-  if (caller.name === anonymousCaller.name) {
-    return new HeadpondError(
-      "unauthenticated",
-      `a caller without a token may not ${what}: log in, or set HEADPOND_TOKEN`,
+/** The context of a stream, with a signal that also fires when the caller loses access. */
+class EndableContext implements RequestContext {
+  readonly #given: RequestContext;
+  readonly #ended = new AbortController();
+  #signal: AbortSignal | undefined;
+  readonly deadlineMs: number;
+  readonly remote: string;
+  readonly peer: RequestContext["peer"];
+
+  constructor(given: RequestContext) {
+    this.#given = given;
+    this.deadlineMs = given.deadlineMs;
+    this.remote = given.remote;
+    this.peer = given.peer;
+  }
+
+  get certificate(): RequestContext["certificate"] {
+    return this.#given.certificate;
+  }
+
+  get signal(): AbortSignal {
+    this.#signal ??= AbortSignal.any([this.#given.signal, this.#ended.signal]);
+    return this.#signal;
+  }
+
+  get isEnded(): boolean {
+    return this.#ended.signal.aborted;
+  }
+
+  remainingMs(): number {
+    return this.#given.remainingMs();
+  }
+
+  readonly end = (reason: unknown): void => this.#ended.abort(reason);
+
+  throwIfEnded(): void {
+    this.#ended.signal.throwIfAborted();
+  }
+}
+
+/** A rule's refusal. `what` describes the action. */
+export class Refusal extends HeadpondError {
+  constructor({ caller }: Requester, what: string) {
+    const isAnonymous = caller.name === anonymousCaller.name;
+    super(
+      isAnonymous ? "unauthenticated" : "denied",
+      isAnonymous
+        ? `a caller without a token may not ${what}: log in, or set HEADPOND_TOKEN`
+        : `${caller.name} may not ${what}: an administrator can allow it (headpond access grant)`,
     );
   }
-  return new HeadpondError(
-    "denied",
-    `${caller.name} may not ${what}: an administrator can allow it (headpond access grant)`,
-  );
+}
+
+function pathOf(request: unknown): string {
+  return (request as { readonly path?: string }).path ?? rootPath;
 }

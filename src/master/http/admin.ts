@@ -11,9 +11,12 @@
  */
 
 import { Compile } from "typebox/schema";
+import { mayDo } from "../../base/auth/access.ts";
+import { redactMetrics } from "../../base/auth/metric-redaction.ts";
 import { egressGroupings } from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parseMoment } from "../../base/moments.ts";
+import { rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { refuseForeignPage } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -25,7 +28,7 @@ import type { AnyMethod, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { hooksPath, type IncomingHooks } from "../hooks/incoming.ts";
 import { type GetRoute, httpMethods, openApiDocument } from "./openapi.ts";
-import { PageSessions } from "./page-sessions.ts";
+import { type PageSession, PageSessions } from "./page-sessions.ts";
 import { signInPage, statusPage } from "./status-page.ts";
 
 const requestBytesMax = 4 * 1024 * 1024;
@@ -91,7 +94,7 @@ export class Admin {
       return;
     }
     const { handlers, metrics } = this.#deps;
-    const context = contextOf(request, this.#sessions.tokenOf(request.headers["cookie"]));
+    const context = contextOf(request, this.#sessions.find(request.headers["cookie"]));
     switch (request.path) {
       case "/healthz":
         response.text(200, "ok\n");
@@ -102,7 +105,7 @@ export class Admin {
         return;
       }
       case "/metrics":
-        response.text(200, await metrics.text(), { "content-type": metrics.contentType });
+        response.text(200, await this.#metrics(context), { "content-type": metrics.contentType });
         return;
       case "/":
         sendPage(response, 200, await this.#page(request, context));
@@ -151,6 +154,15 @@ export class Admin {
     }
   }
 
+  /** A scrape never fails for lack of a credential: it gets the metrics without names. */
+  async #metrics(context: RequestContext): Promise<string> {
+    const { handlers, metrics } = this.#deps;
+    const who = await orElse(() => handlers.identify({}, context), undefined);
+    const readsAll = who !== undefined && (!who.isOn || mayDo(who.caller, "read", rootPath, who.grants));
+    const text = await metrics.text();
+    return readsAll ? text : redactMetrics(text);
+  }
+
   async #signIn(request: HttpRequest, response: HttpResponse): Promise<void> {
     refuseForeignPage(request);
     const token = new URLSearchParams(await request.text(requestBytesMax)).get("token")?.trim() ?? "";
@@ -166,7 +178,7 @@ export class Admin {
   async #page(request: HttpRequest, context: RequestContext): Promise<string> {
     const { handlers, clock, notReady } = this.#deps;
     const reason = notReady();
-    const isSignedIn = this.#sessions.tokenOf(request.headers["cookie"]) !== undefined;
+    const isSignedIn = this.#sessions.find(request.headers["cookie"]) !== undefined;
     const user = isSignedIn ? (await handlers.identify({}, context)).caller.name : undefined;
     const cluster = await handlers.clusterStatus({}, context);
     // A standby has no jobs to show; render the rest of the page anyway.
@@ -208,22 +220,23 @@ export class Admin {
     const fromText = query(request, "from") ?? request.headers["last-event-id"];
     const fromIndex = fromText === undefined ? undefined : wholeNumber("from", fromText);
     const items = this.#deps.handlers.watch(optional({ path: query(request, "path") ?? "/", fromIndex }), context);
-    response.head(200, { "content-type": "text/event-stream", "cache-control": "no-store" });
-    response.flushHead();
-    if (request.method === "HEAD") {
-      response.end();
-      return;
-    }
-    const idle = setIdle(this.#deps.clock, () => response.write(Buffer.from(": idle\n\n")));
+    let idle: ReturnType<typeof setIdle> | undefined;
     try {
       for await (const { events, index } of items) {
+        // The first item comes at once. Waiting for it lets a refusal set the status.
+        if (idle === undefined) {
+          response.head(200, { "content-type": "text/event-stream", "cache-control": "no-store" });
+          response.flushHead();
+          if (request.method === "HEAD") break;
+          idle = setIdle(this.#deps.clock, () => response.write(Buffer.from(": idle\n\n")));
+        }
         idle.reset();
         for (const event of events) {
           await response.write(Buffer.from(`id: ${index}\nevent: ${event.kind}\ndata: ${JSON.stringify(event)}\n\n`));
         }
       }
     } finally {
-      idle.clear();
+      idle?.clear();
     }
     response.end();
   }
@@ -251,8 +264,12 @@ export class Admin {
     // Send the status only after the first item, so that an early failure is an HTTP error and not a broken stream.
     let next = await items.next();
     response.head(200, { "content-type": "application/x-ndjson", "cache-control": "no-store" });
-    for (; next.done !== true; next = await items.next()) {
-      await response.write(Buffer.from(`${JSON.stringify(next.value)}\n`));
+    try {
+      for (; next.done !== true; next = await items.next()) {
+        await response.write(Buffer.from(`${JSON.stringify(next.value)}\n`));
+      }
+    } finally {
+      await items.return?.();
     }
     response.end();
   }
@@ -331,12 +348,12 @@ async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promis
   }
 }
 
-/** `signedIn` is the token of a browser session. A token in the request takes precedence. */
-function contextOf(request: HttpRequest, signedIn?: string): RequestContext {
-  const token = shownTokens(request.headers).own ?? signedIn;
+/** A token in the request takes precedence over a browser session. */
+function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
+  const token = shownTokens(request.headers).own ?? session?.token;
   return {
     get signal() {
-      return request.signal;
+      return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
     },
     deadlineMs: Number.POSITIVE_INFINITY,
     remainingMs: () => Number.POSITIVE_INFINITY,

@@ -9,7 +9,9 @@ import type { Clock } from "../../io/clock.ts";
 const lifeMs = 12 * 3600_000;
 const sessionsMax = 1000;
 
-type Session = { readonly token: string; readonly untilMs: number };
+/** `ended` fires at sign-out, which ends the session's event streams. */
+export type PageSession = { readonly token: string; readonly ended: AbortSignal };
+type Session = PageSession & { readonly untilMs: number; readonly end: () => void };
 
 export class PageSessions {
   readonly #clock: Clock;
@@ -25,19 +27,22 @@ export class PageSessions {
   /** Returns the `Set-Cookie` value for a valid token. `isEncrypted` restricts the cookie to HTTPS. */
   begin(token: string, isEncrypted: boolean): string {
     const id = Buffer.from(crypto.getRandomValues(new Uint8Array(24))).toString("base64url");
-    this.#sessions.set(id, { token, untilMs: this.#clock.monotonicMs() + lifeMs });
+    const ended = new AbortController();
+    const untilMs = this.#clock.monotonicMs() + lifeMs;
+    this.#sessions.set(id, { token, untilMs, ended: ended.signal, end: () => ended.abort() });
     return `${this.#cookie}=${id}; HttpOnly; SameSite=Strict; Max-Age=${lifeMs / 1000}${isEncrypted ? "; Secure" : ""}`;
   }
 
   /** Returns the `Set-Cookie` value that deletes the cookie. */
   end(cookies: string | undefined): string {
+    this.#sessions.get(this.#idIn(cookies))?.end();
     this.#sessions.delete(this.#idIn(cookies));
     return `${this.#cookie}=; HttpOnly; SameSite=Strict; Max-Age=0`;
   }
 
-  tokenOf(cookies: string | undefined): string | undefined {
+  find(cookies: string | undefined): PageSession | undefined {
     const session = this.#sessions.get(this.#idIn(cookies));
-    return session !== undefined && this.#clock.monotonicMs() < session.untilMs ? session.token : undefined;
+    return session !== undefined && this.#clock.monotonicMs() < session.untilMs ? session : undefined;
   }
 
   #idIn(cookies = ""): string {

@@ -1,4 +1,4 @@
-/** Builds the RPC services and their middleware. A request passes audit, aliases and authorization, in that order. */
+/** Builds the RPC services and their middleware. A request passes audit, redaction, aliases and authorization, in that order. */
 
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
@@ -9,6 +9,7 @@ import { Access } from "../auth/access.ts";
 import { AccessService } from "../auth/access-service.ts";
 import { recorded } from "../auth/audit-middleware.ts";
 import { guarded } from "../auth/auth-middleware.ts";
+import { redacted } from "../auth/redaction-middleware.ts";
 import { WorkerOwners } from "../auth/worker-owners.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
 import { masterHandlers } from "../handlers.ts";
@@ -143,7 +144,18 @@ export function makeServices(context: MasterContext, parts: Components) {
     },
   });
   const timeoutMs = limits.housekeeping.sessionTimeoutMs ?? housekeepingLimits.sessionTimeoutMs;
-  const access = new Access({ namespace, secrets: secretKeys, partToken, issuers, recovery, clock });
+  const access = new Access({
+    ...{ namespace, secrets: secretKeys, partToken, issuers, recovery, clock, logger },
+    memory: context.accessMemory,
+    hasCaughtUp: () => leadership.leads || leadership.journal.cluster?.freshnessMs() !== undefined,
+    asLeader: () => {
+      leadership.requireLeader();
+      return `${id} at ${life.addresses().rpc}`;
+    },
+  });
+  context.metrics.gauge("headpond_master_access_on", "1 while this master enforces access control", () =>
+    Number(access.policy.isOn),
+  );
   const owners = new WorkerOwners({ registry, access });
   const policies = new PolicyService({ aliases, automation, upkeep, jobs, files, leadership, access });
   const handlers = masterHandlers({
@@ -210,10 +222,10 @@ export function makeServices(context: MasterContext, parts: Components) {
   const trees = new RevisionTrees({ namespace, blockMap });
   const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
   const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
-  const audited = recorded(aliased(authorized, { aliases, leadership }), {
+  const audited = recorded(redacted(aliased(authorized, { aliases, leadership }), access, where), {
     access,
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, housekeeping };
+  return { handlers: audited, housekeeping, access };
 }

@@ -44,16 +44,24 @@ export async function startMemoryGateways(
     readonly hubOrigin?: HubOriginSettings;
     /** Replaces the masters' authentication and access policy. */
     readonly policy?: MemoryPolicy;
+    /** The node secret. With it, the gateways follow the first worker's access state, as they do in a real worker. */
+    readonly token?: string;
   } = {},
 ): Promise<MemoryGateways> {
   const clock = new NodeClock();
   const cluster = await MemoryCluster.start({ workers: [{}, {}], mounts: ["/models", "/datasets"], ...options });
-  const client = connect({ masters: cluster.masters, staleOnUnavailable: true });
+  const { token } = options;
+  const client = connect({
+    masters: cluster.masters,
+    staleOnUnavailable: true,
+    ...(token === undefined ? {} : { token }),
+  });
   if (options.policy !== undefined) client.identify = options.policy.identify;
-  const callers = new GatewayCallers({ client, clock });
+  const access = token === undefined ? undefined : cluster.workers[0]?.worker.access;
+  const callers = new GatewayCallers({ client, clock, ...(access === undefined ? {} : { access }) });
   const servers: HttpServer[] = [];
   const serve = async (handler: HttpHandler): Promise<string> => {
-    const server = new HttpServer({ handler, clock, logger: silentLogger });
+    const server = new HttpServer({ handler: callers.revocable(handler), clock, logger: silentLogger });
     servers.push(server);
     const { host, port } = await server.listen({ host: "127.0.0.1", port: 0 });
     return `http://${host}:${port}`;

@@ -105,7 +105,9 @@ export type MasterLinkDependencies = {
   /** The known number of workers, all of which lose a master at the same moment. */
   readonly fleetSize: () => number;
   readonly onOrder: (link: MasterLink, order: WorkerOrder) => Promise<void>;
-  readonly onAccess?: (news: AccessUpdates) => void;
+  readonly onAccess?: (update: AccessUpdates | undefined) => void;
+  /** An attempt to attach has failed. `isRefusal`: the master's access control rejected this worker. */
+  readonly onFailure?: (master: string, isRefusal: boolean) => void;
   readonly onPrices?: (table: PriceTable) => void;
   /** Receives the leader's tag for the state of all aliases. */
   readonly onAliases?: (tag: string) => void;
@@ -229,7 +231,9 @@ export class MasterLink {
   #noteDetached(error: unknown): void {
     this.#deps.onDetached();
     if (this.#reattach.signal.aborted) return;
-    const { message } = toHeadpondError(error);
+    const { message, code, retryable } = toHeadpondError(error);
+    // A rejected TLS handshake has the same code, but is retryable.
+    this.#deps.onFailure?.(this.master.name, code === "unauthenticated" && !retryable);
     // Warn once, not every second of an outage.
     if (message === this.#problem) this.#logger.debug("still not attached to this master", { error: message });
     else this.#logger.warn("not attached to this master", { error: message });
@@ -307,7 +311,7 @@ export class MasterLink {
         ...news,
         wallMs: clock.wallMs(),
       });
-      if (access !== undefined) this.#deps.onAccess?.(access);
+      this.#deps.onAccess?.(access);
       if (prices !== undefined) this.#deps.onPrices?.(prices);
       if (aliases !== undefined) this.#deps.onAliases?.(aliases);
       told = shown;

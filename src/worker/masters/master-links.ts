@@ -28,7 +28,7 @@ import {
 
 export type MasterLinksDependencies = Pick<
   MasterLinkDependencies,
-  "clock" | "random" | "logger" | "limits" | "onAccess" | "onPrices" | "onAliases"
+  "clock" | "random" | "logger" | "limits" | "onAccess" | "onFailure" | "onPrices" | "onAliases"
 > & {
   /** The configured seeds. */
   readonly masters: readonly MasterConnection[];
@@ -199,7 +199,7 @@ export class MasterLinks {
   }
 
   #open(master: MasterConnection): void {
-    const { clock, random, logger, limits, onAccess, onPrices, onAliases } = this.#deps;
+    const { clock, random, logger, limits, onAccess, onFailure, onPrices, onAliases } = this.#deps;
     const link = new MasterLink({
       master,
       worker: this.#served.worker,
@@ -210,6 +210,7 @@ export class MasterLinks {
       fleetSize: () => this.#workers.list.workers.length,
       onOrder: (from, order) => this.#onOrder(from, order),
       ...(onAccess === undefined ? {} : { onAccess }),
+      ...(onFailure === undefined ? {} : { onFailure }),
       ...(onPrices === undefined ? {} : { onPrices }),
       ...(onAliases === undefined ? {} : { onAliases }),
       onDetached: () => this.#onDetached(master.name),

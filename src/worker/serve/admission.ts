@@ -1,18 +1,22 @@
 /**
  * Access control of the data port. While access control is on, it admits masters, workers, and clients with a ticket
- * for the requested content. The masters send the setting and their signing keys; until the first master has answered,
- * a newly started worker lets any client read its cache.
+ * for the requested content, and it ends the transfers whose tickets are revoked.
  */
 
+import { redactError } from "../../base/auth/redaction.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
 import type { PeerCertificate } from "../../io/network.ts";
-import type { AccessUpdates, TicketKey } from "../../rpc/access-updates.ts";
-import { checkTicket, refusal, type TicketSubject } from "../../rpc/tickets.ts";
+import { type AccessUpdates, everyBasis, type TicketKey } from "../../rpc/access-updates.ts";
+import { checkTicket, decodeHolder, refusal, type TicketHolder, type TicketSubject } from "../../rpc/tickets.ts";
+import type { AccessState } from "./access-state.ts";
 
 /** The newest signing keys that are remembered; each master start adds one. */
 const keysMax = 256;
+/** A longer list of revocations is replaced by one that covers all older tickets. */
+const revocationsMax = 10_000;
 
 /** The credentials of a request. */
 export type Shown = {
@@ -21,38 +25,110 @@ export type Shown = {
   readonly ticket: string | undefined;
 };
 
+/** Removes from an error what the client may not know. */
+export type Redact = (error: unknown) => unknown;
+
+/** A client's request. `subject` is what its ticket must cover; undefined admits only masters and workers. */
+export type AdmittedRequest<T> = {
+  readonly shown: Shown;
+  readonly subject: TicketSubject | undefined;
+  /** `redact` prepares an error that `serve` sends itself. */
+  readonly serve: (redact: Redact) => Promise<T>;
+  /** Closes the connection when the client loses access. Absent for requests that are always short. */
+  readonly cut?: () => void;
+};
+
+/** `holder` is undefined if the transfer began while access control was off. */
+type Transfer = { readonly holder: TicketHolder | undefined; readonly cut: () => void };
+
 export class Admission {
   readonly #clock: Clock;
   readonly #partToken: string | undefined;
-  readonly #keys = new Map<string, TicketKey>();
-  #isOn = false;
-  #version = -1;
+  readonly #state: AccessState;
+  readonly #keys = new BoundedMap<string, TicketKey>({ entriesMax: keysMax });
+  /** The policy version that revoked each basis. */
+  readonly #revoked = new Map<string, number>();
+  readonly #transfers = new Set<Transfer>();
 
-  constructor({ clock, partToken }: { readonly clock: Clock; readonly partToken?: string | undefined }) {
-    this.#clock = clock;
-    this.#partToken = partToken;
+  constructor(parts: { readonly clock: Clock; readonly state: AccessState; readonly partToken?: string | undefined }) {
+    this.#clock = parts.clock;
+    this.#partToken = parts.partToken;
+    this.#state = parts.state;
+    parts.state.onChange(() => this.#cutRevoked());
   }
 
-  learn({ isOn, version, key }: AccessUpdates): void {
-    if (!this.#keys.has(key.id)) {
-      this.#keys.set(key.id, key);
-      for (const id of this.#keys.keys()) {
-        if (this.#keys.size <= keysMax) break;
-        this.#keys.delete(id);
-      }
+  /** Applies a heartbeat reply. */
+  learn(update: AccessUpdates | undefined): void {
+    const { key, revoked = [] } = update ?? {};
+    if (key !== undefined) this.#keys.set(key.id, key);
+    const unknown = revoked.filter(({ basis, version }) => version > (this.#revoked.get(basis) ?? -1));
+    for (const { basis, version } of unknown) this.#revoked.set(basis, version);
+    if (this.#revoked.size > revocationsMax) {
+      const newest = Math.max(...this.#revoked.values());
+      this.#revoked.clear();
+      this.#revoked.set(everyBasis, newest);
     }
-    if (version < this.#version) return;
-    this.#version = version;
-    this.#isOn = isOn;
+    this.#state.learn(update);
+    if (unknown.length > 0) this.#cutRevoked();
   }
 
-  /** Throws `unauthenticated`. `subject` is what a ticket must cover; undefined admits only masters and workers. */
-  check({ certificate, part, ticket }: Shown, subject: TicketSubject | undefined): void {
-    if (!this.#isOn || certificate?.isPart === true) return;
-    if (part !== undefined && this.#partToken !== undefined && equalSecrets(part, this.#partToken)) return;
+  /** Serves a request if its credentials allow it. Rejects with `unauthenticated`, or `unavailable` if that is unknown. */
+  admit<T>(request: AdmittedRequest<T>): Promise<T> {
+    const { certificate, part } = request.shown;
+    const hasSecret = part !== undefined && this.#partToken !== undefined && equalSecrets(part, this.#partToken);
+    return hasSecret || certificate?.isPart === true ? request.serve(unchanged) : this.#admitClient(request);
+  }
+
+  async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {
+    const { firstContact } = this.#state;
+    if (firstContact !== undefined) await firstContact;
+    const holder = this.#state.isOn ? this.#holderOf(shown.ticket, subject) : undefined;
+    const redact = holder === undefined ? unchanged : withoutPaths;
+    const transfer = cut === undefined ? undefined : { holder, cut };
+    if (transfer !== undefined) this.#transfers.add(transfer);
+    try {
+      return await serve(redact);
+    } catch (error) {
+      throw redact(error);
+    } finally {
+      if (transfer !== undefined) this.#transfers.delete(transfer);
+    }
+  }
+
+  #holderOf(ticket: string | undefined, subject: TicketSubject | undefined): TicketHolder {
+    if (this.#state.isAssumed) {
+      throw new HeadpondError(
+        "unavailable",
+        "this worker has not reached a master since it started, and access control may be on: it serves only masters and workers",
+      );
+    }
     if (subject === undefined)
       throw new HeadpondError("unauthenticated", "only masters and workers of this cluster may ask for this");
     if (ticket === undefined) throw refusal("is missing");
-    checkTicket(ticket, subject, this.#keys, this.#clock.wallMs());
+    const holder = decodeHolder(checkTicket(ticket, subject, this.#keys, this.#clock.wallMs()));
+    if (this.#isRevoked(holder)) throw refusal("was revoked");
+    return holder;
   }
+
+  #isRevoked({ version, bases }: TicketHolder): boolean {
+    return [everyBasis, ...bases].some((basis) => version < (this.#revoked.get(basis) ?? 0));
+  }
+
+  #cutRevoked(): void {
+    if (!this.#state.isOn) return;
+    for (const transfer of this.#transfers) {
+      if (transfer.holder !== undefined && !this.#isRevoked(transfer.holder)) continue;
+      this.#transfers.delete(transfer);
+      transfer.cut();
+    }
+  }
+}
+
+function unchanged(error: unknown): unknown {
+  return error;
+}
+
+/** Files with the same content share an id, so the path that the worker knows may be one that the client may not read. */
+function withoutPaths(error: unknown): unknown {
+  return redactError(error, { sees: () => false, known: [] });
 }

@@ -17,7 +17,7 @@ import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
 import type { Claims } from "../loads/claims.ts";
-import type { Admission } from "./admission.ts";
+import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
 import type { FileRoutes } from "./file-routes.ts";
 import type { ObjectRoutes } from "./object-routes.ts";
@@ -93,47 +93,62 @@ export class DataServer {
   }
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
-    const { files, peers, objects, copies, claims } = this.#options;
+    const { peers, admission } = this.#options;
     const { method } = request;
     const [empty, version, kind, first, second, ...rest] = request.path.split("/");
     const isRead = method === "GET" || method === "HEAD";
-    if (empty === "" && version === "v1" && rest.length === 0) {
-      if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
-      this.#admit(request, kind, first);
-      if (kind === "files" && isRead && first !== undefined && second === undefined) {
-        return files.serve(request, response, first);
-      }
-      if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
-        return peers.serveBlock(request, response, first, second);
-      }
-      if (kind === "holdings" && method === "GET" && first !== undefined && second === undefined) {
-        return peers.serveHoldings(response, first);
-      }
-      if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
-      if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {
-        return claims.serve(request, response, first);
-      }
-      if (kind === "copies" && first !== undefined && second === undefined) {
-        if (method === "GET") return copies.give(request, response, first);
-        if (method === "POST") return copies.take(request, response, first);
-      }
-      if (kind === "objects" && method === "PUT" && first !== undefined && (second ?? "staged") === "staged") {
-        return objects.serve(request, response, first, second !== undefined);
-      }
-    }
-    throw new HeadpondError("not-found", `${method} ${request.path.slice(0, 200)}: there is nothing here`);
+    if (empty !== "" || version !== "v1" || rest.length > 0) throw noRoute(request);
+    if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
+    const { headers, certificate } = request;
+    return admission.admit({
+      shown: { certificate, part: headers[partHeader], ticket: headers[ticketHeader] },
+      subject: subjectOf(request, kind, first),
+      serve: (redact) => this.#route(request, response, [kind, first, second], redact),
+      cut: () => response.destroy(),
+    });
   }
 
-  /** Readers and writers need a ticket; all other routes are for masters and workers only. */
-  #admit(request: HttpRequest, kind: string | undefined, name = ""): void {
-    const { headers, certificate } = request;
-    const shown = { certificate, part: headers[partHeader], ticket: headers[ticketHeader] };
-    let subject: TicketSubject | undefined;
-    if (kind === "files") subject = { read: name as FileVersionId };
-    if (kind === "objects") {
-      const [file, key] = [request.query.get("file") ?? "", request.query.get("key") ?? ""];
-      subject = { write: file as FileVersionId, mountId: Number(name) as MountId, key };
+  async #route(
+    request: HttpRequest,
+    response: HttpResponse,
+    [kind, first, second]: readonly (string | undefined)[],
+    redact: Redact,
+  ): Promise<void> {
+    const { files, peers, objects, copies, claims } = this.#options;
+    const { method } = request;
+    const isRead = method === "GET" || method === "HEAD";
+    if (kind === "files" && isRead && first !== undefined && second === undefined) {
+      return files.serve(request, response, first, redact);
     }
-    this.#options.admission.check(shown, subject);
+    if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
+      return peers.serveBlock(request, response, first, second);
+    }
+    if (kind === "holdings" && method === "GET" && first !== undefined && second === undefined) {
+      return peers.serveHoldings(response, first);
+    }
+    if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
+    if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {
+      return claims.serve(request, response, first);
+    }
+    if (kind === "copies" && first !== undefined && second === undefined) {
+      if (method === "GET") return copies.give(request, response, first);
+      if (method === "POST") return copies.take(request, response, first);
+    }
+    if (kind === "objects" && method === "PUT" && first !== undefined && (second ?? "staged") === "staged") {
+      return objects.serve(request, response, first, second !== undefined);
+    }
+    throw noRoute(request);
   }
+}
+
+/** Readers and writers need a ticket; all other routes are for masters and workers only. */
+function subjectOf(request: HttpRequest, kind: string | undefined, name = ""): TicketSubject | undefined {
+  if (kind === "files") return { read: name as FileVersionId };
+  if (kind !== "objects") return undefined;
+  const [file, key] = [request.query.get("file") ?? "", request.query.get("key") ?? ""];
+  return { write: file as FileVersionId, mountId: Number(name) as MountId, key };
+}
+
+function noRoute({ method, path }: HttpRequest): HeadpondError {
+  return new HeadpondError("not-found", `${method} ${path.slice(0, 200)}: there is nothing here`);
 }

@@ -8,6 +8,7 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
+import type { Redact } from "./admission.ts";
 import type { ByteSink, Reader } from "./reader.ts";
 
 export class FileRoutes {
@@ -35,7 +36,8 @@ export class FileRoutes {
     return this.#streams;
   }
 
-  async serve(request: HttpRequest, response: HttpResponse, idText: string): Promise<void> {
+  /** `redact` prepares errors for the client. */
+  async serve(request: HttpRequest, response: HttpResponse, idText: string, redact: Redact): Promise<void> {
     const { id } = parseFileVersionId(idText);
     const file = await this.#descriptors.find(id);
     const etag = `"${id}"`;
@@ -48,7 +50,7 @@ export class FileRoutes {
     }
     if (range.kind === "unsatisfiable") {
       const message = `${file.path} has ${file.sizeBytes} bytes: ${headers["range"]} is outside`;
-      return response.error(new HeadpondError("invalid", message), 416, {
+      return response.error(toHeadpondError(redact(new HeadpondError("invalid", message))), 416, {
         "content-range": `bytes */${file.sizeBytes}`,
         "accept-ranges": "bytes",
         etag,
@@ -70,7 +72,12 @@ export class FileRoutes {
       response.head(status, head);
       return response.end();
     }
-    await this.#stream(request, response, file, { position, length }, () => response.head(status, head));
+    await this.#stream(request, response, file, { position, length }, () => response.head(status, head)).catch(
+      (error: unknown) => {
+        if (response.headSent) throw error;
+        answerReadError(response, redact(error));
+      },
+    );
   }
 
   async #stream(
@@ -100,9 +107,6 @@ export class FileRoutes {
       };
       await this.#reader.read(file, { ...range, signal: request.signal }, sink);
       response.end();
-    } catch (error) {
-      if (response.headSent) throw error;
-      answerReadError(response, error);
     } finally {
       this.#streams--;
     }

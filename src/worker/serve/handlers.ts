@@ -2,7 +2,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { PeerCertificate } from "../../io/network.ts";
-import type { Handlers } from "../../rpc/server.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -27,41 +27,48 @@ export function workerHandlers({
   readonly reader: Reader;
   readonly descriptors: Descriptors;
 }): Handlers<WorkerMethods> {
+  const forNodes = async <T>(
+    method: string,
+    { certificate, peer }: RequestContext,
+    serve: () => Promise<T>,
+  ): Promise<T> => {
+    refuseWorker(certificate, method);
+    return admission.admit({ shown: { certificate, part: peer.token, ticket: undefined }, subject: undefined, serve });
+  };
   return {
-    read: async ({ id, position, length, ticket }, { signal, certificate, peer }) => {
-      admission.check({ certificate, part: peer.token, ticket }, { read: id });
-      const file = await descriptors.find(id);
-      if (position > file.sizeBytes) {
-        throw new HeadpondError(
-          "invalid",
-          `${file.path} has ${file.sizeBytes} bytes: offset ${position} is past its end`,
-        );
-      }
-      const bytes = new Uint8Array(Math.min(length, file.sizeBytes - position));
-      let filled = 0;
-      await reader.read(
-        file,
-        { position, length: bytes.length, signal },
-        {
-          write: async (piece) => {
-            bytes.set(piece, filled);
-            filled += piece.length;
-          },
+    read: ({ id, position, length, ticket }, { signal, certificate, peer }) =>
+      admission.admit({
+        shown: { certificate, part: peer.token, ticket },
+        subject: { read: id },
+        serve: async () => {
+          const file = await descriptors.find(id);
+          if (position > file.sizeBytes) {
+            throw new HeadpondError(
+              "invalid",
+              `${file.path} has ${file.sizeBytes} bytes: offset ${position} is past its end`,
+            );
+          }
+          const bytes = new Uint8Array(Math.min(length, file.sizeBytes - position));
+          let filled = 0;
+          await reader.read(
+            file,
+            { position, length: bytes.length, signal },
+            {
+              write: async (piece) => {
+                bytes.set(piece, filled);
+                filled += piece.length;
+              },
+            },
+          );
+          return { bytes };
         },
-      );
-      return { bytes };
-    },
-    free: async ({ ids }, { certificate, peer }) => {
-      refuseWorker(certificate, "free");
-      admission.check({ certificate, part: peer.token, ticket: undefined }, undefined);
-      return { bytes: await cache.free(ids) };
-    },
-    verify: async ({ ids }, { signal, certificate, peer }) => {
-      refuseWorker(certificate, "verify");
-      admission.check({ certificate, part: peer.token, ticket: undefined }, undefined);
-      const files = ids === undefined ? [...cache.list()] : ids.flatMap((id) => cache.get(id) ?? []);
-      return scrub(files, { buffers, fetcher }, signal);
-    },
+      }),
+    free: ({ ids }, context) => forNodes("free", context, async () => ({ bytes: await cache.free(ids) })),
+    verify: ({ ids }, context) =>
+      forNodes("verify", context, async () => {
+        const files = ids === undefined ? [...cache.list()] : ids.flatMap((id) => cache.get(id) ?? []);
+        return scrub(files, { buffers, fetcher }, context.signal);
+      }),
   };
 }
 

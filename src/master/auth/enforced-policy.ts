@@ -1,0 +1,100 @@
+/**
+ * The policy that a master enforces.
+ *
+ * After a start, the state may be older than what this master has already enforced: the log is still being replayed, or
+ * no leader has confirmed its end. Until the state has caught up, the master enforces a policy that admits only nodes.
+ */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
+import type { AccessRecord } from "../../io/access-record.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Policy } from "../../namespace/policy.ts";
+import { decodePolicy } from "./stored-grants.ts";
+
+/** The access setting on a master's disk. */
+export type AccessMemory = {
+  /** The record of this cluster at the start of the process. */
+  readonly record: AccessRecord | undefined;
+  /** The configuration is one for access control, which may have been turned on while this master was down. */
+  readonly isExpected: boolean;
+  readonly save: (policy: Pick<Policy, "isOn" | "version">) => Promise<void>;
+};
+
+export type EnforcedPolicyDependencies = {
+  readonly namespace: { readonly policy: Policy };
+  /** Absent: the state is always trusted. */
+  readonly memory?: AccessMemory | undefined;
+  /** Whether the state has included all acknowledged changes at some time since the start. */
+  readonly hasCaughtUp: () => boolean;
+  readonly logger: Logger;
+};
+
+const nodesOnly: Policy = { version: 0, isOn: true, grants: [], credentials: new Map() };
+
+export class EnforcedPolicy {
+  readonly #deps: EnforcedPolicyDependencies;
+  readonly #saving = new Mutex();
+  #stored: Policy;
+  #decoded: Policy;
+  #isTrusted: boolean;
+  #failedVersion: number | undefined;
+  #saved: Pick<Policy, "isOn" | "version">;
+
+  constructor(dependencies: EnforcedPolicyDependencies) {
+    this.#deps = dependencies;
+    this.#stored = dependencies.namespace.policy;
+    this.#decoded = decodePolicy(this.#stored);
+    this.#isTrusted = dependencies.memory === undefined;
+    this.#saved = dependencies.memory?.record ?? { isOn: false, version: 0 };
+  }
+
+  /** The same object until the policy changes. */
+  get current(): Policy {
+    if (!this.#isTrusted && this.isBehind) return nodesOnly;
+    if (this.#stored !== this.stored) {
+      this.#stored = this.stored;
+      this.#decoded = decodePolicy(this.#stored);
+    }
+    return this.#decoded;
+  }
+
+  /** The policy as the state has it. */
+  get stored(): Policy {
+    return this.#deps.namespace.policy;
+  }
+
+  /** Whether the state may allow more than the cluster does. */
+  get isBehind(): boolean {
+    const { memory, hasCaughtUp } = this.#deps;
+    this.#isTrusted ||= hasCaughtUp();
+    if (this.#isTrusted || memory === undefined) return false;
+    const { record, isExpected } = memory;
+    const { isOn, version } = this.stored;
+    if (record?.isOn === true && (version < record.version || (version === record.version && !isOn))) return true;
+    return isExpected && !isOn;
+  }
+
+  /** Writes the policy's version to disk if it has changed. Never rejects; the next call retries a failed write. */
+  async save(): Promise<void> {
+    const { memory, logger } = this.#deps;
+    if (memory === undefined || this.#isSaved()) return;
+    await this.#saving.run(async () => {
+      if (this.#isSaved()) return;
+      const { isOn, version } = this.stored;
+      try {
+        await memory.save({ isOn, version });
+        this.#saved = { isOn, version };
+      } catch (error) {
+        if (this.#failedVersion !== version) {
+          logger.error("could not store the access setting", { error: toHeadpondError(error).message });
+        }
+        this.#failedVersion = version;
+      }
+    });
+  }
+
+  #isSaved(): boolean {
+    return this.isBehind || (this.#saved.version === this.stored.version && this.#saved.isOn === this.stored.isOn);
+  }
+}

@@ -1,0 +1,63 @@
+/** Replies as a caller sees them that may read only a part of the namespace. access-rules.ts assigns them to methods. */
+
+import { redactProblems, redactStatus, redactText, redactUri } from "../../base/auth/redaction.ts";
+import type { ClusterStatus, JobStatus, MasterStatus } from "../../base/cluster.ts";
+import type { EgressStatement } from "../../base/egress/egress.ts";
+import type { FileStatus, MountInfo } from "../../base/file.ts";
+import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
+import type { Requester } from "./access.ts";
+
+export function shownStatus(status: FileStatus, requester: Requester): FileStatus {
+  return status.kind === "file" || requester.may("read", status.path) ? status : redactStatus(status);
+}
+
+/** The store behind a mount is shown only to callers that may read the whole mount. */
+export function shownMount(mount: MountInfo, requester: Requester): MountInfo {
+  if (requester.may("read", mount.path)) return mount;
+  const { root: _root, ...rest } = mount;
+  return { ...rest, uri: redactUri(mount.uri), options: {} };
+}
+
+export function shownEgress(statement: EgressStatement, requester: Requester): EgressStatement {
+  const rows = statement.rows.map((row) => {
+    const { store, mount } = row;
+    const isShown = store === undefined || (mount?.startsWith("/") === true && requester.may("read", mount));
+    return isShown ? row : { ...row, store: redactUri(store) };
+  });
+  return { ...statement, rows };
+}
+
+export function shownMaster(master: MasterStatus): MasterStatus {
+  return master.problems === undefined ? master : { ...master, problems: redactProblems(master.problems) };
+}
+
+export function shownCluster(cluster: ClusterStatus): ClusterStatus {
+  return {
+    ...cluster,
+    masters: cluster.masters.map(shownMaster),
+    workers: cluster.workers.map((worker) => ({ ...worker, problems: redactProblems(worker.problems) })),
+  };
+}
+
+/** A failure may name another file with the same content, under whose id the bytes are cached. */
+export function shownJob(job: JobStatus, requester: Requester): JobStatus {
+  const visibility = requester.visibility([job.path]);
+  const failed = job.failed
+    .filter(({ path }) => requester.may("read", path))
+    .map((failure) => ({ ...failure, message: redactText(failure.message, visibility) }));
+  return { ...job, failed, ...(job.reason === undefined ? {} : { reason: redactText(job.reason, visibility) }) };
+}
+
+/** Omits the versions that the caller may not read. The caller may read the current target. */
+export function shownAlias({ next, heldAt, history, ...alias }: Alias, requester: Requester): Alias {
+  const isShown = (version: ModelVersion | undefined): boolean =>
+    version !== undefined && requester.may("read", version.path);
+  return {
+    ...alias,
+    ...(next !== undefined && isShown(next) ? { next } : {}),
+    ...(heldAt !== undefined && isShown(heldAt) ? { heldAt } : {}),
+    history: history
+      .filter(({ to }) => isShown(to))
+      .map(({ from, ...step }) => (from !== undefined && isShown(from) ? { ...step, from } : step)),
+  };
+}

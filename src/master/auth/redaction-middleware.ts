@@ -1,0 +1,76 @@
+/**
+ * Redacts errors for callers that may not read everything. It wraps alias resolution, so that a refusal names the path
+ * that the caller sent, and is the same whether or not an alias is there.
+ */
+
+import { redactError } from "../../base/auth/redaction.ts";
+import { isHeadpondError } from "../../base/errors.ts";
+import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
+import type { AnyMethod } from "../../rpc/method.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Access, Requester } from "./access.ts";
+import { type Rule, rules, type Whereabouts } from "./access-rules.ts";
+import { Refusal } from "./auth-middleware.ts";
+
+type Handler = (request: unknown, context: RequestContext) => unknown;
+type Redact = (error: unknown, request: unknown, context: RequestContext) => unknown;
+
+export function redacted(
+  handlers: Handlers<MasterMethods>,
+  access: Access,
+  where: Whereabouts,
+): Handlers<MasterMethods> {
+  const entries = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>).map(([key, method]) => {
+    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
+    const rule = (rules as unknown as Record<string, Rule<unknown, unknown>>)[key] as Rule<unknown, unknown>;
+    const redact: Redact = (error, request, context) => {
+      let requester: Requester;
+      try {
+        requester = access.requesterOf(context);
+      } catch (invalidCredential) {
+        return isHeadpondError(error, "invalid") ? invalidCredential : error;
+      }
+      if (requester.seesAll) return error;
+      // Alias resolution rejects a change through an alias as `invalid`, before any rule is applied.
+      const isRefused =
+        error instanceof Refusal || (isHeadpondError(error, "invalid") && !rule.allows(requester, request, where));
+      if (isRefused) return new Refusal(requester, rule.names(request));
+      return redactError(error, requester.visibility(stringsIn(request)));
+    };
+    const wrapped = method.kind === "unary" ? redactUnary(handler, redact) : redactStream(handler, redact);
+    const either: Handler = (request, context) => (access.policy.isOn ? wrapped : handler)(request, context);
+    return [key, either];
+  });
+  return Object.fromEntries(entries) as Handlers<MasterMethods>;
+}
+
+/** Stays synchronous if the handler is, because `stat` is a hot path. */
+function redactUnary(handler: Handler, redact: Redact): Handler {
+  return (request, context) => {
+    let reply: unknown;
+    try {
+      reply = handler(request, context);
+    } catch (error) {
+      throw redact(error, request, context);
+    }
+    if (!(reply instanceof Promise)) return reply;
+    return reply.catch((error: unknown) => {
+      throw redact(error, request, context);
+    });
+  };
+}
+
+function redactStream(handler: Handler, redact: Redact): Handler {
+  return async function* (request, context) {
+    try {
+      yield* handler(request, context) as AsyncIterable<unknown>;
+    } catch (error) {
+      throw redact(error, request, context);
+    }
+  };
+}
+
+function stringsIn(value: unknown): string[] {
+  if (typeof value === "string") return [value];
+  return typeof value === "object" && value !== null ? Object.values(value).flatMap(stringsIn) : [];
+}
