@@ -71,35 +71,31 @@ const crossOrigin = {
   ].join(", "),
 };
 
+type HuggingFaceGatewayDependencies = {
+  readonly client: HeadpondClient;
+  readonly callers: GatewayCallers;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly roots?: Partial<HubRoots>;
+  /** If absent, nothing is fetched from the Hub. */
+  readonly origin?: HubOriginSettings | undefined;
+  /** Sends locally cached data with `sendfile`. */
+  readonly sender?: FileSender | undefined;
+  readonly limits?: Partial<HuggingFaceLimits>;
+};
+
 export class HuggingFaceGateway {
   readonly #client: HeadpondClient;
-  readonly #callers: GatewayCallers;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
+  readonly #deps: HuggingFaceGatewayDependencies;
   readonly #repositories: HubRepositories;
   readonly #refused: RefusedEnds;
-  readonly #sender: FileSender | undefined;
   readonly #limits: Pick<HuggingFaceLimits, "firstBytesMs" | "pageEntriesMax" | "pathsMax">;
 
-  constructor(parts: {
-    readonly client: HeadpondClient;
-    readonly callers: GatewayCallers;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly roots?: Partial<HubRoots>;
-    /** If absent, nothing is fetched from the Hub. */
-    readonly origin?: HubOriginSettings | undefined;
-    /** Sends locally cached data with `sendfile`. */
-    readonly sender?: FileSender | undefined;
-    readonly limits?: Partial<HuggingFaceLimits>;
-  }) {
+  constructor(parts: HuggingFaceGatewayDependencies) {
     const { client, roots, limits } = parts;
     this.#client = client;
-    this.#callers = parts.callers;
-    this.#clock = parts.clock;
-    this.#logger = parts.logger;
+    this.#deps = parts;
     this.#refused = new RefusedEnds(parts.clock);
-    this.#sender = parts.sender;
     const timeoutMs = limits?.originTimeoutMs ?? originTimeoutDefault;
     const { clock, origin: settings } = parts;
     const origin = settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs });
@@ -129,7 +125,7 @@ export class HuggingFaceGateway {
       if (response.headSent) throw thrown;
       const error = thrown instanceof HubError ? thrown : toHeadpondError(thrown);
       if (!(error instanceof HubError) && error.code === "internal") {
-        this.#logger.error("a request to the Hub mirror failed", { target: request.target, error: thrown });
+        this.#deps.logger.error("a request to the Hub mirror failed", { target: request.target, error: thrown });
       }
       sendHubError(response, error, forBytes);
     }
@@ -182,10 +178,10 @@ export class HuggingFaceGateway {
           client: this.#client,
           repositories: this.#repositories,
           caller,
-          clock: this.#clock,
+          clock: this.#deps.clock,
           refused: this.#refused,
           firstBytesMs: this.#limits.firstBytesMs,
-          sender: this.#sender,
+          sender: this.#deps.sender,
         };
         return resolveFile(parts, route, request, response);
       }
@@ -197,7 +193,7 @@ export class HuggingFaceGateway {
   /** Identifies the caller for metadata access. Downloads are authorized separately (resolve.ts). */
   async #callerOf(request: HttpRequest): Promise<MirrorCaller> {
     const { own, hub } = shownTokens(request.headers);
-    const identity = await this.#callers.find(own === undefined ? {} : { token: own });
+    const identity = await this.#deps.callers.find(own === undefined ? {} : { token: own });
     identity.enter(request);
     return { identity, token: hub, to: "names" };
   }

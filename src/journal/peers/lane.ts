@@ -16,14 +16,20 @@ export type BackoffLimits = { readonly backoffMinMs: number; readonly backoffMax
 /** A connection that lasted this long resets the backoff. */
 const provenMs = 1_000;
 
+type PeerLaneOptions = {
+  readonly dial: Omit<DialOptions, "onOpen">;
+  readonly backoff: BackoffLimits;
+  readonly random: Random;
+  readonly logger: Logger;
+  readonly onOpen: (connection: PeerConnection, peer: PeerIdentity) => void;
+  /** After every attempt and every connection that ended, but not by `close`. */
+  readonly onEnd: (end: DialEnd) => void;
+  /** Where else the peer may be. */
+  readonly elsewhere: () => Address | undefined;
+};
+
 export class PeerLane {
-  readonly #dial: Omit<DialOptions, "onOpen">;
-  readonly #backoff: BackoffLimits;
-  readonly #random: Random;
-  readonly #logger: Logger;
-  readonly #onOpen: (connection: PeerConnection, peer: PeerIdentity) => void;
-  readonly #onEnd: (end: DialEnd) => void;
-  readonly #elsewhere: () => Address | undefined;
+  readonly #options: PeerLaneOptions;
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
   #address: Address;
@@ -31,24 +37,8 @@ export class PeerLane {
   /** Ends the present pause. */
   #wake: (() => void) | undefined;
 
-  constructor(options: {
-    readonly dial: Omit<DialOptions, "onOpen">;
-    readonly backoff: BackoffLimits;
-    readonly random: Random;
-    readonly logger: Logger;
-    readonly onOpen: (connection: PeerConnection, peer: PeerIdentity) => void;
-    /** After every attempt and every connection that ended, but not by `close`. */
-    readonly onEnd: (end: DialEnd) => void;
-    /** Where else the peer may be. */
-    readonly elsewhere: () => Address | undefined;
-  }) {
-    this.#dial = options.dial;
-    this.#backoff = options.backoff;
-    this.#random = options.random;
-    this.#logger = options.logger;
-    this.#onOpen = options.onOpen;
-    this.#onEnd = options.onEnd;
-    this.#elsewhere = options.elsewhere;
+  constructor(options: PeerLaneOptions) {
+    this.#options = options;
     this.#address = options.dial.address;
     this.#loop = this.#run();
   }
@@ -75,23 +65,24 @@ export class PeerLane {
   }
 
   async #run(): Promise<void> {
+    const { dial, onEnd } = this.#options;
     const { signal } = this.#closing;
-    const { clock } = this.#dial;
+    const { clock } = dial;
     let failures = 0;
     let lastReason: string | undefined;
     while (!signal.aborted) {
       const startedMs = clock.monotonicMs();
       // Asked before: a peer that was only not up yet has not moved.
-      const elsewhere = this.#elsewhere();
+      const elsewhere = this.#options.elsewhere();
       const address = this.#address;
-      const end = await dialPeer({ ...this.#dial, address, onOpen: (...open) => this.#opened(...open) }, signal);
+      const end = await dialPeer({ ...dial, address, onOpen: (...open) => this.#opened(...open) }, signal);
       this.#connection = undefined;
       if (signal.aborted) return;
       // Logs a repeated failure only once.
       if (end.reason !== lastReason || end.wasOpen) this.#logEnd(end);
       lastReason = end.reason;
-      this.#onEnd(end);
-      if (!end.wasOpen) this.#address = (address === this.#dial.address ? elsewhere : undefined) ?? this.#dial.address;
+      onEnd(end);
+      if (!end.wasOpen) this.#address = (address === dial.address ? elsewhere : undefined) ?? dial.address;
       failures = end.wasOpen && clock.monotonicMs() - startedMs >= provenMs ? 0 : failures + 1;
       await this.#pause(failures, end.refusal !== undefined);
     }
@@ -99,23 +90,25 @@ export class PeerLane {
 
   #opened(connection: PeerConnection, peer: PeerIdentity): void {
     this.#connection = connection;
-    this.#onOpen(connection, peer);
+    this.#options.onOpen(connection, peer);
   }
 
   #logEnd({ reason, wasOpen, refusal }: DialEnd): void {
-    const { to, lane } = this.#dial;
+    const { dial, logger } = this.#options;
+    const { to, lane } = dial;
     const fields = { peer: to, address: formatAddress(this.#address), lane, reason };
-    if (refusal !== undefined) this.#logger.warn("a master and a peer refuse each other", fields);
-    else if (wasOpen) this.#logger.warn("the connection to a peer broke", fields);
-    else this.#logger.info("a peer cannot be reached, and is tried again", fields);
+    if (refusal !== undefined) logger.warn("a master and a peer refuse each other", fields);
+    else if (wasOpen) logger.warn("the connection to a peer broke", fields);
+    else logger.info("a peer cannot be reached, and is tried again", fields);
   }
 
   /** The first attempt after a break is made almost at once; a refusal will not pass by itself soon. */
   #pause(failures: number, wasRefused: boolean): Promise<void> {
-    const { backoffMinMs, backoffMaxMs } = this.#backoff;
-    const pauseMs = backoffMs(failures, wasRefused ? backoffMaxMs : backoffMinMs, backoffMaxMs, this.#random);
+    const { backoff, random, dial } = this.#options;
+    const { backoffMinMs, backoffMaxMs } = backoff;
+    const pauseMs = backoffMs(failures, wasRefused ? backoffMaxMs : backoffMinMs, backoffMaxMs, random);
     return new Promise((resolve) => {
-      const timer = this.#dial.clock.timer(pauseMs, () => this.#wake?.());
+      const timer = dial.clock.timer(pauseMs, () => this.#wake?.());
       this.#wake = () => {
         this.#wake = undefined;
         timer.clear();

@@ -21,47 +21,33 @@ export type ListenerLimits = {
   readonly helloTimeoutMs: number;
 };
 
+type PeerListenerOptions = {
+  readonly network: Network;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly self: PeerIdentity;
+  readonly limits: ListenerLimits;
+  readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
+  readonly refuses: (peer: PeerIdentity) => string | undefined;
+  /** Called in the turn in which the hello came: handlers of frames are set here. */
+  readonly onOpen: (connection: PeerConnection, hello: Hello) => void;
+  readonly onClosed: (id: string, lane: LaneKind) => void;
+};
+
 export class PeerListener {
-  readonly #network: Network;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #self: PeerIdentity;
-  readonly #limits: ListenerLimits;
-  readonly #silentTicksMax: Readonly<Record<LaneKind, number>>;
-  readonly #refuses: (peer: PeerIdentity) => string | undefined;
-  readonly #onOpen: (connection: PeerConnection, hello: Hello) => void;
-  readonly #onClosed: (id: string, lane: LaneKind) => void;
+  readonly #options: PeerListenerOptions;
   readonly #strangers = new Map<PeerConnection, Timer>();
   /** Inbound connections, by `lane id`. */
   readonly #guests = new Map<string, PeerConnection>();
   #listener: Listener | undefined;
   #isClosing = false;
 
-  constructor(options: {
-    readonly network: Network;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly self: PeerIdentity;
-    readonly limits: ListenerLimits;
-    readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
-    readonly refuses: (peer: PeerIdentity) => string | undefined;
-    /** Called in the turn in which the hello came: handlers of frames are set here. */
-    readonly onOpen: (connection: PeerConnection, hello: Hello) => void;
-    readonly onClosed: (id: string, lane: LaneKind) => void;
-  }) {
-    this.#network = options.network;
-    this.#clock = options.clock;
-    this.#logger = options.logger;
-    this.#self = options.self;
-    this.#limits = options.limits;
-    this.#silentTicksMax = options.silentTicksMax;
-    this.#refuses = options.refuses;
-    this.#onOpen = options.onOpen;
-    this.#onClosed = options.onClosed;
+  constructor(options: PeerListenerOptions) {
+    this.#options = options;
   }
 
   async listen(address: Address): Promise<Address> {
-    this.#listener = await this.#network.listen(address, (stream) => this.#accept(stream));
+    this.#listener = await this.#options.network.listen(address, (stream) => this.#accept(stream));
     return this.#listener.address;
   }
 
@@ -91,7 +77,8 @@ export class PeerListener {
   }
 
   #accept(stream: Connection): void {
-    const { strangersMax, connectionsMax, helloTimeoutMs } = this.#limits;
+    const { limits, silentTicksMax, clock, logger } = this.#options;
+    const { strangersMax, connectionsMax, helloTimeoutMs } = limits;
     const count = this.#strangers.size + this.#guests.size;
     if (this.#isClosing || this.#strangers.size >= strangersMax || count >= connectionsMax) {
       stream.destroy();
@@ -101,18 +88,18 @@ export class PeerListener {
       connection: stream,
       isDialer: false,
       limits: strangerFrameLimits,
-      silentTicksMax: this.#silentTicksMax.control,
+      silentTicksMax: silentTicksMax.control,
     });
-    const timer = this.#clock.timer(helloTimeoutMs, () => {
+    const timer = clock.timer(helloTimeoutMs, () => {
       // After a pause of the own process the timer comes before what arrived meanwhile.
-      void this.#clock.nextTurn().then(() => {
+      void clock.nextTurn().then(() => {
         if (this.#strangers.has(connection)) connection.destroy(`no hello within ${helloTimeoutMs} ms`);
       });
     });
     this.#strangers.set(connection, timer);
     connection.onClose = (reason) => {
       if (!this.#forget(connection) || this.#isClosing) return;
-      this.#logger.info("a connection closed before the handshake", { remote: connection.remote, reason });
+      logger.info("a connection closed before the handshake", { remote: connection.remote, reason });
     };
     connection.onFrame = ({ kind, head }) => {
       if (kind === frameKind.hello) this.#greet(connection, readHello(head));
@@ -121,10 +108,11 @@ export class PeerListener {
   }
 
   #greet(connection: PeerConnection, hello: Hello): void {
+    const { self, refuses, logger, silentTicksMax, onClosed, onOpen } = this.#options;
     const { peer, lane } = hello;
-    const reason = refusalOfHello(this.#self, hello) ?? this.#refuses(peer);
+    const reason = refusalOfHello(self, hello) ?? refuses(peer);
     if (reason !== undefined) {
-      this.#logger.warn("a master is refused", { peer: peer.id, remote: connection.remote, reason });
+      logger.warn("a master is refused", { peer: peer.id, remote: connection.remote, reason });
       connection.onClose = () => void this.#forget(connection);
       connection.writeJson(frameKind.refusal, { reason });
       connection.end(reason);
@@ -135,16 +123,16 @@ export class PeerListener {
     this.#guests.get(key)?.destroy("it has dialled again");
     this.#guests.set(key, connection);
     connection.limits = peerFrameLimits;
-    connection.silentTicksMax = this.#silentTicksMax[lane];
+    connection.silentTicksMax = silentTicksMax[lane];
     connection.onFrame = () => {};
     connection.onClose = () => {
       if (this.#guests.get(key) !== connection) return;
       this.#guests.delete(key);
-      if (!this.#isClosing) this.#onClosed(peer.id, lane);
+      if (!this.#isClosing) onClosed(peer.id, lane);
     };
-    connection.writeJson(frameKind.welcome, welcomeDocument(this.#self));
+    connection.writeJson(frameKind.welcome, welcomeDocument(self));
     connection.flush();
-    this.#onOpen(connection, hello);
+    onOpen(connection, hello);
   }
 
   #forget(connection: PeerConnection): boolean {

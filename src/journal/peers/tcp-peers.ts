@@ -63,14 +63,23 @@ type Link = {
   readonly lanes: Readonly<Record<"control" | "log", PeerLane>>;
 };
 
+type TcpPeersOptions = {
+  readonly network: Network;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly random: Random;
+  readonly listen: Address;
+  /** Checkpoints are read from this disk, and received into this dedicated directory. */
+  readonly snapshots: { readonly disk: Disk; readonly directory: string };
+  /** Tried where members are not found and say nothing themselves: all may have moved at once. */
+  readonly hearsay?: ReadonlyMap<NodeId, Address>;
+  readonly limits?: Partial<TcpPeersLimits>;
+};
+
 export class TcpPeers implements Peers {
-  readonly #network: Network;
-  readonly #clock: Clock;
+  readonly #options: TcpPeersOptions;
   readonly #logger: Logger;
-  readonly #random: Random;
-  readonly #listen: Address;
   readonly #limits: TcpPeersLimits;
-  readonly #snapshots: { readonly disk: Disk; readonly directory: string };
   readonly #throttle: Throttle;
   /** Checkpoints that are being sent, one to each peer. */
   readonly #sendings = new Map<NodeId, SnapshotSending>();
@@ -90,36 +99,22 @@ export class TcpPeers implements Peers {
   #beat: Timer | undefined;
   #isClosed = false;
 
-  constructor(options: {
-    readonly network: Network;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly random: Random;
-    readonly listen: Address;
-    /** Checkpoints are read from this disk, and received into this dedicated directory. */
-    readonly snapshots: { readonly disk: Disk; readonly directory: string };
-    /** Tried where members are not found and say nothing themselves: all may have moved at once. */
-    readonly hearsay?: ReadonlyMap<NodeId, Address>;
-    readonly limits?: Partial<TcpPeersLimits>;
-  }) {
-    this.#network = options.network;
-    this.#clock = options.clock;
+  constructor(options: TcpPeersOptions) {
+    this.#options = options;
     this.#logger = options.logger.child({ part: "peers" });
-    this.#random = options.random;
-    this.#listen = options.listen;
-    this.#snapshots = options.snapshots;
     this.#hearsay = options.hearsay ?? new Map();
     this.#limits = { ...defaultTcpPeersLimits, ...options.limits };
-    this.#throttle = new Throttle({ clock: this.#clock, bytesPerSecond: this.#limits.snapshotBytesPerSecond });
+    this.#throttle = new Throttle({ clock: this.#options.clock, bytesPerSecond: this.#limits.snapshotBytesPerSecond });
   }
 
   async start(self: PeerIdentity, events: PeerEvents): Promise<Address> {
+    const { network, clock, snapshots, listen } = this.#options;
     assert(this.#self === undefined, "peers are started once");
     this.#self = self;
     this.#events = events;
     const listener = new PeerListener({
-      network: this.#network,
-      clock: this.#clock,
+      network,
+      clock,
       logger: this.#logger,
       self,
       limits: this.#limits,
@@ -130,13 +125,13 @@ export class TcpPeers implements Peers {
     });
     this.#listener = listener;
     this.#receiver = new SnapshotReceiver({
-      ...this.#snapshots,
+      ...snapshots,
       self: self.id,
       logger: this.#logger,
       onReceived: (message, file) => events.onSnapshotReceived(message, file),
     });
     await this.#receiver.start();
-    const address = await listener.listen(this.#listen);
+    const address = await listener.listen(listen);
     this.#plan();
     return address;
   }
@@ -197,7 +192,7 @@ export class TcpPeers implements Peers {
     };
     const sending: SnapshotSending = new SnapshotSending({
       dial: { ...this.#dialOptions(to, address), silentTicksMax: this.#limits.silentTicksMax.snapshot },
-      disk: this.#snapshots.disk,
+      disk: this.#options.snapshots.disk,
       throttle: this.#throttle,
       message,
       file,
@@ -238,8 +233,8 @@ export class TcpPeers implements Peers {
   #dialOptions(to: NodeId, address: Address): Omit<DialOptions, "onOpen" | "lane" | "silentTicksMax"> {
     const events = present(this.#events, "started");
     return {
-      network: this.#network,
-      clock: this.#clock,
+      network: this.#options.network,
+      clock: this.#options.clock,
       self: present(this.#self, "started"),
       to,
       address,
@@ -254,7 +249,7 @@ export class TcpPeers implements Peers {
     const lane: PeerLane = new PeerLane({
       dial: { ...this.#dialOptions(id, address), lane: kind, silentTicksMax },
       backoff: this.#limits,
-      random: this.#random,
+      random: this.#options.random,
       logger: this.#logger,
       onOpen: (connection, peer) => this.#opened(connection, peer, kind),
       onEnd: (end) => {
@@ -378,7 +373,7 @@ export class TcpPeers implements Peers {
   }
 
   #plan(): void {
-    this.#beat = this.#clock.timer(this.#limits.keepAliveMs, () => {
+    this.#beat = this.#options.clock.timer(this.#limits.keepAliveMs, () => {
       this.#plan();
       this.#listener?.tick();
       for (const { lanes } of this.#links.values()) for (const lane of Object.values(lanes)) lane.connection?.tick();

@@ -11,38 +11,30 @@ import type { StateMachine } from "../journal.ts";
 import type { SharedHistory } from "./history.ts";
 import type { Position, SharedPlace } from "./place.ts";
 
+type SharedPositionsOptions = {
+  readonly place: SharedPlace;
+  readonly history: SharedHistory;
+  readonly machine: StateMachine<unknown>;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly everyMs: number;
+};
+
 export class SharedPositions {
-  readonly #place: SharedPlace;
-  readonly #history: SharedHistory;
-  readonly #machine: StateMachine<unknown>;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #everyMs: number;
+  readonly #options: SharedPositionsOptions;
   #before: Position | undefined;
   #saved = 0;
   #timer: Timer | undefined;
   readonly #writes = new Mutex();
   #isClosed = false;
 
-  constructor(options: {
-    readonly place: SharedPlace;
-    readonly history: SharedHistory;
-    readonly machine: StateMachine<unknown>;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly everyMs: number;
-  }) {
-    this.#place = options.place;
-    this.#history = options.history;
-    this.#machine = options.machine;
-    this.#clock = options.clock;
-    this.#logger = options.logger;
-    this.#everyMs = options.everyMs;
+  constructor(options: SharedPositionsOptions) {
+    this.#options = options;
   }
 
   /** From now on, until it is closed. */
   begin(): void {
-    this.#timer = this.#clock.timer(this.#everyMs, () => {
+    this.#timer = this.#options.clock.timer(this.#options.everyMs, () => {
       if (this.#isClosed) return;
       if (this.#before !== undefined && this.#before.index > this.#saved) this.#write(this.#before);
       this.#before = this.#current;
@@ -69,18 +61,18 @@ export class SharedPositions {
   }
 
   get #current(): Position {
-    const { index, term } = this.#machine.applied;
-    const { epoch, slot } = this.#history.placeOf(index);
+    const { index, term } = this.#options.machine.applied;
+    const { epoch, slot } = this.#options.history.placeOf(index);
     return { epoch, slot: slot + 1, index, term };
   }
 
   #write(position: Position): void {
     this.#saved = position.index;
     this.#writes
-      .run(() => this.#place.savePosition(position))
+      .run(() => this.#options.place.savePosition(position))
       .catch((error: unknown) => {
         // The next start reads more of the log.
-        this.#logger.warn("cannot save the state's log position", {
+        this.#options.logger.warn("cannot save the state's log position", {
           error: toHeadpondError(error).message,
         });
       });

@@ -14,24 +14,20 @@ export type WatchedCall = {
   progress(): void;
 };
 
+type CallWatchDependencies = {
+  readonly clock: Clock;
+  readonly timeoutMs: number;
+  readonly hungMax: number;
+  /** In messages. */
+  readonly store: string;
+};
+
 export class CallWatch {
-  readonly #clock: Clock;
-  readonly #timeoutMs: number;
-  readonly #hungMax: number;
-  readonly #store: string;
+  readonly #deps: CallWatchDependencies;
   #hung = 0;
 
-  constructor(dependencies: {
-    readonly clock: Clock;
-    readonly timeoutMs: number;
-    readonly hungMax: number;
-    /** In messages. */
-    readonly store: string;
-  }) {
-    this.#clock = dependencies.clock;
-    this.#timeoutMs = dependencies.timeoutMs;
-    this.#hungMax = dependencies.hungMax;
-    this.#store = dependencies.store;
+  constructor(dependencies: CallWatchDependencies) {
+    this.#deps = dependencies;
   }
 
   /** Errors of `body` go through `translate`, which is told whether the call may have happened. */
@@ -41,19 +37,20 @@ export class CallWatch {
     body: (call: WatchedCall) => Promise<T>,
     translate: (error: unknown, mayHaveHappened: boolean) => HeadpondError,
   ): Promise<T> {
+    const { hungMax, store, clock, timeoutMs } = this.#deps;
     throwIfCancelled(signal);
-    if (this.#hung >= this.#hungMax) {
-      throw new HeadpondError("unavailable", `${this.#store}: ${what}: ${this.#hung} earlier calls still hang`);
+    if (this.#hung >= hungMax) {
+      throw new HeadpondError("unavailable", `${store}: ${what}: ${this.#hung} earlier calls still hang`);
     }
     return new Promise((resolve, reject) => {
       let isOver = false;
-      let timer = this.#clock.timer(this.#timeoutMs, () => onTimeout());
+      let timer = clock.timer(timeoutMs, () => onTimeout());
       const call: WatchedCall = {
         mayHaveHappened: false,
         progress: () => {
           if (isOver) throw new HeadpondError("cancelled", `${what}: the call was abandoned`);
           timer.clear();
-          timer = this.#clock.timer(this.#timeoutMs, () => onTimeout());
+          timer = clock.timer(timeoutMs, () => onTimeout());
         },
       };
       const outcome = (): "unknown" | "none" => (call.mayHaveHappened ? "unknown" : "none");
@@ -67,7 +64,7 @@ export class CallWatch {
         end();
         isHung = true;
         this.#hung++;
-        const text = `${this.#store}: ${what}: no progress for ${this.#timeoutMs} ms: the disk or its server hangs`;
+        const text = `${store}: ${what}: no progress for ${timeoutMs} ms: the disk or its server hangs`;
         reject(new HeadpondError("unavailable", text, { outcome: outcome() }));
       };
       const onAbort = (): void => {

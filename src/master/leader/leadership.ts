@@ -47,9 +47,7 @@ export class Leadership {
   readonly sync: MetadataSync;
   readonly intents: Intents;
   readonly clock: Clock;
-  readonly #id: MasterId;
-  readonly #takesOver: () => boolean;
-  readonly #alarm: () => string | undefined;
+  readonly #deps: LeadershipDependencies;
   readonly #mounts = new Map<Path, MountRow>();
   /** Shared by all reads that request it before it starts. */
   #nextBarrier: Promise<void> | undefined;
@@ -61,9 +59,7 @@ export class Leadership {
     this.sync = dependencies.sync;
     this.intents = dependencies.intents;
     this.clock = dependencies.clock;
-    this.#id = dependencies.id;
-    this.#takesOver = dependencies.takesOver;
-    this.#alarm = dependencies.alarm;
+    this.#deps = dependencies;
   }
 
   get mountCount(): number {
@@ -72,12 +68,12 @@ export class Leadership {
 
   /** Whether this master leads and has finished taking over. */
   get leads(): boolean {
-    return this.journal.role === "leader" && !this.#takesOver();
+    return this.journal.role === "leader" && !this.#deps.takesOver();
   }
 
   /** Elected, but its state may still lack entries committed in earlier terms. */
   #isElected(): boolean {
-    return this.journal.cluster?.members().find(({ leader }) => leader)?.id === this.#id;
+    return this.journal.cluster?.members().find(({ leader }) => leader)?.id === this.#deps.id;
   }
 
   /** Throws `not-leader` (with `details.leader` if known), or `overloaded` while this master takes over. */
@@ -103,7 +99,7 @@ export class Leadership {
    * freshness cannot be established in time. Throws `unavailable` if this master's state cannot be trusted.
    */
   barrier({ consistency, maxStaleMs }: ReadOptions): Promise<void> | undefined {
-    const alarm = this.#alarm();
+    const alarm = this.#deps.alarm();
     if (alarm !== undefined) throw new HeadpondError("unavailable", alarm);
     if (consistency === "local") return undefined;
     if (this.journal.mayRead) return undefined;

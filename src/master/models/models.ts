@@ -49,37 +49,27 @@ type Place = ModelStatus["places"][number];
 
 class TooMany extends Error {}
 
+type ModelsDependencies = {
+  readonly leadership: Leadership;
+  readonly files: TreeFiles;
+  readonly blockMap: BlockMap;
+  readonly registry: WorkerRegistry;
+  readonly clock: Clock;
+  /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
+  readonly hubRoot?: Path | undefined;
+  readonly isSeries?: IsSeries;
+  readonly limits?: Partial<ModelLimits>;
+};
+
 export class Models {
-  readonly #leadership: Leadership;
-  readonly #files: TreeFiles;
-  readonly #blockMap: BlockMap;
-  readonly #registry: WorkerRegistry;
-  readonly #clock: Clock;
+  readonly #deps: ModelsDependencies;
   readonly #limits: ModelLimits;
-  readonly #hubRoot: Path | undefined;
-  readonly #isSeries: IsSeries | undefined;
   #found: Found | undefined;
   #finding: Promise<Found> | undefined;
 
-  constructor(dependencies: {
-    readonly leadership: Leadership;
-    readonly files: TreeFiles;
-    readonly blockMap: BlockMap;
-    readonly registry: WorkerRegistry;
-    readonly clock: Clock;
-    /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
-    readonly hubRoot?: Path | undefined;
-    readonly isSeries?: IsSeries;
-    readonly limits?: Partial<ModelLimits>;
-  }) {
-    this.#leadership = dependencies.leadership;
-    this.#files = dependencies.files;
-    this.#blockMap = dependencies.blockMap;
-    this.#registry = dependencies.registry;
-    this.#clock = dependencies.clock;
+  constructor(dependencies: ModelsDependencies) {
+    this.#deps = dependencies;
     this.#limits = { ...modelLimits, ...dependencies.limits };
-    this.#hubRoot = dependencies.hubRoot;
-    this.#isSeries = dependencies.isSeries;
   }
 
   /** Models at or below `path`, sorted by path. With `readyOn`, only those READY on that worker, and only its entry. */
@@ -87,7 +77,7 @@ export class Models {
     const { models } = await this.#all();
     const within = models.filter((model) => isWithin(model.path, path));
     if (readyOn === undefined) return within.slice(0, limit).map((model) => this.#statusOf(model));
-    const worker = this.#registry.serving().find(({ id }) => id === readyOn);
+    const worker = this.#deps.registry.serving().find(({ id }) => id === readyOn);
     if (worker === undefined) return [];
     return within
       .filter(({ files }) => files.every((file) => this.#isComplete(readyOn, file)))
@@ -116,15 +106,15 @@ export class Models {
   }
 
   #isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
-    return this.#blockMap.isComplete(worker, inodeId, contentVersion);
+    return this.#deps.blockMap.isComplete(worker, inodeId, contentVersion);
   }
 
   async #all(): Promise<Found> {
     const found = this.#found;
     if (found !== undefined) {
-      if (found.version === this.#leadership.namespace.version) return found;
+      if (found.version === this.#deps.leadership.namespace.version) return found;
       const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * cacheTimeFactor);
-      if (this.#clock.monotonicMs() - found.atMs < rememberedMs) return found;
+      if (this.#deps.clock.monotonicMs() - found.atMs < rememberedMs) return found;
     }
     this.#finding ??= this.#find().finally(() => {
       this.#finding = undefined;
@@ -133,16 +123,17 @@ export class Models {
   }
 
   async #find(): Promise<Found> {
-    const atMs = this.#clock.monotonicMs();
-    const { version } = this.#leadership.namespace;
+    const { clock, leadership, hubRoot, isSeries } = this.#deps;
+    const atMs = clock.monotonicMs();
+    const { version } = leadership.namespace;
     const files: FileDescriptor[] = [];
     let visited = 0;
     try {
-      await this.#files.forEach(
+      await this.#deps.files.forEach(
         "/" as Path,
         (status) => {
           if (++visited > this.#limits.visitedMax) throw new TooMany();
-          const file = this.#files.describe(status);
+          const file = this.#deps.files.describe(status);
           if (file === undefined) return;
           files.push(file);
         },
@@ -153,15 +144,15 @@ export class Models {
     }
     const models = groupByModel(files, {
       max: this.#limits.modelsMax,
-      hubRoot: this.#hubRoot,
-      isSeries: this.#isSeries,
-      mountOf: (id) => this.#leadership.mountById(id),
+      hubRoot,
+      isSeries,
+      mountOf: (id) => leadership.mountById(id),
     });
     const found = {
       path: "/" as Path,
       version,
       atMs,
-      costMs: this.#clock.monotonicMs() - atMs,
+      costMs: clock.monotonicMs() - atMs,
       models,
       byPath: new Map(models.map((model) => [model.path, model])),
     };
@@ -172,14 +163,14 @@ export class Models {
   #statusOf(model: Model): ModelStatus {
     const held = new Map<WorkerId, { bytes: number; complete: number }>();
     for (const { inodeId, contentVersion, sizeBytes, blockSizeBytes } of model.files) {
-      this.#blockMap.forEachHolder(inodeId, contentVersion, (id, coverage) => {
+      this.#deps.blockMap.forEachHolder(inodeId, contentVersion, (id, coverage) => {
         const part = held.get(id) ?? { bytes: 0, complete: 0 };
         part.bytes += coverageBytes(coverage, sizeBytes, blockSizeBytes);
         if (coverage.complete) part.complete++;
         held.set(id, part);
       });
     }
-    const places = this.#registry
+    const places = this.#deps.registry
       .serving()
       .map((worker) => placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
     places.sort((a, b) => (a.worker < b.worker ? -1 : 1));

@@ -43,37 +43,25 @@ export const commitFilesMax = 150_000;
 const coldAgeMs = 30_000;
 const coldAgePerCost = 2;
 
+type RevisionsDependencies = {
+  readonly leadership: Leadership;
+  readonly files: TreeFiles;
+  readonly logger: Logger;
+  readonly blockMap: BlockMap;
+  readonly blockSizeBytes: number;
+  readonly events: EventLog;
+  readonly held: Pick<CachedContents, "has">;
+  readonly closing: AbortSignal;
+};
+
 export class Revisions {
-  readonly #leadership: Leadership;
-  readonly #files: TreeFiles;
-  readonly #logger: Logger;
-  readonly #blockSizeBytes: number;
-  readonly #blockMap: BlockMap;
-  readonly #events: EventLog;
+  readonly #deps: RevisionsDependencies;
   /** An entry is valid until something changes below its path. */
   readonly #cache = new BoundedMap<Path, Snapshot>({ entriesMax: cachedMax });
   readonly #taking = new Map<Path, Promise<Snapshot>>();
-  readonly #closing: AbortSignal;
-  readonly #held: Pick<CachedContents, "has">;
 
-  constructor(dependencies: {
-    readonly leadership: Leadership;
-    readonly files: TreeFiles;
-    readonly logger: Logger;
-    readonly blockMap: BlockMap;
-    readonly blockSizeBytes: number;
-    readonly events: EventLog;
-    readonly held: Pick<CachedContents, "has">;
-    readonly closing: AbortSignal;
-  }) {
-    this.#closing = dependencies.closing;
-    this.#held = dependencies.held;
-    this.#events = dependencies.events;
-    this.#leadership = dependencies.leadership;
-    this.#files = dependencies.files;
-    this.#logger = dependencies.logger;
-    this.#blockSizeBytes = dependencies.blockSizeBytes;
-    this.#blockMap = dependencies.blockMap;
+  constructor(dependencies: RevisionsDependencies) {
+    this.#deps = dependencies;
   }
 
   /**
@@ -81,8 +69,9 @@ export class Revisions {
    * for a commit that is neither current nor retained.
    */
   async find(path: Path, revision: string, signal: AbortSignal): Promise<Revision> {
-    const askedMs = this.#leadership.proposer.nowMs();
-    const status = await this.#leadership.statFresh(path);
+    const { leadership, blockSizeBytes } = this.#deps;
+    const askedMs = leadership.proposer.nowMs();
+    const status = await leadership.statFresh(path);
     if (status.kind !== "directory")
       throw new HeadpondError("not-a-directory", `${path} is a file: it has no revisions`);
     const asksForNewest = revision === "main" || revision === "HEAD";
@@ -91,9 +80,9 @@ export class Revisions {
       // Uncached files must come from the under store, which has only the newest content.
       const isHeld = now.files.every(({ file }) => this.#isCached(file));
       const coldMs = isHeld ? Number.POSITIVE_INFINITY : Math.min(coldAgeMs, now.costMs * coldAgePerCost);
-      const maxAgeMs = Math.min(coldMs, this.#files.maxAgeMs(path));
+      const maxAgeMs = Math.min(coldMs, this.#deps.files.maxAgeMs(path));
       if (askedMs - now.listedMs >= maxAgeMs) {
-        const listedMs = await this.#files.follow(path, signal, { nowMs: askedMs, maxAgeMs });
+        const listedMs = await this.#deps.files.follow(path, signal, { nowMs: askedMs, maxAgeMs });
         now = await this.#snapshot(path, signal);
         if (listedMs !== undefined) now.listedMs = Math.max(now.listedMs, listedMs);
       }
@@ -102,7 +91,7 @@ export class Revisions {
       await this.#record(status.inodeId, now);
       return { path, commit: now.commit, current: true, files: now.files };
     }
-    const retained = this.#leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);
+    const retained = leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);
     if (retained === undefined) {
       throw new HeadpondError(
         "not-found",
@@ -117,7 +106,7 @@ export class Revisions {
         contentVersion: file.contentVersion,
         path: joinPath(path, file.path),
         sizeBytes: file.sizeBytes,
-        blockSizeBytes: this.#blockSizeBytes,
+        blockSizeBytes,
         mountId: file.mountId,
         key: file.key,
         etag: file.etag,
@@ -131,7 +120,7 @@ export class Revisions {
 
   /** Keeps an older commit from expiring. The state retains only a directory's latest commits. */
   async renew(path: Path, commit: string): Promise<void> {
-    const { namespace } = this.#leadership;
+    const { namespace } = this.#deps.leadership;
     const directory = namespace.find(path);
     const retained = directory === undefined ? [] : namespace.revisions(directory.inodeId);
     const at = retained.findLastIndex((revision) => revision.commit === commit);
@@ -142,35 +131,36 @@ export class Revisions {
 
   /** Records a retained commit again as the newest. */
   async #recordAgain(directoryInodeId: InodeId, { commit, files, metadata }: RetainedRevision): Promise<void> {
-    const { proposer } = this.#leadership;
+    const { proposer } = this.#deps.leadership;
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
   }
 
   /** A new commit evicts the oldest, so first renew those that policies and aliases retain. */
   async #saveHeld(directoryInodeId: InodeId): Promise<void> {
-    const retained = this.#leadership.namespace.revisions(directoryInodeId);
+    const { leadership, held } = this.#deps;
+    const retained = leadership.namespace.revisions(directoryInodeId);
     if (retained.length < revisionsKeptMax) return;
     const isHeld = ({ files }: RetainedRevision): boolean =>
-      files.every(({ inodeId, contentVersion }) => this.#held.has(fileVersionId(inodeId as InodeId, contentVersion)));
+      files.every(({ inodeId, contentVersion }) => held.has(fileVersionId(inodeId as InodeId, contentVersion)));
     const oldest = retained.findIndex((revision) => !isHeld(revision));
     for (const revision of retained.slice(0, Math.max(0, oldest))) await this.#recordAgain(directoryInodeId, revision);
   }
 
   /** Whether a whole commit is readable: it is current, cached, or below an immutable root of its store. */
   isReadable({ current, files }: Revision): boolean {
-    const isRooted = (id: MountId): boolean => this.#leadership.mountById(id)?.root !== undefined;
+    const isRooted = (id: MountId): boolean => this.#deps.leadership.mountById(id)?.root !== undefined;
     return current || files.every(({ file }) => this.#isCached(file) || isRooted(file.mountId as MountId));
   }
 
   #isCached({ inodeId, contentVersion, sizeBytes }: FileDescriptor): boolean {
-    return this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#blockSizeBytes) === sizeBytes;
+    return this.#deps.blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#deps.blockSizeBytes) === sizeBytes;
   }
 
   async #snapshot(path: Path, signal: AbortSignal): Promise<Snapshot> {
     for (;;) {
       const cached = this.#cache.get(path);
-      if (cached !== undefined && this.#events.isUnchanged(path, cached.index)) return cached;
+      if (cached !== undefined && this.#deps.events.isUnchanged(path, cached.index)) return cached;
       const taking = this.#taking.get(path);
       if (taking === undefined) return untilAborted(this.#begin(path, cached), signal);
       // The running snapshot may have missed a later change; the loop then takes another.
@@ -189,11 +179,12 @@ export class Revisions {
   }
 
   async #take(path: Path, last: Snapshot | undefined): Promise<Snapshot> {
-    const { clock } = this.#leadership;
+    const { leadership, closing } = this.#deps;
+    const { clock } = leadership;
     const beganMs = clock.monotonicMs();
-    const { files, index, listedMs } = await this.#files.collectListed(path, commitFilesMax, this.#closing);
+    const { files, index, listedMs } = await this.#deps.files.collectListed(path, commitFilesMax, closing);
     const relative = files.map((file) => ({ path: relativePath(file.path, path), file }));
-    const commit = commitOf(relative, (id) => this.#leadership.mountById(id));
+    const commit = commitOf(relative, (id) => leadership.mountById(id));
     const isRecorded = last?.isRecorded === true && last.commit === commit;
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
     const snapshot = { index, commit, files: relative, costMs, listedMs, isRecorded };
@@ -203,9 +194,10 @@ export class Revisions {
 
   /** A commit with too many files to retain is readable only while it is current. */
   async #record(directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
+    const { leadership, logger } = this.#deps;
     const { commit, files } = snapshot;
-    const { namespace, proposer } = this.#leadership;
-    if (snapshot.isRecorded || !this.#leadership.leads || files.length === 0 || files.length > revisionFilesMax) return;
+    const { namespace, proposer } = leadership;
+    if (snapshot.isRecorded || !leadership.leads || files.length === 0 || files.length > revisionFilesMax) return;
     if (namespace.revisions(directoryInodeId).at(-1)?.commit === commit) {
       snapshot.isRecorded = true;
       return;
@@ -232,7 +224,7 @@ export class Revisions {
       });
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
-      this.#logger.warn("a revision is too large to be kept", { commit, files: files.length });
+      logger.warn("a revision is too large to be kept", { commit, files: files.length });
     }
     snapshot.isRecorded = true;
   }

@@ -27,46 +27,43 @@ export type ClockOff = { readonly host: string; readonly offMs: number };
 /** Lifetime of a worker's reading. Heartbeats come every second, or every ten in a large fleet. */
 const readingLifeMs = 30_000;
 
+type MachineClocksDependencies = {
+  readonly clock: Clock;
+  /** This machine's host. */
+  readonly host: () => string;
+  /** The other reachable masters. */
+  readonly masters: () => Iterable<ClockReading>;
+  /** Cluster time: the reference while no majority agrees. */
+  readonly clusterMs: () => number;
+};
+
 export class MachineClocks {
-  readonly #clock: Clock;
-  readonly #host: () => string;
-  readonly #masters: () => Iterable<ClockReading>;
-  readonly #clusterMs: () => number;
+  readonly #deps: MachineClocksDependencies;
   readonly #workers = new Map<WorkerId, ClockReading & { readonly atMs: number }>();
   #verdict: ClockVerdict = { kind: "own", isConfirmed: false };
   #off: readonly ClockOff[] = [];
 
-  constructor(dependencies: {
-    readonly clock: Clock;
-    /** This machine's host. */
-    readonly host: () => string;
-    /** The other reachable masters. */
-    readonly masters: () => Iterable<ClockReading>;
-    /** Cluster time: the reference while no majority agrees. */
-    readonly clusterMs: () => number;
-  }) {
-    this.#clock = dependencies.clock;
-    this.#host = dependencies.host;
-    this.#masters = dependencies.masters;
-    this.#clusterMs = dependencies.clusterMs;
+  constructor(dependencies: MachineClocksDependencies) {
+    this.#deps = dependencies;
   }
 
   /** Records the wall clock of a worker at `host`. */
   heard(id: WorkerId, host: string, wallMs: number): void {
-    const atMs = this.#clock.monotonicMs();
+    const atMs = this.#deps.clock.monotonicMs();
     this.#workers.set(id, { host, epochMs: wallMs - atMs, atMs });
   }
 
   /** The majority's wall clock time, or cluster time if there is no majority. */
   nowMs(): number {
+    const { clock, clusterMs } = this.#deps;
     const verdict = this.#verdict;
     switch (verdict.kind) {
       case "own":
-        return this.#clock.wallMs();
+        return clock.wallMs();
       case "others":
-        return verdict.epochMs + this.#clock.monotonicMs();
+        return verdict.epochMs + clock.monotonicMs();
       case "unclear":
-        return this.#clusterMs();
+        return clusterMs();
       default:
         return verdict satisfies never;
     }
@@ -79,10 +76,10 @@ export class MachineClocks {
 
   /** Compares all machines. Call about once a second. */
   look(): ClockVerdict {
-    const oldestMs = this.#clock.monotonicMs() - readingLifeMs;
+    const oldestMs = this.#deps.clock.monotonicMs() - readingLifeMs;
     for (const [id, { atMs }] of this.#workers) if (atMs < oldestMs) this.#workers.delete(id);
-    const own = { host: this.#host(), epochMs: this.#ownEpochMs() };
-    const others = [...this.#masters(), ...this.#workers.values()];
+    const own = { host: this.#deps.host(), epochMs: this.#ownEpochMs() };
+    const others = [...this.#deps.masters(), ...this.#workers.values()];
     this.#verdict = judgeClocks(own, others);
     const off = [own, ...others].flatMap(({ host, epochMs }) => {
       const offMs = this.#offMs(epochMs);
@@ -130,14 +127,14 @@ export class MachineClocks {
       case "others":
         return verdict.epochMs;
       case "unclear":
-        return this.#clusterMs() - this.#clock.monotonicMs();
+        return this.#deps.clusterMs() - this.#deps.clock.monotonicMs();
       default:
         return verdict satisfies never;
     }
   }
 
   #ownEpochMs(): number {
-    return this.#clock.wallMs() - this.#clock.monotonicMs();
+    return this.#deps.clock.wallMs() - this.#deps.clock.monotonicMs();
   }
 }
 

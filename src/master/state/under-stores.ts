@@ -34,35 +34,31 @@ const sampledNamesMax = 100;
 
 type Opened = { readonly fingerprint: string; readonly store: Promise<UnderStore> };
 
+type UnderStoresDependencies = {
+  readonly open: OpenUnderStore;
+  readonly secrets: Pick<MountSecrets, "open">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
 export class UnderStores {
-  readonly #open: OpenUnderStore;
-  readonly #secrets: Pick<MountSecrets, "open">;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
+  readonly #deps: UnderStoresDependencies;
   readonly #opened = new Map<MountId, Opened>();
   #closed = false;
 
-  constructor(dependencies: {
-    readonly open: OpenUnderStore;
-    readonly secrets: Pick<MountSecrets, "open">;
-    readonly clock: Clock;
-    readonly logger: Logger;
-  }) {
-    this.#open = dependencies.open;
-    this.#secrets = dependencies.secrets;
-    this.#clock = dependencies.clock;
-    this.#logger = dependencies.logger;
+  constructor(dependencies: UnderStoresDependencies) {
+    this.#deps = dependencies;
   }
 
   /** The store of a mount. If opening fails, it throws, and the next call tries again. */
   async of(mount: MountedSource): Promise<UnderStore> {
     if (this.#closed) throw new HeadpondError("unavailable", "this master is closing");
-    const options = this.#secrets.open(mount);
+    const options = this.#deps.secrets.open(mount);
     const fingerprint = fingerprintOf({ uri: mount.uri, options });
     const known = this.#opened.get(mount.id);
     if (known?.fingerprint === fingerprint) return known.store;
     if (known !== undefined) this.#closeStore(mount.id, known);
-    const store = this.#open(mount.uri, storeOptions(options));
+    const store = this.#deps.open(mount.uri, storeOptions(options));
     const opened = { fingerprint, store };
     this.#opened.set(mount.id, opened);
     store.catch(() => {
@@ -76,7 +72,7 @@ export class UnderStores {
     const wanted = new Map<MountId, string>();
     for (const mount of mounts) {
       // If the secrets cannot be decrypted, any open store is out of date.
-      const options = attempt(() => this.#secrets.open(mount));
+      const options = attempt(() => this.#deps.secrets.open(mount));
       if (options !== undefined) wanted.set(mount.id, fingerprintOf({ uri: mount.uri, options }));
     }
     for (const [id, opened] of [...this.#opened]) {
@@ -91,12 +87,12 @@ export class UnderStores {
   async check(path: Path, source: StoreSource, self: ClusterLink, signal?: AbortSignal): Promise<MountedFacts> {
     let store: UnderStore | undefined;
     const timeout = new AbortController();
-    const timer = this.#clock.timer(checkTimeoutMs, () => {
+    const timer = this.#deps.clock.timer(checkTimeoutMs, () => {
       timeout.abort(new HeadpondError("timeout", `no answer within ${checkTimeoutMs} ms`));
     });
     const both = signal === undefined ? timeout.signal : AbortSignal.any([signal, timeout.signal]);
     try {
-      store = await this.#open(source.uri, storeOptions(source.options));
+      store = await this.#deps.open(source.uri, storeOptions(source.options));
       const root = await store.currentRoot?.(both);
       await reach(store, root ?? "", both);
       await checkChain(store, self, both);
@@ -133,10 +129,11 @@ export class UnderStores {
   }
 
   #closeStore(id: MountId, { store }: Opened): void {
+    const { logger } = this.#deps;
     this.#opened.delete(id);
     store
       .then((opened) => opened.close())
-      .catch((error: unknown) => this.#logger.warn("an under store did not close cleanly", { mountId: id, error }));
+      .catch((error: unknown) => logger.warn("an under store did not close cleanly", { mountId: id, error }));
   }
 }
 

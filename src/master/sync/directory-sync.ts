@@ -36,27 +36,23 @@ type Flight = {
   waiters: number;
 };
 
+type DirectorySyncDependencies = {
+  readonly view: SyncView;
+  readonly proposer: Proposer;
+  readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
+  readonly slices: TimeSlices;
+};
+
 export class DirectorySync {
-  readonly #view: SyncView;
-  readonly #proposer: Proposer;
-  readonly #storeOf: (mount: SyncedMount) => Promise<UnderStore>;
-  readonly #slices: TimeSlices;
+  readonly #deps: DirectorySyncDependencies;
   readonly #flights = new Map<InodeId, Flight>();
   /** The number of names that each directory's last listing skipped, if any. */
   readonly #leftOut = new Map<Path, number>();
   #rowCount = 0;
   #listingCount = 0;
 
-  constructor(dependencies: {
-    readonly view: SyncView;
-    readonly proposer: Proposer;
-    readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
-    readonly slices: TimeSlices;
-  }) {
-    this.#view = dependencies.view;
-    this.#proposer = dependencies.proposer;
-    this.#storeOf = dependencies.storeOf;
-    this.#slices = dependencies.slices;
+  constructor(dependencies: DirectorySyncDependencies) {
+    this.#deps = dependencies;
   }
 
   /** Total rows journaled. */
@@ -144,12 +140,13 @@ export class DirectorySync {
     counts: SyncCounts,
     signal: AbortSignal,
   ): Promise<SyncedDirectory> {
-    const store = await this.#storeOf(this.#view.mount(mount.id) ?? mount);
+    const { storeOf, view, proposer, slices } = this.#deps;
+    const store = await storeOf(view.mount(mount.id) ?? mount);
     // Read the root and the version together: the version identifies rows that were listed below an older root.
-    const key = keyOf(this.#view.mount(mount.id) ?? mount, directory);
-    const listingBeganVersion = this.#view.version;
+    const key = keyOf(view.mount(mount.id) ?? mount, directory);
+    const listingBeganVersion = view.version;
     this.#listingCount++;
-    const merge = new ListingMerge((afterName, limit) => this.#view.children(directory, afterName, limit));
+    const merge = new ListingMerge((afterName, limit) => view.children(directory, afterName, limit));
     let continuation: string | undefined;
     let gone: string[] = [];
     const directories: string[] = [];
@@ -166,13 +163,13 @@ export class DirectorySync {
       }
       counts.skipped += page.skipped;
       for (const part of commandSized(rows)) {
-        const done = await this.#proposer.propose({
+        const done = await proposer.propose({
           kind: "sync-rows",
           mountId: mount.id,
           directoryInodeId: directoryId,
           listingBeganVersion,
           rows: part,
-          timeMs: this.#proposer.nowMs(),
+          timeMs: proposer.nowMs(),
         });
         this.#rowCount += part.length;
         counts.added += done.added;
@@ -186,7 +183,7 @@ export class DirectorySync {
       }
       for (const report of this.#reporters) report();
       // Yield even if the store and the journal never block.
-      await this.#slices.pause(signal);
+      await slices.pause(signal);
       continuation = page.next;
     } while (continuation !== undefined);
     // A partial listing never marks the directory as synced, so its names are looked up individually.
@@ -197,7 +194,7 @@ export class DirectorySync {
       if (gone.length < syncRowsMax) continue;
       await this.#removeGone(directoryId, listingBeganVersion, gone, false, counts);
       gone = [];
-      await this.#slices.pause(signal);
+      await slices.pause(signal);
     }
     if (isComplete) await this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
     if (counts.skipped === 0) this.#leftOut.delete(directory);
@@ -212,8 +209,8 @@ export class DirectorySync {
     finished: boolean,
     counts: SyncCounts,
   ): Promise<void> {
-    const timeMs = this.#proposer.nowMs();
-    const done = await this.#proposer.propose({
+    const timeMs = this.#deps.proposer.nowMs();
+    const done = await this.#deps.proposer.propose({
       kind: "sync-end",
       directoryInodeId,
       listingBeganVersion,

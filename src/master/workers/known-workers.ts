@@ -39,12 +39,17 @@ export function readWorkers(text: string): readonly WorkerId[] | undefined {
   return check.Check(value) ? value.workers : undefined;
 }
 
+type KnownWorkersDependencies = {
+  readonly stored: () => Iterable<StoredJob>;
+  readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+  readonly registry: Pick<WorkerRegistry, "get" | "all">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits?: Partial<KnownWorkersLimits>;
+};
+
 export class KnownWorkers {
-  readonly #stored: () => Iterable<StoredJob>;
-  readonly #proposer: Pick<Proposer, "propose" | "nowMs">;
-  readonly #registry: Pick<WorkerRegistry, "get" | "all">;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
+  readonly #deps: KnownWorkersDependencies;
   readonly #limits: KnownWorkersLimits;
   #jobId: JobId | undefined;
   #written: ReadonlySet<WorkerId> = new Set();
@@ -54,19 +59,8 @@ export class KnownWorkers {
   #writtenAtMs = Number.NEGATIVE_INFINITY;
   #isWriting = false;
 
-  constructor(dependencies: {
-    readonly stored: () => Iterable<StoredJob>;
-    readonly proposer: Pick<Proposer, "propose" | "nowMs">;
-    readonly registry: Pick<WorkerRegistry, "get" | "all">;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly limits?: Partial<KnownWorkersLimits>;
-  }) {
-    this.#stored = dependencies.stored;
-    this.#proposer = dependencies.proposer;
-    this.#registry = dependencies.registry;
-    this.#clock = dependencies.clock;
-    this.#logger = dependencies.logger;
+  constructor(dependencies: KnownWorkersDependencies) {
+    this.#deps = dependencies;
     this.#limits = { ...knownWorkersLimits, ...dependencies.limits };
   }
 
@@ -76,7 +70,7 @@ export class KnownWorkers {
     this.#written = new Set();
     this.#hereMs.clear();
     this.#awayMs.clear();
-    for (const { id, document } of this.#stored()) {
+    for (const { id, document } of this.#deps.stored()) {
       const workers = readWorkers(document);
       if (workers === undefined) continue;
       this.#jobId = id;
@@ -86,22 +80,23 @@ export class KnownWorkers {
 
   /** Recorded workers that are not serving. */
   missing(): WorkerId[] {
-    return [...this.#written].filter((id) => !isServing(this.#registry.get(id)?.state));
+    return [...this.#written].filter((id) => !isServing(this.#deps.registry.get(id)?.state));
   }
 
   /** Called periodically while this master leads. */
   async refresh(): Promise<void> {
-    const nowMs = this.#clock.monotonicMs();
+    const { clock, proposer, logger } = this.#deps;
+    const nowMs = clock.monotonicMs();
     const wanted = this.#wanted(nowMs);
     const isSame = wanted.length === this.#written.size && wanted.every((id) => this.#written.has(id));
     if (isSame || this.#isWriting || nowMs - this.#writtenAtMs < this.#limits.writeIntervalMs) return;
     this.#isWriting = true;
     try {
       const document: WorkersDocument = { format: 1, kind: "workers", workers: wanted };
-      const { jobId } = await this.#proposer.propose({
+      const { jobId } = await proposer.propose({
         kind: "put-job",
         document: JSON.stringify(document),
-        timeMs: this.#proposer.nowMs(),
+        timeMs: proposer.nowMs(),
         ...(this.#jobId === undefined ? {} : { jobId: this.#jobId }),
       });
       this.#jobId = jobId;
@@ -109,7 +104,7 @@ export class KnownWorkers {
       this.#writtenAtMs = nowMs;
     } catch (error) {
       if (!isHeadpondError(error)) throw error;
-      this.#logger.debug("failed to journal the known workers", { error: error.message });
+      logger.debug("failed to journal the known workers", { error: error.message });
     } finally {
       this.#isWriting = false;
     }
@@ -118,7 +113,7 @@ export class KnownWorkers {
   /** Workers that have been present for a while, and recorded ones that have not been absent for long. */
   #wanted(nowMs: number): WorkerId[] {
     const here = new Set<WorkerId>();
-    for (const { id, state } of this.#registry.all()) if (isServing(state)) here.add(id);
+    for (const { id, state } of this.#deps.registry.all()) if (isServing(state)) here.add(id);
     for (const id of this.#hereMs.keys()) if (!here.has(id)) this.#hereMs.delete(id);
     for (const id of here) {
       this.#awayMs.delete(id);

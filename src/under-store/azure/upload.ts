@@ -39,16 +39,10 @@ const blocksActiveMax = 4;
 export const markHeader = "x-ms-meta-headpondwrite";
 
 export class AzureUpload {
-  readonly #requests: ObjectRequests;
-  readonly #partSizeBytes: number;
-  readonly #urlOf: AzureUploadDependencies["urlOf"];
-  readonly #find: AzureUploadDependencies["find"];
+  readonly #deps: AzureUploadDependencies;
 
-  constructor({ requests, partSizeBytes, urlOf, find }: AzureUploadDependencies) {
-    this.#requests = requests;
-    this.#partSizeBytes = partSizeBytes;
-    this.#urlOf = urlOf;
-    this.#find = find;
+  constructor(dependencies: AzureUploadDependencies) {
+    this.#deps = dependencies;
   }
 
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
@@ -57,9 +51,9 @@ export class AzureUpload {
     const count = (bytes: number): void => {
       sizeBytes += bytes;
     };
-    const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / blocksMax));
+    const partSizeBytes = Math.max(this.#deps.partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / blocksMax));
     const parts = inParts(bodyChunks(objectKey, options), partSizeBytes, count);
-    const url = this.#urlOf(objectKey);
+    const url = this.#deps.urlOf(objectKey);
     try {
       const body = await smallOrParts(parts);
       if ("whole" in body) {
@@ -98,7 +92,7 @@ export class AzureUpload {
         headers: { "content-md5": md5Of(body) },
         body,
       };
-      await this.#requests.call("put-part", objectKey, () => request, blockSignal, [201]);
+      await this.#deps.requests.call("put-part", objectKey, () => request, blockSignal, [201]);
       return id;
     });
   }
@@ -116,23 +110,23 @@ export class AzureUpload {
     });
     const send = async (attempts: Attempts): Promise<StoredObject> => {
       try {
-        return written(await this.#requests.once(objectKey, { ...request, headers }, signal, [201], attempts));
+        return written(await this.#deps.requests.once(objectKey, { ...request, headers }, signal, [201], attempts));
       } catch (error) {
         if (ifAbsent && isHeadpondError(error, "version-mismatch")) throw alreadyExists(objectKey);
         if (!isHeadpondError(error) || error.details?.["azureCode"] !== "InvalidBlockList") throw error;
         // Another write of the blob committed first, and Azure discarded all blocks that were not in its list.
-        if (ifAbsent && (await this.#find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
+        if (ifAbsent && (await this.#deps.find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
         const message = `another write of ${objectKey} finished first: write it again`;
         throw new HeadpondError("under-store", message, { cause: error });
       }
     };
     const find = async (): Promise<{ readonly isOurs: boolean; readonly object: StoredObject } | undefined> => {
-      const answer = await this.#find(objectKey, signal);
+      const answer = await this.#deps.find(objectKey, signal);
       return answer === undefined
         ? undefined
         : { isOurs: answer.headers[markHeader] === mark, object: written(answer) };
     };
-    return commitObject({ gate: this.#requests.gate, operation, key: objectKey, ifAbsent, signal, send, find });
+    return commitObject({ gate: this.#deps.requests.gate, operation, key: objectKey, ifAbsent, signal, send, find });
   }
 }
 

@@ -66,23 +66,15 @@ const redirectStatuses: readonly number[] = [301, 302, 303, 307, 308];
 
 export class HubClient {
   readonly endpoint: string;
-  readonly #gates: HubGates;
+  readonly #deps: HubClientDependencies;
   readonly #origin: URL;
   #token: string | undefined;
-  readonly #renewToken: () => Promise<string | undefined>;
-  readonly #http: HttpClient;
-  readonly #clock: Clock;
-  readonly #requestTimeoutMs: number;
 
   constructor(dependencies: HubClientDependencies) {
     this.endpoint = dependencies.endpoint;
-    this.#gates = dependencies.gates;
+    this.#deps = dependencies;
     this.#origin = new URL(dependencies.endpoint);
     this.#token = dependencies.token;
-    this.#renewToken = dependencies.renewToken;
-    this.#http = dependencies.http;
-    this.#clock = dependencies.clock;
-    this.#requestTimeoutMs = dependencies.requestTimeoutMs;
   }
 
   get hasToken(): boolean {
@@ -98,7 +90,7 @@ export class HubClient {
 
   /** Like `getJson`, without parsing the body. */
   async getText(path: string, call: HubCall): Promise<HubText> {
-    const { questions, anonymous } = this.#gates;
+    const { questions, anonymous } = this.#deps.gates;
     if (call.token === undefined) return questions.run("question", call.signal, () => this.#getOnce(path, call));
     if (call.token === null) return anonymous.run("question", call.signal, () => this.#getOnce(path, call));
     try {
@@ -112,7 +104,7 @@ export class HubClient {
 
   /** Sends HEAD for a file. Throws only for throttling, quota and server errors; follows only repository moves. */
   head(path: string, call: HubCall): Promise<HttpClientResponse> {
-    return this.#gates.places.run("look", call.signal, async () => {
+    return this.#deps.gates.places.run("look", call.signal, async () => {
       const response = await this.#follow("HEAD", new URL(this.endpoint + path), {}, call);
       response.destroy();
       const { status } = response;
@@ -123,7 +115,7 @@ export class HubClient {
 
   /** The gate for downloads from a location that `head` returned. */
   gateOf(place: URL): RequestGate {
-    return place.origin === this.#origin.origin ? this.#gates.files : this.#gates.bytes;
+    return place.origin === this.#origin.origin ? this.#deps.gates.files : this.#deps.gates.bytes;
   }
 
   /** Downloads from a location that `head` returned. */
@@ -163,13 +155,13 @@ export class HubClient {
       endpoint,
       hasToken,
       isOfMount: call.token === undefined,
-      wallMs: this.#clock.wallMs(),
+      wallMs: this.#deps.clock.wallMs(),
     });
   }
 
   async close(): Promise<void> {
-    for (const gate of Object.values(this.#gates)) gate.close();
-    await this.#http.close();
+    for (const gate of Object.values(this.#deps.gates)) gate.close();
+    await this.#deps.http.close();
   }
 
   async #getOnce(path: string, call: HubCall): Promise<HubText> {
@@ -214,7 +206,7 @@ export class HubClient {
     { signal }: HubCall,
   ): Promise<HttpClientResponse> {
     return requested(() =>
-      this.#http.request({
+      this.#deps.http.request({
         method,
         url,
         headers: {
@@ -223,15 +215,16 @@ export class HubClient {
           ...(token === undefined ? {} : { authorization: `Bearer ${token}` }),
           ...headers,
         },
-        idleTimeoutMs: this.#requestTimeoutMs,
+        idleTimeoutMs: this.#deps.requestTimeoutMs,
         signal,
       }),
     );
   }
 
   async #hasOtherToken(refused: string): Promise<boolean> {
+    const { renewToken } = this.#deps;
     // Keep the old token if the new one cannot be read.
-    if (this.#token === refused) this.#token = (await this.#renewToken().catch(() => undefined)) ?? refused;
+    if (this.#token === refused) this.#token = (await renewToken().catch(() => undefined)) ?? refused;
     return this.#token !== refused;
   }
 

@@ -36,17 +36,12 @@ const responseBytesMax = 32 * MiB;
 
 export class ObjectRequests {
   readonly gate: RequestGate;
-  readonly #http: HttpClient;
-  readonly #requestTimeoutMs: number;
-  readonly #authenticate: ObjectRequestsDependencies["authenticate"];
-  readonly #error: ObjectRequestsDependencies["error"];
+  readonly #deps: ObjectRequestsDependencies;
 
-  constructor({ gate, http, requestTimeoutMs, authenticate, error }: ObjectRequestsDependencies) {
+  constructor(dependencies: ObjectRequestsDependencies) {
+    const { gate } = dependencies;
     this.gate = gate;
-    this.#http = http;
-    this.#requestTimeoutMs = requestTimeoutMs;
-    this.#authenticate = authenticate;
-    this.#error = error;
+    this.#deps = dependencies;
   }
 
   /** Sends a request, with retries, until the response has one of `statuses`. */
@@ -68,7 +63,7 @@ export class ObjectRequests {
     statuses: readonly number[],
     attempts?: Attempts,
   ): Promise<ObjectResponse> {
-    const sent = await this.#authenticate(request);
+    const sent = await this.#deps.authenticate(request);
     let answer: ObjectResponse;
     try {
       const response = await this.#send(sent, signal);
@@ -81,7 +76,7 @@ export class ObjectRequests {
     if (statuses.includes(answer.status)) return answer;
     // A proxy may return this status after the store has applied the write.
     if (attempts !== undefined && (answer.status >= 500 || answer.status === 408)) attempts.mayHaveHappened = true;
-    throw this.#error(answer, key, sent);
+    throw this.#deps.error(answer, key, sent);
   }
 
   /** For bulk reads: resolves once the headers arrive, with any status. `refused` converts an error response. */
@@ -90,16 +85,16 @@ export class ObjectRequests {
     request: ObjectRequest,
     signal: AbortSignal | undefined,
   ): Promise<{ readonly response: HttpClientResponse; readonly refused: (answer: ObjectResponse) => HeadpondError }> {
-    const sent = await this.#authenticate(request);
-    return { response: await this.#send(sent, signal), refused: (answer) => this.#error(answer, key, sent) };
+    const sent = await this.#deps.authenticate(request);
+    return { response: await this.#send(sent, signal), refused: (answer) => this.#deps.error(answer, key, sent) };
   }
 
   async close(): Promise<void> {
-    await this.#http.close();
+    await this.#deps.http.close();
   }
 
   #send(request: ObjectRequest, signal: AbortSignal | undefined): Promise<HttpClientResponse> {
-    return this.#http.request({ ...request, idleTimeoutMs: this.#requestTimeoutMs, signal });
+    return this.#deps.http.request({ ...request, idleTimeoutMs: this.#deps.requestTimeoutMs, signal });
   }
 }
 

@@ -63,25 +63,11 @@ const headsActiveMax = 16;
 export class HttpUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
-  readonly #base: URL;
-  readonly #authorization: string | undefined;
-  readonly #gate: RequestGate;
-  readonly #http: HttpClient;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #metrics: UnderStoreMetrics;
-  readonly #requestTimeoutMs: number;
+  readonly #deps: HttpUnderStoreDependencies;
 
   constructor(dependencies: HttpUnderStoreDependencies) {
-    this.#base = dependencies.base;
+    this.#deps = dependencies;
     this.uri = dependencies.base.href;
-    this.#authorization = dependencies.authorization;
-    this.#gate = dependencies.gate;
-    this.#http = dependencies.http;
-    this.#clock = dependencies.clock;
-    this.#logger = dependencies.logger;
-    this.#metrics = dependencies.metrics;
-    this.#requestTimeoutMs = dependencies.requestTimeoutMs;
     this.traits = {
       writable: false,
       exclusiveWrites: false,
@@ -111,7 +97,7 @@ export class HttpUnderStore implements UnderStore {
         else if (entry !== undefined) found.push(entry);
       }
     }
-    if (skipped > 0) this.#metrics.skippedNames(skipped, { store: this.uri });
+    if (skipped > 0) this.#deps.metrics.skippedNames(skipped, { store: this.uri });
     const last = page.at(-1);
     return {
       entries: found,
@@ -145,7 +131,7 @@ export class HttpUnderStore implements UnderStore {
       if (options.length === 0) await this.#checkEtag(key, options);
       else {
         await readRange(options, {
-          gate: this.#gate,
+          gate: this.#deps.gate,
           name: this.#urlOf(key).href,
           get: async (range, signal) => {
             const strong = /^"[^"]*"/.exec(options.etag)?.[0];
@@ -155,7 +141,7 @@ export class HttpUnderStore implements UnderStore {
           etagOf: contentEtag,
           isStoredSo: (headers) => options.etag.endsWith(codingSuffix(headers)),
           error: (status, headers) => this.#error(key, status, headers),
-          count: (bytes) => this.#metrics.readBytes(bytes, { store: this.uri }),
+          count: (bytes) => this.#deps.metrics.readBytes(bytes, { store: this.uri }),
         });
       }
     } catch (error) {
@@ -190,8 +176,8 @@ export class HttpUnderStore implements UnderStore {
   }
 
   async close(): Promise<void> {
-    this.#gate.close();
-    await this.#http.close();
+    this.#deps.gate.close();
+    await this.#deps.http.close();
   }
 
   async #index(
@@ -199,7 +185,7 @@ export class HttpUnderStore implements UnderStore {
     signal: AbortSignal | undefined,
   ): Promise<{ readonly entries: readonly IndexEntry[]; readonly impossible: number }> {
     const url = this.#urlOf(directoryKey, true);
-    return this.#gate.run("list", signal, async () => {
+    return this.#deps.gate.run("list", signal, async () => {
       const { response, url: answered } = await this.#send(
         "GET",
         url,
@@ -235,7 +221,7 @@ export class HttpUnderStore implements UnderStore {
       return facts === undefined ? undefined : { kind: "file", info: facts };
     } catch (error) {
       if (!isHeadpondError(error, "denied", "unsupported")) throw error;
-      this.#logger.warn("under store: skipped a name", { uri: this.uri, objectKey: key, why: error.message });
+      this.#deps.logger.warn("under store: skipped a name", { uri: this.uri, objectKey: key, why: error.message });
       return "skipped";
     }
   }
@@ -282,7 +268,7 @@ export class HttpUnderStore implements UnderStore {
 
   /** Sends a request, with retries after throttling and server errors. */
   async #request(method: string, url: URL, headers: HttpHeaders, signal: AbortSignal | undefined): Promise<Answer> {
-    return this.#gate.run(method === "HEAD" ? "head" : "read", signal, async () => {
+    return this.#deps.gate.run(method === "HEAD" ? "head" : "read", signal, async () => {
       const answer = await this.#send(method, url, headers, signal);
       const { status } = answer.response;
       if (status < 500 && status !== 429 && status !== 408) return answer;
@@ -293,13 +279,14 @@ export class HttpUnderStore implements UnderStore {
   }
 
   async #send(method: string, url: URL, headers: HttpHeaders, signal: AbortSignal | undefined): Promise<Answer> {
+    const { base, http, requestTimeoutMs } = this.#deps;
     let target = url;
     for (let redirects = 0; ; redirects++) {
-      const isOwn = target.origin === this.#base.origin;
+      const isOwn = target.origin === base.origin;
       const authorization: HttpHeaders =
-        isOwn && this.#authorization !== undefined ? { authorization: this.#authorization } : {};
+        isOwn && this.#deps.authorization !== undefined ? { authorization: this.#deps.authorization } : {};
       const response = await requested(() =>
-        this.#http.request({
+        http.request({
           method,
           url: target,
           headers: {
@@ -308,7 +295,7 @@ export class HttpUnderStore implements UnderStore {
             ...authorization,
             ...headers,
           },
-          idleTimeoutMs: this.#requestTimeoutMs,
+          idleTimeoutMs: requestTimeoutMs,
           signal,
         }),
       );
@@ -327,7 +314,7 @@ export class HttpUnderStore implements UnderStore {
 
   #urlOf(key: string, isDirectory = false): URL {
     const path = key.split("/").map(encodeURIComponent).join("/");
-    return new URL(this.#base.href + path + (isDirectory && key !== "" ? "/" : ""));
+    return new URL(this.#deps.base.href + path + (isDirectory && key !== "" ? "/" : ""));
   }
 
   #error(key: string, status: number, headers: HttpHeaders): HeadpondError {
@@ -339,7 +326,7 @@ export class HttpUnderStore implements UnderStore {
       return new HeadpondError("denied", `${what}: access denied (${status}): check option authorization`);
     }
     if (status === 429 || status === 503) {
-      const pauseMs = retryAfterMs(headers, this.#clock.wallMs());
+      const pauseMs = retryAfterMs(headers, this.#deps.clock.wallMs());
       return new HeadpondError("overloaded", `${what}: the server asks for fewer requests (${status})`, {
         ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
       });

@@ -39,34 +39,26 @@ export type TellEgress = (news: {
   readonly allowances?: readonly BudgetAllowance[] | undefined;
 }>;
 
+type EgressReporterOptions = {
+  readonly meter: EgressMeter;
+  readonly allowances: Allowances;
+  /** Throws if no master accepts the report. */
+  readonly tell: TellEgress;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits: ReporterLimits;
+};
+
 export class EgressReporter {
-  readonly #meter: EgressMeter;
-  readonly #allowances: Allowances;
-  readonly #tell: TellEgress;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #limits: ReporterLimits;
+  readonly #options: EgressReporterOptions;
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
   #wake = new AbortController();
   #hurry = new AbortController();
   #demand = new AbortController();
 
-  constructor(options: {
-    readonly meter: EgressMeter;
-    readonly allowances: Allowances;
-    /** Throws if no master accepts the report. */
-    readonly tell: TellEgress;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    readonly limits: ReporterLimits;
-  }) {
-    this.#meter = options.meter;
-    this.#allowances = options.allowances;
-    this.#tell = options.tell;
-    this.#clock = options.clock;
-    this.#logger = options.logger;
-    this.#limits = options.limits;
+  constructor(options: EgressReporterOptions) {
+    this.#options = options;
     this.#loop = this.#run(this.#closing.signal);
   }
 
@@ -95,11 +87,11 @@ export class EgressReporter {
     this.#closing.abort(new HeadpondError("cancelled", "the worker is stopping"));
     const told = new AbortController();
     const end = this.#loop.then(() => this.#report()).finally(() => told.abort());
-    await Promise.race([end, this.#sleep(this.#limits.closeMs, told.signal)]);
+    await Promise.race([end, this.#sleep(this.#options.limits.closeMs, told.signal)]);
   }
 
   async #run(signal: AbortSignal): Promise<void> {
-    const { gatherMs, everyMs } = this.#limits;
+    const { gatherMs, everyMs } = this.#options.limits;
     while (!signal.aborted) {
       if (!this.#isDue) {
         this.#wake = new AbortController();
@@ -117,31 +109,32 @@ export class EgressReporter {
   }
 
   get #isDue(): boolean {
-    return this.#meter.hasNews || this.#allowances.isDue;
+    return this.#options.meter.hasNews || this.#options.allowances.isDue;
   }
 
   /** Returns the delay that the masters request before the next report. */
   async #report(): Promise<number> {
-    const report = await this.#meter.report();
-    const demands = this.#allowances.demands();
+    const { meter, tell, logger, limits } = this.#options;
+    const report = await meter.report();
+    const demands = this.#options.allowances.demands();
     if (report === undefined && demands.length === 0) return 0;
     const news = { ...(report === undefined ? {} : { report }), ...(demands.length === 0 ? {} : { demands }) };
     try {
-      const { clusterMs, nextMs = 0, allowances = [] } = await this.#tell({ meter: this.#meter.name, ...news });
-      this.#meter.learnTime(clusterMs);
-      this.#allowances.learnTime(clusterMs);
-      if (report !== undefined) this.#meter.told(report);
-      this.#allowances.allowed(allowances);
+      const { clusterMs, nextMs = 0, allowances = [] } = await tell({ meter: meter.name, ...news });
+      meter.learnTime(clusterMs);
+      this.#options.allowances.learnTime(clusterMs);
+      if (report !== undefined) meter.told(report);
+      this.#options.allowances.allowed(allowances);
       return nextMs;
     } catch (error) {
       const { message } = toHeadpondError(error);
-      this.#logger.debug("no master accepted the egress report", { error: message });
-      return isHeadpondError(error, "unsupported") ? this.#limits.oldMastersRetryMs : 0;
+      logger.debug("no master accepted the egress report", { error: message });
+      return isHeadpondError(error, "unsupported") ? limits.oldMastersRetryMs : 0;
     }
   }
 
   async #sleep(durationMs: number, ...signals: readonly AbortSignal[]): Promise<void> {
-    await this.#clock.sleep(durationMs, AbortSignal.any([...signals])).catch(() => {});
+    await this.#options.clock.sleep(durationMs, AbortSignal.any([...signals])).catch(() => {});
   }
 }
 

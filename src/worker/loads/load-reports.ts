@@ -14,12 +14,17 @@ const retryMs = 500;
 /** A single outcome is sent at once; those of many small files are batched for this long. */
 const gatherMs = 20;
 
+type LoadReportsOptions = {
+  readonly leader: () => MasterConnection | undefined;
+  readonly identity: Pick<LoadReport, "workerId" | "incarnation">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** Called before outcomes are sent, so that the holdings behind them are reported too. */
+  readonly onTell: () => void;
+};
+
 export class LoadReports {
-  readonly #leader: () => MasterConnection | undefined;
-  readonly #identity: Pick<LoadReport, "workerId" | "incarnation">;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #onTell: () => void;
+  readonly #options: LoadReportsOptions;
   #retry: Timer | undefined;
   #gathering: Timer | undefined;
   #toldMs = Number.NEGATIVE_INFINITY;
@@ -27,34 +32,23 @@ export class LoadReports {
   #sending: Promise<void> | undefined;
 
   /** `leader` must return only a leader: a standby would accept outcomes and forget them. */
-  constructor(options: {
-    readonly leader: () => MasterConnection | undefined;
-    readonly identity: Pick<LoadReport, "workerId" | "incarnation">;
-    readonly clock: Clock;
-    readonly logger: Logger;
-    /** Called before outcomes are sent, so that the holdings behind them are reported too. */
-    readonly onTell: () => void;
-  }) {
-    this.#onTell = options.onTell;
-    this.#leader = options.leader;
-    this.#identity = options.identity;
-    this.#clock = options.clock;
-    this.#logger = options.logger;
+  constructor(options: LoadReportsOptions) {
+    this.#options = options;
   }
 
   add(jobId: JobId, outcome: FileOutcome): void {
     this.#outcomes.push({ jobId, outcome });
     if (this.#outcomes.length > outcomesMax) this.#outcomes.shift();
     if (this.#gathering !== undefined) return;
-    const leftMs = this.#toldMs + gatherMs - this.#clock.monotonicMs();
+    const leftMs = this.#toldMs + gatherMs - this.#options.clock.monotonicMs();
     if (leftMs <= 0) this.#tell();
-    else this.#gathering = this.#clock.timer(leftMs, () => this.#tell());
+    else this.#gathering = this.#options.clock.timer(leftMs, () => this.#tell());
   }
 
   #tell(): void {
     this.#gathering = undefined;
-    this.#toldMs = this.#clock.monotonicMs();
-    this.#onTell();
+    this.#toldMs = this.#options.clock.monotonicMs();
+    this.#options.onTell();
     this.flush();
   }
 
@@ -73,20 +67,21 @@ export class LoadReports {
   }
 
   async #send(): Promise<void> {
+    const { identity, logger, clock } = this.#options;
     // Batch the outcomes of this tick.
     await Promise.resolve();
     while (this.#outcomes.length > 0) {
-      const leader = this.#leader();
+      const leader = this.#options.leader();
       const first = this.#outcomes[0];
       if (leader === undefined || first === undefined) return;
       const batch = this.#outcomes.slice(0, batchMax).filter(({ jobId }) => jobId === first.jobId);
       try {
         const files = batch.map(({ outcome }) => outcome);
-        await leader.reportLoad({ ...this.#identity, jobId: first.jobId, files });
+        await leader.reportLoad({ ...identity, jobId: first.jobId, files });
       } catch (error) {
-        this.#logger.warn("outcomes of a load could not be reported yet", { jobId: first.jobId, error: String(error) });
+        logger.warn("outcomes of a load could not be reported yet", { jobId: first.jobId, error: String(error) });
         this.#retry?.clear();
-        this.#retry = this.#clock.timer(retryMs, () => this.flush());
+        this.#retry = clock.timer(retryMs, () => this.flush());
         return;
       }
       const sent = new Set(batch);
