@@ -36,11 +36,6 @@ export class ClientStream extends ClientCall {
     this.window = window;
   }
 
-  /** Items received but not yet consumed. */
-  get bufferedItems(): number {
-    return this.#items.length - this.#taken;
-  }
-
   push(value: unknown, bytes: number): void {
     if (this.settled) return;
     const waiting = this.#waiting.shift();

@@ -3,24 +3,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
-import {
-  crc32,
-  crc32Of,
-  Digest,
-  digestHex,
-  equalSecrets,
-  hmacSha256,
-  Xxh64,
-  xxh64,
-  xxh64BigInt,
-  xxh64Hex,
-} from "./hash.ts";
+import { crc32, crc32Of, Digest, digestHex, equalSecrets, hmacSha256, Xxh64, xxh64, xxh64Hex } from "./hash.ts";
 
 test("xxh64 agrees with its published vectors in all three forms", () => {
   assert.equal(xxh64Hex(Buffer.from("")), "ef46db3751d8e999");
   assert.equal(xxh64Hex(Buffer.from("abc")), "44bc2cf5ad770999");
   assert.equal(Buffer.from(xxh64(Buffer.from("abc"))).toString("hex"), "44bc2cf5ad770999");
-  assert.equal(xxh64BigInt(Buffer.from("abc")), 0x44bc2cf5ad770999n);
 });
 
 test("streams of xxh64 that take turns do not disturb one another, nor whole hashes between them", () => {

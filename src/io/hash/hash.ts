@@ -24,11 +24,6 @@ export function xxh64Hex(bytes: Uint8Array): string {
   return hashWhole(bytes).digest("hex");
 }
 
-/** As `xxh64`, as a number below 2^64. */
-export function xxh64BigInt(bytes: Uint8Array): bigint {
-  return BigInt(`0x${hashWhole(bytes).digest("hex")}`);
-}
-
 /** Streaming xxh64. Any number may be open; they share one WebAssembly instance. */
 export class Xxh64 {
   readonly #stream: EngineStream = { saved: undefined };

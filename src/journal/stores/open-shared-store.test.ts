@@ -5,7 +5,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { openSharedStore, redactSharedStoreOptions, type SharedStoreOptions } from "./open-shared-store.ts";
+import { openSharedStore, type SharedStoreOptions } from "./open-shared-store.ts";
 import type { SharedStore } from "./shared-store.ts";
 
 async function open(uri: string, options: SharedStoreOptions = {}): Promise<SharedStore> {
@@ -64,15 +64,4 @@ test("shared stores: a bucket of Google's is opened without asking anything of a
   assert.match(await refusal("gs://key@bucket"), /^invalid: (?!.*key@).*GOOGLE_APPLICATION_CREDENTIALS/);
   assert.match(await refusal("gs://"), /^invalid: .*write gs:\/\/bucket/);
   assert.match(await refusal("gs://bucket", { region: "eu" }), /^invalid: .*no option "region"/);
-});
-
-test("shared stores: options that are shown have no secrets", () => {
-  assert.deepEqual(redactSharedStoreOptions("file:///x", { mount: "trusted", password: "hidden" }), {
-    mount: "trusted",
-    password: "***",
-  });
-  assert.deepEqual(redactSharedStoreOptions("s3://x", { secretAccessKey: "plain", sessionToken: "env:TOKEN" }), {
-    secretAccessKey: "***",
-    sessionToken: "env:TOKEN",
-  });
 });

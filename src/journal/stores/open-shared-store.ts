@@ -21,7 +21,7 @@ import {
   s3Options,
   shownUri,
 } from "../../under-store/open.ts";
-import { type Environment, OptionReader, type OptionTable, redactOptions } from "../../under-store/options.ts";
+import { type Environment, OptionReader, type OptionTable } from "../../under-store/options.ts";
 import { requestLimitsDefault } from "../../under-store/requests/gate.ts";
 import { SharedDirectory, sharedDirectoryLimitsDefault } from "./shared-directory.ts";
 import type { SharedStore } from "./shared-store.ts";
@@ -102,11 +102,6 @@ async function openGoogleBucket({ uri, options, dependencies }: Opening): Promis
 
 function randomOf({ random }: OpenSharedStoreDependencies): Random {
   return random ?? new Random(Math.floor(Math.random() * 2 ** 32));
-}
-
-/** Options as they may be shown and logged. */
-export function redactSharedStoreOptions(uri: string, options: SharedStoreOptions): SharedStoreOptions {
-  return redactOptions(schemeOf(uri).scheme.options, options);
 }
 
 function schemeOf(uri: string): { readonly name: string; readonly scheme: Scheme } {

@@ -41,10 +41,6 @@ export class DeadVersions {
     this.#limits = { ...deadVersionLimits, ...dependencies.limits };
   }
 
-  get waitingCount(): number {
-    return this.#found.size;
-  }
-
   /** Versions found dead in the last step. Workers may evict them before the grace period ends. */
   get justFound(): ReadonlyMap<WorkerId, readonly FileVersionId[]> {
     return this.#justFound;

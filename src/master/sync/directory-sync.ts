@@ -74,10 +74,6 @@ export class DirectorySync {
     return this.#listingCount;
   }
 
-  get flightCount(): number {
-    return this.#flights.size;
-  }
-
   /**
    * Resolves when the whole directory is synced. `onProgress` gets the listing's counts after each page, even if
    * another caller started the listing.

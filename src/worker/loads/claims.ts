@@ -82,10 +82,6 @@ export class Claims {
     });
   }
 
-  get sessionCount(): number {
-    return this.#sessions.size;
-  }
-
   /** Whether the file is large enough for claims and there are peers to share it with. */
   areFor(file: CachedFile): boolean {
     const { limits, members } = this.#deps;
