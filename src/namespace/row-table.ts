@@ -5,6 +5,7 @@
  */
 
 import { assert } from "../base/assert.ts";
+import { appendTo } from "../base/maps.ts";
 import { type Digest, hashHigh, hashLow, hashRow } from "./hash.ts";
 import { contentNamePrefix, contentPrefix, keptVersionPrefix } from "./keys.ts";
 import { type Batch, rowsTable, type Store } from "./store/store.ts";
@@ -23,9 +24,7 @@ class Changes {
   set(text: KeyText, value: Buffer | undefined): void {
     if (groupedKinds.has(text.charAt(0)) && !this.rows.has(text)) {
       const name = text.slice(0, groupBytes);
-      const group = this.#groups.get(name);
-      if (group === undefined) this.#groups.set(name, [text]);
-      else group.push(text);
+      appendTo(this.#groups, name, text);
     }
     this.rows.set(text, value);
   }

@@ -3,6 +3,7 @@
  * counted in plain numbers that are exported at scrape time.
  */
 
+import { getOrCreate } from "../base/maps.ts";
 import type { Metrics } from "../io/metrics.ts";
 
 type Observed = { readonly connectionCount: number; readonly requestsUnderWay: number };
@@ -11,12 +12,7 @@ const registered = new WeakMap<Metrics, RpcServerMetrics>();
 
 /** One instance per registry, shared by all its servers. */
 export function rpcServerMetrics(metrics: Metrics): RpcServerMetrics {
-  let result = registered.get(metrics);
-  if (result === undefined) {
-    result = new RpcServerMetrics(metrics);
-    registered.set(metrics, result);
-  }
-  return result;
+  return getOrCreate(registered, metrics, () => new RpcServerMetrics(metrics));
 }
 
 export class RpcServerMetrics {

@@ -9,6 +9,7 @@
  */
 
 import type { ClusterLink } from "../base/cluster-chain.ts";
+import { compareCodePoints } from "../base/compare.ts";
 import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
@@ -234,22 +235,6 @@ export function entryOrderKey(entry: ListEntry): string {
 /** Listing order: by UTF-8 bytes, which equals code point order. */
 export function compareEntries(a: ListEntry, b: ListEntry): number {
   return compareCodePoints(entryOrderKey(a), entryOrderKey(b));
-}
-
-/** Compares in UTF-8 order, which differs from UTF-16 order for surrogates against U+E000..U+FFFF. */
-export function compareCodePoints(a: string, b: string): number {
-  const length = Math.min(a.length, b.length);
-  for (let i = 0; i < length; i++) {
-    const x = a.charCodeAt(i);
-    const y = b.charCodeAt(i);
-    if (x !== y) return orderOfUnit(x) - orderOfUnit(y);
-  }
-  return a.length - b.length;
-}
-
-function orderOfUnit(unit: number): number {
-  if (unit < 0xd800) return unit;
-  return unit >= 0xe000 ? unit - 0x800 : unit + 0x2000;
 }
 
 /** Validates a caller's key. Throws `invalid`. */

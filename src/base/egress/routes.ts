@@ -7,6 +7,7 @@
  */
 
 import { BoundedMap } from "../bounded-map.ts";
+import { getOrCreate } from "../maps.ts";
 import { hashText } from "../rendezvous.ts";
 import { microDollars, type PriceLocation, type Prices } from "./prices.ts";
 
@@ -98,12 +99,7 @@ class Trees {
     const index = Math.abs(Math.trunc(block)) % treesMax;
     const node = this.#domains.indexOf(to) + 1;
     const key = index * (this.#domains.length + 1) + node;
-    let sources = this.#sources.get(key);
-    if (sources === undefined) {
-      sources = this.#sourcesIn(this.#tree(index), node);
-      this.#sources.set(key, sources);
-    }
-    return sources;
+    return getOrCreate(this.#sources, key, () => this.#sourcesIn(this.#tree(index), node));
   }
 
   #tree(index: number): Tree {

@@ -8,6 +8,7 @@
  */
 
 import type { Revision } from "../../base/cluster.ts";
+import { compareText } from "../../base/compare.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -104,8 +105,4 @@ function derivedOid(file: FileDescriptor): string {
   const { mountId, key, etag, sizeBytes } = file;
   if (gitId.test(etag)) return etag;
   return digestHex("sha256", JSON.stringify(["headpond version", mountId, key, etag, sizeBytes])).slice(0, 40);
-}
-
-function compareText(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }

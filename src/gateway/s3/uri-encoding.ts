@@ -3,6 +3,7 @@
  * everything except letters, digits and `-._~`. Clients may send a different encoding than they signed.
  */
 
+import { compareText } from "../../base/compare.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import { S3Error } from "./s3-error.ts";
 
@@ -35,15 +36,11 @@ export function canonicalQuery(query: string): string {
     if (name === "X-Amz-Signature") continue;
     pairs.push({ name, value: equals === -1 ? "" : respell(pair.slice(equals + 1)) });
   }
-  pairs.sort((a, b) => order(a.name, b.name) || order(a.value, b.value));
+  pairs.sort((a, b) => compareText(a.name, b.name) || compareText(a.value, b.value));
   return pairs.map(({ name, value }) => `${name}=${value}`).join("&");
 }
 
 /** In a query, a plus is a space. */
 function respell(text: string): string {
   return plainText.test(text) ? text : percentEncode(decodeUri(text.replaceAll("+", " ")));
-}
-
-function order(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }

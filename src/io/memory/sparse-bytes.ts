@@ -1,5 +1,7 @@
 /** The contents of an in-memory file. Unwritten pages use no space and read as zeros. */
 
+import { getOrCreate } from "../../base/maps.ts";
+
 export const sparsePageBytes = 4096;
 
 export class SparseBytes {
@@ -61,12 +63,7 @@ export class SparseBytes {
   }
 
   #allocate(page: number): Uint8Array {
-    let bytes = this.#pages.get(page);
-    if (bytes === undefined) {
-      bytes = new Uint8Array(sparsePageBytes);
-      this.#pages.set(page, bytes);
-    }
-    return bytes;
+    return getOrCreate(this.#pages, page, () => new Uint8Array(sparsePageBytes));
   }
 }
 

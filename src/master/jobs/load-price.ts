@@ -4,9 +4,11 @@
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
+import { compareText } from "../../base/compare.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { microDollars, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
 
 export type LoadPrices = {
@@ -56,11 +58,7 @@ export class LoadPrice {
         ? [...missingBytes].flatMap(([region, bytes]) => (bytes === 0 ? [region] : []))
         : [];
     const key = [store, ...holders].join(" ");
-    let batch = this.#batches.get(key);
-    if (batch === undefined) {
-      batch = { store, holders, missing: new Map() };
-      this.#batches.set(key, batch);
-    }
+    const batch = getOrCreate(this.#batches, key, () => ({ store, holders, missing: new Map() }));
     for (const [region, bytes] of missingBytes) batch.missing.set(region, (batch.missing.get(region) ?? 0) + bytes);
   }
 
@@ -72,7 +70,7 @@ export class LoadPrice {
     const links = new Map<string, Link>();
     for (const batch of this.#batches.values()) this.#route(batch, domains, links);
     const all = [...links.values()].filter(({ bytes }) => bytes >= 1);
-    all.sort((a, b) => Number(b.store) - Number(a.store) || compare(a.from, b.from) || compare(a.to, b.to));
+    all.sort((a, b) => Number(b.store) - Number(a.store) || compareText(a.from, b.from) || compareText(a.to, b.to));
     const { prices } = this.#given;
     const priced = all.map(({ from, to, store, bytes }) => {
       const whole = Math.round(bytes);
@@ -134,8 +132,4 @@ export class LoadPrice {
       0,
     );
   }
-}
-
-function compare(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }

@@ -7,6 +7,7 @@
 import type { ModelStatus } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { appendTo, getOrCreate } from "../../base/maps.ts";
 import { type IsSeries, modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -206,11 +207,7 @@ type Shown = NonNullable<RegisteredWorker["shown"]>;
 const shownByPath = new WeakMap<Shown, ReadonlyMap<Path, Shown>>();
 
 function shownAt(shown: Shown = [], path: Path): Shown {
-  let byPath = shownByPath.get(shown);
-  if (byPath === undefined) {
-    byPath = Map.groupBy(shown, (model) => model.path as Path);
-    shownByPath.set(shown, byPath);
-  }
+  const byPath = getOrCreate(shownByPath, shown, () => Map.groupBy(shown, (model) => model.path as Path));
   return byPath.get(path) ?? [];
 }
 
@@ -231,9 +228,7 @@ function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, isSeries
   for (const file of files) {
     const root = modelOf(file.path, roots);
     if (root === undefined) continue;
-    const group = groups.get(root);
-    if (group === undefined) groups.set(root, [file]);
-    else group.push(file);
+    appendTo(groups, root, file);
   }
   return [...groups]
     .sort(([a], [b]) => (a < b ? -1 : 1))

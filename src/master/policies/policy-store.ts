@@ -1,6 +1,7 @@
 /** Stores policies, and selects the one that governs a model. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { parseSpread, type Spread } from "../../base/models/placement.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
@@ -47,13 +48,10 @@ export class PolicyStore {
 
   /** Throws `invalid`. */
   ruleOf(policy: StoredPolicy): Rule {
-    let rule = this.#rules.get(policy);
-    if (rule === undefined) {
+    return getOrCreate(this.#rules, policy, () => {
       const patterns = policy.match.map((text) => PathPattern.parse(text, rootPath));
-      rule = { policy, patterns, spread: policy.to === undefined ? undefined : parseSpread(policy.to) };
-      this.#rules.set(policy, rule);
-    }
-    return rule;
+      return { policy, patterns, spread: policy.to === undefined ? undefined : parseSpread(policy.to) };
+    });
   }
 
   /** Builds the policy that `set` would store. Throws `invalid`, or `already-exists` for another policy's pattern. */

@@ -5,6 +5,7 @@
 
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
 import { freeAfterMsDefault } from "../../base/models/policies.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -139,9 +140,7 @@ export class Retention {
     for (const id of ids) {
       const { inodeId, contentVersion } = parseFileVersionId(id);
       for (const worker of this.#deps.blockMap.holders(inodeId, contentVersion)) {
-        const list = holders.get(worker);
-        if (list === undefined) holders.set(worker, [id]);
-        else list.push(id);
+        appendTo(holders, worker, id);
       }
     }
     return holders;

@@ -6,6 +6,7 @@
 
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
 import type { Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -143,7 +144,7 @@ export class WorkerStorageReplicas {
     }
     const wanted = Math.max(copies, status.replicas?.min ?? 0);
     const missing = wanted - keeping.length;
-    for (const worker of missing > 0 ? having.slice(0, missing) : []) add(kept, worker, id);
+    for (const worker of missing > 0 ? having.slice(0, missing) : []) appendTo(kept, worker, id);
     if (missing > having.length && lacking.length < lackingMax) {
       // Extra copies for a replica target do not block a drain.
       const isSafe = keeping.length + having.length >= copies;
@@ -152,16 +153,10 @@ export class WorkerStorageReplicas {
     }
     if (missing >= 0 || !isSteady || file.pinned || files.isHeld(id)) return;
     // Rendezvous order makes every leader release the same replicas.
-    for (const worker of ownerOrder(id, 0 as BlockIndex, keeping).slice(wanted)) add(letGo, worker, id);
+    for (const worker of ownerOrder(id, 0 as BlockIndex, keeping).slice(wanted)) appendTo(letGo, worker, id);
   }
 }
 
 function nothingLost(): LostFiles {
   return { files: 0, bytes: 0, workers: new Set(), example: undefined };
-}
-
-function add(versions: Map<WorkerId, FileVersionId[]>, worker: WorkerId, id: FileVersionId): void {
-  const known = versions.get(worker);
-  if (known === undefined) versions.set(worker, [id]);
-  else known.push(id);
 }

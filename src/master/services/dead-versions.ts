@@ -6,6 +6,7 @@
  */
 
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
@@ -82,9 +83,7 @@ export class DeadVersions {
 
   #addForHolders(version: MappedVersion, orders: Map<WorkerId, FileVersionId[]>): void {
     for (const id of this.#blockMap.holders(version.inodeId, version.contentVersion)) {
-      const list = orders.get(id);
-      if (list === undefined) orders.set(id, [version.id]);
-      else list.push(version.id);
+      appendTo(orders, id, version.id);
     }
   }
 

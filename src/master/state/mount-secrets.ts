@@ -5,6 +5,7 @@
 
 import { isSealed, keyOfSealed } from "../../base/auth/sealed.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 
@@ -38,13 +39,10 @@ export class MountSecrets {
   open({ path, options }: Pick<StoredMount, "path" | "options">): Options {
     const sealed = sealedIn(options);
     if (sealed.length === 0) return options;
-    let opened = this.#opened.get(options);
-    if (opened === undefined) {
+    return getOrCreate(this.#opened, options, () => {
       const plain = sealed.map((name) => [name, this.#keys.open(options[name] ?? "", contextOf(path, name))]);
-      opened = { ...options, ...(Object.fromEntries(plain) as Options) };
-      this.#opened.set(options, opened);
-    }
-    return opened;
+      return { ...options, ...(Object.fromEntries(plain) as Options) };
+    });
   }
 
   /** How a mount's secrets are stored. `other`: encrypted with a key that is not the active one. */

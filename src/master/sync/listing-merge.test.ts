@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
+import { compareCodePoints } from "../../base/compare.ts";
 import { Random } from "../../base/random.ts";
-import { compareCodePoints, compareEntries, type ListEntry } from "../../under-store/under-store.ts";
+import { compareEntries, type ListEntry } from "../../under-store/under-store.ts";
 import { type ChildrenSource, type KnownChild, ListingMerge } from "./listing-merge.ts";
 
 function file(key: string, etag = "e1"): ListEntry {

@@ -8,8 +8,9 @@
  * so there are few.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import type { ListedRow } from "../../base/file.ts";
-import { compareCodePoints, type ListEntry, lastName } from "../../under-store/under-store.ts";
+import { type ListEntry, lastName } from "../../under-store/under-store.ts";
 
 export type KnownChild = {
   readonly name: string;

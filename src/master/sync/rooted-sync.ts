@@ -6,6 +6,7 @@
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { SyncProgress } from "../../rpc/master-service.ts";
@@ -210,13 +211,10 @@ export class RootedSync extends MetadataSync {
   /** Below a root nothing changes. */
   #belowRoot(mount: SyncedMount): SyncedMount {
     if (mount.root === undefined) return mount;
-    let below = this.#below.get(mount);
-    if (below === undefined) {
+    return getOrCreate(this.#below, mount, () => {
       const { id, path, uri, readOnly, options } = mount;
-      below = { id, path, uri, readOnly, options: { ...options, sync: "never" } };
-      this.#below.set(mount, below);
-    }
-    return below;
+      return { id, path, uri, readOnly, options: { ...options, sync: "never" } };
+    });
   }
 
   /** Whether the root was confirmed recently enough. */

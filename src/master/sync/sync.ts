@@ -9,6 +9,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -385,12 +386,7 @@ export class MetadataSync {
   /** Single-flight `head` of one path. The result adds, updates or removes the inode. */
   #lookUp(path: Path, mount: SyncedMount): Promise<void> {
     const name = this.#lookupName(path, mount);
-    let lookup = this.#lookups.get(name);
-    if (lookup === undefined) {
-      lookup = this.#head(path, mount).finally(() => this.#lookups.delete(name));
-      this.#lookups.set(name, lookup);
-    }
-    return lookup;
+    return getOrCreate(this.#lookups, name, () => this.#head(path, mount).finally(() => this.#lookups.delete(name)));
   }
 
   #lookupName(path: Path, mount: SyncedMount): string {
@@ -518,11 +514,6 @@ export class MetadataSync {
   }
 
   #policyOf(mount: SyncedMount): SyncPolicy {
-    let policy = this.#policies.get(mount);
-    if (policy === undefined) {
-      policy = syncPolicy(mount.options);
-      this.#policies.set(mount, policy);
-    }
-    return policy;
+    return getOrCreate(this.#policies, mount, () => syncPolicy(mount.options));
   }
 }

@@ -5,10 +5,10 @@
  * held names are prefixes of each other.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ObjectPage, StoredObject } from "../object/object-store.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
-import { compareCodePoints } from "../under-store.ts";
 
 /** One response, in the store's order. */
 export type BlobPage = {

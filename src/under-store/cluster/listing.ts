@@ -5,10 +5,11 @@
  * pages, because each new one may make that cluster list its own under store.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { compareCodePoints, type ListEntry, type ListPage, lastName } from "../under-store.ts";
+import { type ListEntry, type ListPage, lastName } from "../under-store.ts";
 
 /** Limit and idle timeout for listings that stay open between pages. */
 const idleListingsMax = 16;

@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { rejectsWith } from "../../testing/contracts/under-store.ts";
 import { normaliseUnderStoreUri } from "../open.ts";
-import { compareCodePoints } from "../under-store.ts";
 import { nextPage } from "./client.ts";
 import { lifetimeMs } from "./contents.ts";
 import { rateLimitPauseMs } from "./errors.ts";

@@ -1,8 +1,9 @@
 /** Builds the file tree of one Hub commit from the pages of `/tree`. Does no I/O. */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { pathBytesMax } from "../../base/path.ts";
-import { compareCodePoints, isValidName } from "../under-store.ts";
+import { isValidName } from "../under-store.ts";
 import { commitPattern } from "./uri.ts";
 
 export type TreeFile = {

@@ -5,9 +5,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
-import { compareCodePoints, isValidName } from "../under-store.ts";
+import { isValidName } from "../under-store.ts";
 
 /** Larger directories are refused to bound memory. */
 const namesMax = 4_000_000;

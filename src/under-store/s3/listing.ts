@@ -5,10 +5,10 @@
  */
 
 import type { ListObjectsV2CommandOutput } from "@aws-sdk/client-s3";
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ObjectPage, pageOfKeys } from "../object/object-store.ts";
 import { timeEtag } from "../requests/http-headers.ts";
-import { compareCodePoints } from "../under-store.ts";
 import { s3Etag } from "./upload.ts";
 
 /** The continuation: the store's token, or the last name listed. */

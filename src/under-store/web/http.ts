@@ -4,6 +4,7 @@
  * redirects are followed; credentials are never sent to another origin.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -25,7 +26,6 @@ import {
   type CallOptions,
   checkFileKey,
   checkKey,
-  compareCodePoints,
   isValidName,
   type ListEntry,
   type ListOptions,

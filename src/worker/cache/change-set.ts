@@ -2,6 +2,7 @@
 
 import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 
 /** Above this many changed blocks, the whole bitmap is reported. */
 const listedBlocksMax = 256;
@@ -26,11 +27,11 @@ export class ChangeSet {
   }
 
   note(id: FileVersionId, change: { readonly added?: BlockIndex; readonly removed?: BlockIndex }): void {
-    let entry = this.#changes.get(id);
-    if (entry === undefined) {
-      entry = { added: new Set(), removed: new Set(), whole: false };
-      this.#changes.set(id, entry);
-    }
+    const entry = getOrCreate(this.#changes, id, () => ({
+      added: new Set<BlockIndex>(),
+      removed: new Set<BlockIndex>(),
+      whole: false,
+    }));
     if (change.added !== undefined) {
       entry.removed.delete(change.added);
       entry.added.add(change.added);

@@ -5,6 +5,7 @@
  */
 
 import type { FileVersionId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
 
 export type EvictionCandidate = {
   readonly id: FileVersionId;
@@ -63,9 +64,7 @@ function unitsOf(candidates: readonly EvictionCandidate[]): Unit[] {
       if (isEvictable(candidate)) units.push(unitOf([candidate]));
       continue;
     }
-    const files = models.get(candidate.model);
-    if (files === undefined) models.set(candidate.model, [candidate]);
-    else files.push(candidate);
+    appendTo(models, candidate.model, candidate);
   }
   for (const files of models.values()) {
     if (files.every(({ complete }) => complete)) {

@@ -9,6 +9,7 @@
  */
 
 import type { WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 
 export type RingPlan = {
   /** All workers of the load that pass blocks on, in ring order; row r is every `rings`-th of them, from r on. */
@@ -55,11 +56,7 @@ const places = new WeakMap<RingPlan, ReadonlyMap<WorkerId, number>>();
 
 /** -1: outside of the rings. A plan never changes, so its places are kept. */
 function placeOf(plan: RingPlan, worker: WorkerId): number {
-  let known = places.get(plan);
-  if (known === undefined) {
-    known = new Map(plan.ring.map((member, at) => [member, at]));
-    places.set(plan, known);
-  }
+  const known = getOrCreate(places, plan, () => new Map(plan.ring.map((member, at) => [member, at])));
   return known.get(worker) ?? -1;
 }
 

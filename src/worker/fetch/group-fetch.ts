@@ -8,6 +8,7 @@
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
@@ -71,7 +72,7 @@ export class GroupFetch {
     for (const file of this.#missing(files)) {
       const owner = this.#owner(file);
       if (owner === members.self) own.push(file);
-      else addTo(others, owner, file);
+      else appendTo(others, owner, file);
     }
     this.#begin(own, () => this.#fromStores(own));
     for (const [worker, theirs] of others) this.#begin(theirs, () => this.#fromPeer(worker, theirs, false));
@@ -147,9 +148,9 @@ export class GroupFetch {
       const others = all.filter((id) => id !== members.self && members.isInDomain(id));
       const holder = others.find((id) => !members.isSuspected(id));
       const upstream = others.length > 0 || isElsewhere ? undefined : this.#upstreamElsewhere(file, all);
-      if (holder !== undefined) addTo(fromHolders, holder, file);
-      else if (upstream !== undefined) addTo(fromElsewhere, upstream, file);
-      else if (others.length === 0) addTo(fromMounts, file.descriptor.mountId, file);
+      if (holder !== undefined) appendTo(fromHolders, holder, file);
+      else if (upstream !== undefined) appendTo(fromElsewhere, upstream, file);
+      else if (others.length === 0) appendTo(fromMounts, file.descriptor.mountId, file);
     }
     for (const [worker, theirs] of fromElsewhere) this.#beginElsewhere(worker, theirs);
     await Promise.all([
@@ -248,10 +249,4 @@ export class GroupFetch {
     await Promise.all(rest.map(({ file, bytes, checksum }) => file.commit(block, bytes, checksum).catch(() => {})));
     for (const { file } of found) if (file.has(block)) this.#deps.onBlock(source, file);
   }
-}
-
-function addTo<K>(map: Map<K, CachedFile[]>, key: K, file: CachedFile): void {
-  const files = map.get(key);
-  if (files === undefined) map.set(key, [file]);
-  else files.push(file);
 }

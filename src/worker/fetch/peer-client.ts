@@ -7,6 +7,7 @@ import { BlockBitmap } from "../../base/blocks.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
@@ -498,12 +499,7 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
 const descriptions = new WeakMap<FileDescriptor, string>();
 
 function described(descriptor: FileDescriptor): string {
-  let text = descriptions.get(descriptor);
-  if (text === undefined) {
-    text = Buffer.from(JSON.stringify(descriptor)).toString("base64url");
-    descriptions.set(descriptor, text);
-  }
-  return text;
+  return getOrCreate(descriptions, descriptor, () => Buffer.from(JSON.stringify(descriptor)).toString("base64url"));
 }
 
 async function refusal(response: HttpClientResponse): Promise<HeadpondError> {
