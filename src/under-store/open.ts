@@ -20,6 +20,8 @@ import { formatClusterUri, parseClusterUri } from "./cluster/uri.ts";
 import { formatHubUri, parseHubUri } from "./hub/uri.ts";
 import { LocalUnderStore } from "./local/local.ts";
 import { underStoreMetrics } from "./metrics.ts";
+import type { ObjectProtocol } from "./object/object-store.ts";
+import { ObjectRequests, type ObjectRequestsDependencies } from "./object/requests.ts";
 import { type Environment, OptionReader, type OptionTable, redactOptions } from "./options.ts";
 import { RequestGate, requestLimitsDefault } from "./requests/gate.ts";
 import { partSizeBytesDefault, partSizeBytesMax, partSizeBytesMin, type S3Settings, s3Uri } from "./s3/settings.ts";
@@ -83,7 +85,7 @@ const googleOptions: OptionTable = {
   partSize: "size",
   ...requestOptions,
 };
-export const requestsMaxLimit = 1024;
+const requestsMaxLimit = 1024;
 const requestTimeoutMsDefault = 30_000;
 /** Another cluster counts as unavailable after this long without a leader. */
 const leaderTimeoutMs = 5000;
@@ -193,16 +195,15 @@ async function openLocal({ uri, options, random, dependencies }: Opening): Promi
   return LocalUnderStore.open({ root: parseFileUri(uri), links, disk, random, logger });
 }
 
-async function openS3({ uri, options, environment, random, dependencies }: Opening): Promise<UnderStore> {
+async function openS3(opening: Opening): Promise<UnderStore> {
+  const { uri, options, environment, dependencies } = opening;
   const { clock, logger, guard } = dependencies;
   // Loaded on demand, because importing the SDK takes 0.2 s.
   const { S3UnderStore } = await import("./s3/s3.ts");
   const settings = await readS3Settings(uri, options, environment);
   const metrics = underStoreMetrics(dependencies.metrics);
-  const limits = { requestsMax: settings.requestsMax };
   // Amazon throttles per bucket, and a bucket has the same name at all its endpoints.
-  const place = `s3 ${settings.endpoint ?? ""} ${settings.bucket}`;
-  const gate = new RequestGate({ clock, random, metrics, store: s3Uri(settings), limits, place });
+  const gate = requestGate(opening, s3Uri(settings), `s3 ${settings.endpoint ?? ""} ${settings.bucket}`);
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, partSizeBytesMin, partSizeBytesMax);
   const http = httpClient(dependencies, settings.requestsMax);
   return new S3UnderStore({ settings, partSizeBytes, gate, http, guard, clock, logger, metrics });
@@ -238,12 +239,13 @@ export async function readS3Settings(
     anonymous: options.boolean("anonymous", false),
     checksums: options.boolean("checksums", true),
     requestTimeoutMs: options.durationMs("requestTimeout", requestTimeoutMs),
-    requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit),
+    requestsMax: requestsMaxOf(options),
   };
 }
 
-async function openGoogle({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
-  const { clock, logger } = dependencies;
+async function openGoogle(opening: Opening): Promise<UnderStore> {
+  const { uri, options } = opening;
+  const { clock } = opening.dependencies;
   const place = parseGoogleUri(uri);
   const endpoint = endpointOf(options.text("endpoint")) ?? googleEndpoint;
   const isAnonymous = options.boolean("anonymous", false);
@@ -252,43 +254,26 @@ async function openGoogle({ uri, options, random, dependencies }: Opening): Prom
   }
   const userProject = options.text("userProject");
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, googlePartSizeBytesMin, partSizeBytesMax);
-  const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
-  const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
-  const [{ ObjectUnderStore }, { ObjectRequests }, { GoogleObjects, googleRequestHooks }, { googleTokens }] =
-    await Promise.all([
-      import("./object/object-store.ts"),
-      import("./object/requests.ts"),
-      import("./google/objects.ts"),
-      import("./google/token.ts"),
-    ]);
+  const { GoogleObjects, googleRequestHooks } = await import("./google/objects.ts");
+  const { googleTokens } = await import("./google/token.ts");
   const settings = {
     ...place,
     endpoint,
     ...(isAnonymous ? {} : { tokens: await googleTokens(clock, () => options.secret("credentials")) }),
     ...(userProject === undefined ? {} : { userProject }),
   };
-  const metrics = underStoreMetrics(dependencies.metrics);
-  const store = bucketUri("gs", place);
-  const requests = new ObjectRequests({
-    gate: new RequestGate({ clock, random, metrics, store, limits, place: `${endpoint} ${place.bucket}` }),
-    http: httpClient(dependencies, limits.requestsMax),
-    requestTimeoutMs,
-    ...googleRequestHooks(settings, clock),
-  });
-  const protocol = new GoogleObjects(settings, requests, partSizeBytes);
-  return new ObjectUnderStore({
-    uri: store,
+  return openObjectStore(opening, {
+    uri: bucketUri("gs", place),
     prefix: place.prefix,
-    protocol,
-    gate: requests.gate,
-    requestTimeoutMs,
-    logger,
-    metrics,
+    throttlingScope: `${endpoint} ${place.bucket}`,
+    hooks: googleRequestHooks(settings, clock),
+    protocol: (requests) => new GoogleObjects(settings, requests, partSizeBytes),
   });
 }
 
-async function openAzure({ uri, options, environment, random, dependencies }: Opening): Promise<UnderStore> {
-  const { clock, logger } = dependencies;
+async function openAzure(opening: Opening): Promise<UnderStore> {
+  const { uri, options, environment } = opening;
+  const { clock } = opening.dependencies;
   const place = parseAzureUri(uri);
   const partSizeBytes = options.sizeBytes(
     "partSize",
@@ -296,56 +281,58 @@ async function openAzure({ uri, options, environment, random, dependencies }: Op
     azurePartSizeBytesMin,
     azurePartSizeBytesMax,
   );
-  const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
-  const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
-  const [{ ObjectUnderStore }, { ObjectRequests }, { AzureBlobs, azureRequestHooks }, { readAzureSettings }] =
-    await Promise.all([
-      import("./object/object-store.ts"),
-      import("./object/requests.ts"),
-      import("./azure/blobs.ts"),
-      import("./azure/settings.ts"),
-    ]);
+  const { AzureBlobs, azureRequestHooks } = await import("./azure/blobs.ts");
+  const { readAzureSettings } = await import("./azure/settings.ts");
   const settings = await readAzureSettings(place, options, endpointOf(options.text("endpoint")), environment, clock);
-  const metrics = underStoreMetrics(dependencies.metrics);
-  const store = formatAzureUri(place);
-  const requests = new ObjectRequests({
-    // Azure throttles per account.
-    gate: new RequestGate({ clock, random, metrics, store, limits, place: settings.endpoint }),
-    http: httpClient(dependencies, limits.requestsMax),
-    requestTimeoutMs,
-    ...azureRequestHooks(settings, clock),
-  });
-  const protocol = new AzureBlobs({ settings, requests, partSizeBytes, clock });
-  return new ObjectUnderStore({
-    uri: store,
+  return openObjectStore(opening, {
+    uri: formatAzureUri(place),
     prefix: place.prefix,
-    protocol,
-    gate: requests.gate,
-    requestTimeoutMs,
-    logger,
-    metrics,
+    // Azure throttles per account.
+    throttlingScope: settings.endpoint,
+    hooks: azureRequestHooks(settings, clock),
+    protocol: (requests) => new AzureBlobs({ settings, requests, partSizeBytes, clock }),
   });
 }
 
-async function openHttp({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
+type ObjectProvider = {
+  readonly uri: string;
+  readonly prefix: string;
+  readonly throttlingScope: string;
+  readonly hooks: Pick<ObjectRequestsDependencies, "authenticate" | "error">;
+  readonly protocol: (requests: ObjectRequests) => ObjectProtocol;
+};
+
+async function openObjectStore(opening: Opening, provider: ObjectProvider): Promise<UnderStore> {
+  const { options, dependencies } = opening;
+  const { uri, prefix, throttlingScope, hooks } = provider;
+  const { ObjectUnderStore } = await import("./object/object-store.ts");
+  const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
+  const gate = requestGate(opening, uri, throttlingScope);
+  const http = httpClient(dependencies, requestsMaxOf(options));
+  const protocol = provider.protocol(new ObjectRequests({ gate, http, requestTimeoutMs, ...hooks }));
+  const metrics = underStoreMetrics(dependencies.metrics);
+  return new ObjectUnderStore({ uri, prefix, protocol, gate, requestTimeoutMs, logger: dependencies.logger, metrics });
+}
+
+async function openHttp(opening: Opening): Promise<UnderStore> {
+  const { uri, options, dependencies } = opening;
   const { clock, logger } = dependencies;
   const base = parseHttpUri(uri);
   const authorization = await options.secret("authorization");
-  const metrics = underStoreMetrics(dependencies.metrics);
-  const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
   return new HttpUnderStore({
     base,
     ...(authorization === undefined ? {} : { authorization }),
-    gate: new RequestGate({ clock, random, metrics, store: base.href, limits, place: base.origin }),
-    http: httpClient(dependencies, limits.requestsMax),
+    gate: requestGate(opening, base.href, base.origin),
+    http: httpClient(dependencies, requestsMaxOf(options)),
     clock,
     logger,
-    metrics,
+    metrics: underStoreMetrics(dependencies.metrics),
     requestTimeoutMs: options.durationMs("requestTimeout", requestTimeoutMsDefault),
   });
 }
 
-async function openHeadpond({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
+async function openHeadpond(opening: Opening): Promise<UnderStore> {
+  const { uri, options, dependencies } = opening;
   const { clock, logger, place: near } = dependencies;
   const place = parseClusterUri(uri);
   // By default, assume that the other cluster uses TLS if this one does, with a CA that both trust.
@@ -354,7 +341,7 @@ async function openHeadpond({ uri, options, random, dependencies }: Opening): Pr
   const { guard } = dependencies;
   const network =
     guard === undefined ? (isLikeHere ? dependencies.network : undefined) : new TcpNetwork({ tls, guard });
-  const limits = { requestsMax: options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit) };
+  const requestsMax = requestsMaxOf(options);
   const [{ connect }, { HeadpondUnderStore }] = await Promise.all([
     import("../client/connect.ts"),
     import("./cluster/headpond.ts"),
@@ -375,15 +362,8 @@ async function openHeadpond({ uri, options, random, dependencies }: Opening): Pr
       ...(token === undefined ? {} : { token }),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
-    http: httpClient(dependencies, 2 * limits.requestsMax, network?.tls),
-    gate: new RequestGate({
-      clock,
-      random,
-      metrics,
-      store: formatClusterUri(place),
-      limits,
-      place: place.masters.join(),
-    }),
+    http: httpClient(dependencies, 2 * requestsMax, network?.tls),
+    gate: requestGate(opening, formatClusterUri(place), place.masters.join()),
     clock,
     metrics,
     near,
@@ -391,12 +371,13 @@ async function openHeadpond({ uri, options, random, dependencies }: Opening): Pr
   });
 }
 
-async function openHub({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
+async function openHub(opening: Opening): Promise<UnderStore> {
+  const { uri, options, dependencies } = opening;
   const { clock } = dependencies;
   const place = parseHubUri(uri);
   const token = await options.secret("token");
   const metrics = underStoreMetrics(dependencies.metrics);
-  const requestsMax = options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit);
+  const requestsMax = requestsMaxOf(options);
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const endpoint = endpointOf(options.text("endpoint")) ?? "https://huggingface.co";
   const [{ HubClient }, { HubUnderStore }, { digestHex }] = await Promise.all([
@@ -406,15 +387,7 @@ async function openHub({ uri, options, random, dependencies }: Opening): Promise
   ]);
   // The Hub limits requests per account or IP address, across all mounts.
   const account = token === undefined ? "" : digestHex("sha256", token);
-  const gate = (budget: string): RequestGate =>
-    new RequestGate({
-      clock,
-      random,
-      metrics,
-      store: formatHubUri(place),
-      limits: { requestsMax },
-      place: `${endpoint} ${budget}`,
-    });
+  const gate = (budget: string): RequestGate => requestGate(opening, formatHubUri(place), `${endpoint} ${budget}`);
   const client = new HubClient({
     endpoint,
     ...(token === undefined ? {} : { token }),
@@ -431,6 +404,17 @@ async function openHub({ uri, options, random, dependencies }: Opening): Promise
     requestTimeoutMs,
   });
   return new HubUnderStore({ place, client, clock, metrics, requestTimeoutMs });
+}
+
+export function requestsMaxOf(options: OptionReader): number {
+  return options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit);
+}
+
+/** Stores with the same `place` share one request queue. */
+function requestGate({ options, random, dependencies }: Opening, store: string, place: string): RequestGate {
+  const metrics = underStoreMetrics(dependencies.metrics);
+  const limits = { requestsMax: requestsMaxOf(options) };
+  return new RequestGate({ clock: dependencies.clock, random, metrics, store, limits, place });
 }
 
 /** Each store has its own client, with one connection per allowed request, and closes it. */

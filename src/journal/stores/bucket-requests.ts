@@ -13,6 +13,7 @@ import { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
+import { neverConnected } from "../../under-store/object/requests.ts";
 import { RequestGate, type RequestLimits } from "../../under-store/requests/gate.ts";
 import { objectBytesMax } from "./shared-store.ts";
 
@@ -156,7 +157,7 @@ export class BucketRequests {
         const ours = toHeadpondError(error);
         const isOfNetwork = ours.code === "unavailable" || ours.code === "timeout";
         const changes = method !== "GET" && method !== "HEAD";
-        if (changes && (call.signal.aborted || (isOfNetwork && !neverSent(error)))) call.mayHaveHappened = true;
+        if (changes && (call.signal.aborted || (isOfNetwork && !neverConnected(error)))) call.mayHaveHappened = true;
         if (!isOfNetwork) throw ours;
         throw new HeadpondError("under-store", `${uri}: ${name}: ${ours.message}`, { cause: error });
       }
@@ -173,13 +174,4 @@ export class BucketRequests {
     this.countRead(bytes.length);
     return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.length);
   }
-}
-
-/** Whether the request cannot have reached the store. */
-function neverSent(error: unknown): boolean {
-  for (let at = error; at !== undefined && at !== null; at = (at as { readonly cause?: unknown }).cause) {
-    const { code } = at as { readonly code?: string };
-    if (code === "ECONNREFUSED" || code === "ENOTFOUND" || code === "EAI_AGAIN" || code === "EHOSTUNREACH") return true;
-  }
-  return false;
 }

@@ -17,12 +17,11 @@ import {
   parseFileUri,
   readS3Settings,
   requestOptions,
-  requestsMaxLimit,
+  requestsMaxOf,
   s3Options,
   shownUri,
 } from "../../under-store/open.ts";
 import { type Environment, OptionReader, type OptionTable } from "../../under-store/options.ts";
-import { requestLimitsDefault } from "../../under-store/requests/gate.ts";
 import { SharedDirectory, sharedDirectoryLimitsDefault } from "./shared-directory.ts";
 import type { SharedStore } from "./shared-store.ts";
 
@@ -92,7 +91,7 @@ async function openGoogleBucket({ uri, options, dependencies }: Opening): Promis
   const place = parseBucketUri(uri, "gs", "a file that GOOGLE_APPLICATION_CREDENTIALS names");
   const endpoint = endpointOf(options.text("endpoint")) ?? "https://storage.googleapis.com";
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
-  const requestsMax = options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit);
+  const requestsMax = requestsMaxOf(options);
   const isAnonymous = options.boolean("anonymous", false);
   const { SharedGoogleBucket } = await import("./google-bucket.ts");
   const tokens = isAnonymous ? {} : { tokens: await googleTokens(clock) };

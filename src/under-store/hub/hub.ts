@@ -12,6 +12,7 @@ import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/err
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
+import { ReadOnlyStore } from "../read-only.ts";
 import {
   type AccessNotes,
   type AccessRequest,
@@ -22,7 +23,6 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
-  type ObjectInfo,
   type ReadOptions,
   type UnderStore,
   type UnderStoreTraits,
@@ -68,7 +68,7 @@ const refsMs = 5000;
 const commitTextMs = 60_000;
 const rememberedMax = 10_000;
 
-export class HubUnderStore implements UnderStore {
+export class HubUnderStore extends ReadOnlyStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
   /** Only for a mount of one repository: the snapshot of the URI's revision, or of `main`. */
@@ -86,6 +86,7 @@ export class HubUnderStore implements UnderStore {
   #isReached = false;
 
   constructor({ place, client, clock, metrics, requestTimeoutMs }: HubUnderStoreDependencies) {
+    super(`${formatHubUri(place)} is read-only: to publish files, upload them to the Hub directly`);
     this.uri = formatHubUri(place);
     this.#own = place.repository;
     const { repository, revision = "main" } = place;
@@ -184,32 +185,6 @@ export class HubUnderStore implements UnderStore {
     } catch (error) {
       throw unwrapCaller(error);
     }
-  }
-
-  async write(key: string): Promise<ObjectInfo> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async makeDirectory(key: string): Promise<void> {
-    checkKey(key);
-    throw this.#readOnly();
-  }
-
-  async remove(key: string): Promise<void> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async removeDirectory(key: string): Promise<void> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async rename(from: string, to: string): Promise<void> {
-    checkFileKey(from);
-    checkFileKey(to);
-    throw this.#readOnly();
   }
 
   async close(): Promise<void> {
@@ -395,13 +370,6 @@ export class HubUnderStore implements UnderStore {
 
   #absent(key: string): HeadpondError {
     return new HeadpondError("not-found", `${key} is not in ${this.uri}`);
-  }
-
-  #readOnly(): HeadpondError {
-    return new HeadpondError(
-      "read-only",
-      `${this.uri} is read-only: to publish files, upload them to the Hub directly`,
-    );
   }
 }
 

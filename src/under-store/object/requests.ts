@@ -100,9 +100,14 @@ export class ObjectRequests {
 
 /** Whether the request cannot have reached the store. */
 export function neverSent(error: unknown): boolean {
+  return neverConnected(error) || toHeadpondError(error).code === "invalid";
+}
+
+/** Whether no connection was made. */
+export function neverConnected(error: unknown): boolean {
   for (let at = error; at !== undefined && at !== null; at = (at as { readonly cause?: unknown }).cause) {
     const { code } = at as { readonly code?: string };
     if (code === "ECONNREFUSED" || code === "ENOTFOUND" || code === "EAI_AGAIN" || code === "EHOSTUNREACH") return true;
   }
-  return toHeadpondError(error).code === "invalid";
+  return false;
 }

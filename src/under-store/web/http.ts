@@ -12,6 +12,7 @@ import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
+import { ReadOnlyStore } from "../read-only.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import {
   acceptedCoding,
@@ -60,12 +61,13 @@ const listPageMax = 1000;
 /** Concurrent HEAD requests per listing page. */
 const headsActiveMax = 16;
 
-export class HttpUnderStore implements UnderStore {
+export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
   readonly #deps: HttpUnderStoreDependencies;
 
   constructor(dependencies: HttpUnderStoreDependencies) {
+    super(`${dependencies.base.href} is a web server: nothing can be written there`);
     this.#deps = dependencies;
     this.uri = dependencies.base.href;
     this.traits = {
@@ -147,32 +149,6 @@ export class HttpUnderStore implements UnderStore {
     } catch (error) {
       throw unwrapCaller(error);
     }
-  }
-
-  async write(key: string): Promise<ObjectInfo> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async makeDirectory(key: string): Promise<void> {
-    checkKey(key);
-    throw this.#readOnly();
-  }
-
-  async remove(key: string): Promise<void> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async removeDirectory(key: string): Promise<void> {
-    checkFileKey(key);
-    throw this.#readOnly();
-  }
-
-  async rename(from: string, to: string): Promise<void> {
-    checkFileKey(from);
-    checkFileKey(to);
-    throw this.#readOnly();
   }
 
   async close(): Promise<void> {
@@ -335,10 +311,6 @@ export class HttpUnderStore implements UnderStore {
     return new HeadpondError("under-store", `${what}: the server answers ${status}`, {
       retryable: status === 408 || (status >= 500 && status !== 501),
     });
-  }
-
-  #readOnly(): HeadpondError {
-    return new HeadpondError("read-only", `${this.uri} is a web server: nothing can be written there`);
   }
 }
 
