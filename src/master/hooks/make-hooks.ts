@@ -45,36 +45,43 @@ export type HooksDependencies = {
 
 export type Hooks = ReturnType<typeof makeHooks>;
 
-export function makeHooks(given: HooksDependencies) {
-  const { namespace, leadership, proposer, clocks, secretKeys, hubRoot } = given;
+export function makeHooks(dependencies: HooksDependencies) {
+  const { namespace, leadership, proposer, clocks, secretKeys, notices, network, self, outside, audit } = dependencies;
+  const { hubRoot, metrics, clock, logger, beforeReadySubscription, limits } = dependencies;
   const documents = () => namespace.documents;
   const nowMs = (): number => clocks.nowMs();
   const pattern = (text: string): PathPattern => PathPattern.parse(text, hubRoot);
   const store = new HookStore({ documents, keys: secretKeys });
-  const looks = new StoreRefresh(given);
+  const looks = new StoreRefresh({ leadership, clock, logger, limits });
   const outgoing = new OutgoingHooks({
-    ...given,
     store,
     outbox: new Outbox({ documents, proposer }),
     matches: (text, path) => pattern(text).matches(path),
     clusterMs: () => proposer.nowMs(),
     nowMs,
+    outside,
+    metrics,
+    clock,
+    logger,
   });
-  given.notices.listen((notice) => outgoing.tell(notice));
-  const leaderRefresh = new LeaderRefresh({ ...given, looks });
+  notices.listen((notice) => outgoing.tell(notice));
+  const leaderRefresh = new LeaderRefresh({ leadership, looks, network, self, clock, logger });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {
     book: store,
-    service: new HookService({
+    service: new HookService({ store, leadership, outgoing, looks, checkPattern, beforeReadySubscription }),
+    incoming: new IncomingHooks({
       store,
       leadership,
-      outgoing,
-      looks,
-      checkPattern,
-      beforeReadySubscription: given.beforeReadySubscription,
+      looks: leaderRefresh,
+      outside,
+      audit,
+      isAudited,
+      nowMs,
+      metrics,
+      clock,
     }),
-    incoming: new IncomingHooks({ ...given, store, leadership, looks: leaderRefresh, nowMs, isAudited }),
     isSubscribed: (kind: Notice["kind"]): boolean =>
       [...store.all().values()].some((hook) => hook.direction === "out" && hook.on.includes(kind)),
     /** Called when this master becomes leader. */

@@ -31,23 +31,52 @@ export type AutomationParts = Omit<AutomationDependencies, Made> &
     readonly publishingLimits: PublishingDependencies["limits"];
   };
 
-export function makeAutomation({ publishingLimits = {}, ...parts }: AutomationParts): Automation {
-  const stored = { documents: () => parts.namespace.documents, proposer: parts.proposer };
-  const isThere = (path: Path): boolean => parts.namespace.find(path) !== undefined;
-  const versions = new VersionStore({ ...stored, isThere });
-  const made = { ...parts, trees: new RevisionTrees(parts), versions };
-  const publishing = new Publishing({
-    ...made,
-    inspection: new Inspection(new FileReader(parts)),
-    limits: publishingLimits,
+export function makeAutomation(parts: AutomationParts): Automation {
+  const { namespace, proposer, events, slices, stores, notices, leadership, registry, blockMap, files } = parts;
+  const { revisions, aliases, jobs, held, orders, models, network, partToken, hubRoot, clock, logger } = parts;
+  const { budgetWait, isSubscribed, publishingLimits: limits = {} } = parts;
+  const documents = () => namespace.documents;
+  const versions = new VersionStore({ documents, proposer, isThere: (path) => namespace.find(path) !== undefined });
+  const trees = new RevisionTrees({ namespace, blockMap });
+  const reader = new FileReader({ stores, leadership, registry, blockMap, network, partToken, clock });
+  const inspection = new Inspection(reader);
+  const publishing = new Publishing({ files, inspection, revisions, trees, versions, notices, clock, logger, limits });
+  const ready = new ReadyNotices({
+    documents,
+    proposer,
+    namespace,
+    models,
+    blockMap,
+    registry,
+    jobs,
+    slices,
+    notices,
+    clock,
+    isSubscribed,
+    quietMs: limits.quietMs ?? limitsDefault.quietMs,
   });
-  const ready = new ReadyNotices({ ...parts, ...stored, quietMs: publishingLimits.quietMs ?? limitsDefault.quietMs });
   const automation = new Automation({
-    ...made,
-    policies: new PolicyStore(stored),
-    lines: new ModelLines(made),
+    policies: new PolicyStore({ documents, proposer }),
+    lines: new ModelLines({ files, leadership, namespace, events, trees, versions, aliases, slices, hubRoot }),
     publishing,
     ready,
+    versions,
+    aliases,
+    revisions,
+    namespace,
+    proposer,
+    events,
+    slices,
+    notices,
+    registry,
+    blockMap,
+    files,
+    held,
+    orders,
+    jobs,
+    budgetWait,
+    clock,
+    logger,
   });
   parts.metrics.gaugeVector(
     "headpond_master_rollouts_blocked",
