@@ -7,20 +7,17 @@ import { parseLocationPattern } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { parseSizeBytes } from "../../base/units.ts";
-import { action, leaf } from "../core/command.ts";
+import { leaf } from "../core/command.ts";
 import type { Output } from "../core/output.ts";
 
 export function addEgressBudget(egress: Command, signal: AbortSignal): void {
   const budget = egress.command("budget").description("Limit the volume or cost of traffic between locations");
   leaf(budget, "ls", "List the budgets and how much of each is spent", "headpond egress budget ls", {
     isDefault: true,
-  }).action(
-    action(signal, async (context) => {
-      const budgets = await context.client().egress.budgets({ signal });
-      context.output.result(budgets, () => showBudgets(context.output, budgets));
-      return 0;
-    }),
-  );
+  }).run(signal, async (context) => {
+    const budgets = await context.client().egress.budgets({ signal });
+    context.output.result(budgets, () => showBudgets(context.output, budgets));
+  });
   leaf(
     budget,
     "set",
@@ -40,23 +37,17 @@ export function addEgressBudget(egress: Command, signal: AbortSignal): void {
       "With --hard, how to treat reads when the budget is spent: continue or refuse",
       "continue",
     )
-    .action(
-      action(signal, async (context, flags, name: string) => {
-        const wanted = budgetOf(name, flags);
-        const status = await context.client().egress.setBudget(wanted, { signal });
-        context.output.result(status, () => showBudgets(context.output, [status]));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, name: string) => {
+      const wanted = budgetOf(name, flags);
+      const status = await context.client().egress.setBudget(wanted, { signal });
+      context.output.result(status, () => showBudgets(context.output, [status]));
+    });
   leaf(budget, "rm", "Remove a budget", "headpond egress budget rm eu")
     .argument("<name>", "Name of the budget")
-    .action(
-      action(signal, async (context, _flags, name: string) => {
-        await context.client().egress.removeBudget(name, { signal });
-        context.output.result({ name }, () => context.output.line(`budget ${name} is gone`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, name: string) => {
+      await context.client().egress.removeBudget(name, { signal });
+      context.output.message({ name }, `budget ${name} is gone`);
+    });
 }
 
 /** Throws `invalid`. */

@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, splitAlias, versionBefore } from "../../base/models/aliases.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedModel } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
@@ -20,76 +20,61 @@ export function addAlias({ program, signal }: Commands): void {
     .description("Manage aliases such as acme/chat@prod, which point to model versions");
   leaf(group, "ls", "List aliases and their versions", "headpond alias ls acme/chat", { isDefault: true })
     .argument("[model]", "List only the aliases of this model")
-    .action(
-      action(signal, async (context, _flags, word: string | undefined) => {
-        const path = word === undefined ? {} : { path: namedModel(context, word) };
-        const aliases = await explained(context, await context.client().aliases.list({ ...path, signal }));
-        context.output.result(aliases, () => showAliases(context, aliases));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string | undefined) => {
+      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const aliases = await explained(context, await context.client().aliases.list({ ...path, signal }));
+      context.output.result(aliases, () => showAliases(context, aliases));
+    });
   leaf(group, "show", "Show an alias's history", "headpond alias show acme/chat@prod")
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const [alias] = await explained(context, [await find(context, word)]);
-        if (alias !== undefined) context.output.result(alias, () => showHistory(context, alias));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const [alias] = await explained(context, [await find(context, word)]);
+      if (alias !== undefined) context.output.result(alias, () => showHistory(context, alias));
+    });
   leaf(group, "set", "Point an alias to a model version", "headpond alias set acme/chat@prod v12")
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
     .argument("<version>", "v12, acme/chat/v12, @COMMIT, or another alias such as @staging")
     .option("--when-ready", "Switch only when the new version is READY wherever the current one is")
     .option("--if-version <n>", "Fail unless the alias has this version number (0: it must not exist)")
-    .action(
-      action(signal, async (context, flags, word: string, version: string) => {
-        const path = namedModel(context, word);
-        const { target, ...commit } = targetOf(context, path, version);
-        const wanted = flags["ifVersion"];
-        const alias = await context.client().aliases.set(path, target, {
-          ...commit,
-          ...(wanted === undefined ? {} : { ifVersion: parseCount(String(wanted), "--if-version") }),
-          whenReady: flags["whenReady"] === true,
-          signal,
-        });
-        context.output.result(alias, () => context.output.line(sentence(alias)));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, word: string, version: string) => {
+      const path = namedModel(context, word);
+      const { target, ...commit } = targetOf(context, path, version);
+      const wanted = flags["ifVersion"];
+      const alias = await context.client().aliases.set(path, target, {
+        ...commit,
+        ...(wanted === undefined ? {} : { ifVersion: parseCount(String(wanted), "--if-version") }),
+        whenReady: flags["whenReady"] === true,
+        signal,
+      });
+      context.output.message(alias, sentence(alias));
+    });
   leaf(group, "rm", "Remove an alias, but not its versions", "headpond alias rm acme/chat@old")
     .argument("<alias>", "Alias, e.g. acme/chat@old")
-    .action(
-      action(signal, async (context, _flags, word: string) => {
-        const path = namedModel(context, word);
-        await context.client().aliases.remove(path, { signal });
-        context.output.result({ removed: path }, () => context.output.line(`removed ${path}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, word: string) => {
+      const path = namedModel(context, word);
+      await context.client().aliases.remove(path, { signal });
+      context.output.message({ removed: path }, `removed ${path}`);
+    });
   leaf(program, "rollback", "Point an alias back to its previous version", "headpond rollback acme/chat@prod", {
     details: "If that version is not loaded, the alias switches once it is READY wherever the current one is.",
   })
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
     .option("--to <version>", "Roll back to this version: v11, acme/chat/v11 or @COMMIT")
     .option("--now", "Switch immediately; reads go to the under store until the version is loaded")
-    .action(
-      action(signal, async (context, flags, word: string) => {
-        const now = await find(context, word);
-        const before = flags["to"] === undefined ? versionBefore(now) : undefined;
-        if (flags["to"] === undefined && before === undefined) {
-          const first = versionText(now.path, now.target);
-          throw new HeadpondError("not-found", `${now.path} led to no version before ${first}: name one with --to`);
-        }
-        const to = before === undefined ? targetOf(context, now.path, String(flags["to"])) : asTarget(now.path, before);
-        const { target, ...commit } = to;
-        const whenReady = flags["now"] !== true && !(await isLoaded(context, now, to));
-        const options = { ...commit, ifVersion: now.version, whenReady, signal };
-        const alias = await context.client().aliases.set(now.path, target, options);
-        context.output.result(alias, () => context.output.line(sentence(alias)));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags, word: string) => {
+      const now = await find(context, word);
+      const before = flags["to"] === undefined ? versionBefore(now) : undefined;
+      if (flags["to"] === undefined && before === undefined) {
+        const first = versionText(now.path, now.target);
+        throw new HeadpondError("not-found", `${now.path} led to no version before ${first}: name one with --to`);
+      }
+      const to = before === undefined ? targetOf(context, now.path, String(flags["to"])) : asTarget(now.path, before);
+      const { target, ...commit } = to;
+      const whenReady = flags["now"] !== true && !(await isLoaded(context, now, to));
+      const options = { ...commit, ifVersion: now.version, whenReady, signal };
+      const alias = await context.client().aliases.set(now.path, target, options);
+      context.output.message(alias, sentence(alias));
+    });
 }
 
 /**
