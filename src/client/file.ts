@@ -1,7 +1,7 @@
 /** An open file: one immutable version, unaffected if its path is later replaced, renamed or removed. */
 
 import { HeadpondError } from "../base/errors.ts";
-import type { FileDescriptor } from "../base/file.ts";
+import type { FileDescriptor, FileStatus } from "../base/file.ts";
 import type { ByteSink } from "./data-port.ts";
 import type { FileSource } from "./file-source.ts";
 import { ReadAhead } from "./read-ahead.ts";
@@ -35,12 +35,18 @@ export type StreamRequest = {
  */
 export class HeadpondFile implements AsyncDisposable {
   readonly descriptor: FileDescriptor;
+  /**
+   * The file's attributes when it was opened, for `metadataOf` and `entityTagOf`. Undefined after `openVersion`, and
+   * with masters older than 0.2.0.
+   */
+  readonly metadata: Pick<FileStatus, "attributes" | "contentVersion"> | undefined;
   readonly #source: FileSource;
   readonly #readAhead: ReadAhead;
   #closed = false;
 
   /** @internal */
-  constructor(source: FileSource) {
+  constructor(source: FileSource, metadata?: HeadpondFile["metadata"]) {
+    this.metadata = metadata;
     this.descriptor = source.file;
     this.#source = source;
     this.#readAhead = new ReadAhead(source);

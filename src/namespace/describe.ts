@@ -6,6 +6,7 @@ import { fileVersionId, type InodeId, type MountId } from "../base/ids.ts";
 import { joinPath, type Path, rootPath } from "../base/path.ts";
 import type { RevisionFile } from "./command.ts";
 import type { ContentKey } from "./contents.ts";
+import { visibleAttributes } from "./explicit-directories.ts";
 import type { Inode } from "./inode.ts";
 import { keptVersionPrefix, keyNumber, rowKey } from "./keys.ts";
 import { keyOf } from "./registry.ts";
@@ -30,7 +31,7 @@ export function statusOf(tree: Tree, inode: Inode, path: Path): FileStatus {
     group: inode.group,
     createdMs: inode.createdMs,
     modifiedMs: inode.modifiedMs,
-    attributes: inode.attributes,
+    attributes: visibleAttributes(inode),
     cachedBytes: 0,
     contentVersion: inode.contentVersion,
     complete: inode.complete,

@@ -23,6 +23,7 @@ import type { CommandResult } from "./command.ts";
 import { idOf, type KnownContent, type Repository } from "./contents.ts";
 import { describeFiles, describeKept, descriptorOf, statusOf } from "./describe.ts";
 import { Documents, type Revision } from "./documents.ts";
+import { hasSettings, wasCreated } from "./explicit-directories.ts";
 import { quote } from "./failure.ts";
 import { featureLevelMax } from "./feature-level.ts";
 import { Flusher, type FlushLimits, flushLimitsDefault } from "./flusher.ts";
@@ -252,6 +253,22 @@ export class Namespace {
     const status = inode === undefined ? undefined : statusOf(this.#tree, inode, path);
     this.#state.inodes.trim();
     return status;
+  }
+
+  /** Whether the path is a directory that was created explicitly or has settings. */
+  isExplicit(path: Path): boolean {
+    const inode = this.#tree.peek(path);
+    return inode?.isDirectory === true && (wasCreated(inode) || hasSettings(inode));
+  }
+
+  /** The nearest directory between `path` and `top` that has settings, unless a created one is nearer. */
+  configuredAbove(path: Path, top: Path): { readonly path: Path; readonly inodeId: InodeId } | undefined {
+    for (let at = parentPath(path); at !== undefined && at.length > top.length; at = parentPath(at)) {
+      const inode = this.#tree.peek(at);
+      if (inode === undefined || wasCreated(inode)) break;
+      if (hasSettings(inode)) return { path: at, inodeId: inode.id };
+    }
+    return undefined;
   }
 
   /** By id; undefined when it is gone, or in a removed tree. */

@@ -45,6 +45,7 @@ import {
   WorkerIdSchema,
   withHeldPosition,
 } from "../base/schema.ts";
+import { StagedUploads } from "../base/staged-uploads.ts";
 import { AccessChange, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
 import { AccessUpdates } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
@@ -404,6 +405,8 @@ export const masterService = service("headpond.master", 1, {
       /** Refuse anything else: `is-a-directory`, `not-a-directory`. */
       expect: Type.Optional(FileKind),
       ifVersion: Type.Optional(Count),
+      /** Refuse a directory that was created explicitly or has settings: `version-mismatch`. */
+      ifImplicit: Type.Optional(Type.Boolean()),
     }),
     Empty,
   ),
@@ -504,6 +507,8 @@ export const masterService = service("headpond.master", 1, {
       ...readInfo,
       ...workersTag,
       ...ticket,
+      /** Of the file that has this content, as in its status. */
+      metadata: Type.Optional(Type.Object({ attributes: Attributes, contentVersion: Count })),
     }),
   ),
   describe: unary(
@@ -795,6 +800,7 @@ export const masterService = service("headpond.master", 1, {
       limit: Type.Optional(WorkerLimit),
       /** Version of the worker's price table. */
       pricesVersion: Type.Optional(Count),
+      uploads: Type.Optional(StagedUploads),
     }),
     Type.Object({
       workersVersion: Count,

@@ -4,6 +4,7 @@ import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
+import type { StagedUploads } from "../base/staged-uploads.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";
@@ -76,6 +77,8 @@ const problemsReportedMax = 100;
 const arrivingReportedMax = 100;
 
 export class WorkerStatus implements WorkerView {
+  /** Set if the worker has an S3 gateway. */
+  uploads: (() => StagedUploads) | undefined;
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
@@ -145,6 +148,7 @@ export class WorkerStatus implements WorkerView {
       ...(limit === undefined ? {} : { limit }),
       ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,
+      ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
     };
   }
 

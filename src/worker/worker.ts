@@ -130,6 +130,15 @@ export class Worker {
     this.files?.start(catalogue, { reported: () => links.reported(), onShown: () => links.beat() });
   }
 
+  get isDraining(): boolean {
+    return this.members.list.workers.some(({ id, draining }) => id === this.id && draining === true);
+  }
+
+  /** Reports the S3 gateway's multipart uploads to the masters, so that a drain waits until they have moved. */
+  reportUploads(count: () => number): void {
+    this.#parts.status.uploads = () => ({ count: count(), refusesNew: this.isDraining });
+  }
+
   /** Reattaches after `address()` has changed: masters learn the address on attach. */
   announce(): void {
     for (const link of this.#parts.links.all()) link.reattach();

@@ -209,7 +209,7 @@ export class ReplicationManager {
     const none = { files: 0, bytes: 0, jobs: [], problems: [] };
     if (startedMs === undefined) return { worker, state: "live", ...none };
     if (!isServing(registry.get(worker)?.state)) return { worker, state: "away", startedMs, ...none };
-    const { incarnation } = registry.get(worker) ?? {};
+    const { incarnation, uploads = { count: 0, refusesNew: true } } = registry.get(worker) ?? {};
     const seen = this.#drainProgress.get(worker);
     const { files, bytes } = seen ?? none;
     const problems = this.#lacking.map(
@@ -217,7 +217,12 @@ export class ReplicationManager {
         `${path}: no worker has room for ${lacking === 1 ? "a copy" : `${lacking} copies`} of ${formatBytes(size)}`,
     );
     if (seen?.isFilled === true) problems.push("loads are still running on this worker: wait for them, or cancel them");
-    const isDrained = seen?.incarnation === incarnation && files === 0 && !seen?.isFilled;
+    if (uploads.count > 0) {
+      const which = uploads.count === 1 ? "1 multipart upload has" : `${uploads.count} multipart uploads have`;
+      problems.push(`${which} yet to move to another worker with an S3 gateway and enough space`);
+    }
+    const hasUploads = uploads.count > 0 || !uploads.refusesNew;
+    const isDrained = seen?.incarnation === incarnation && files === 0 && !seen?.isFilled && !hasUploads;
     const state = isDrained ? "drained" : "draining";
     return { worker, state, startedMs, files, bytes, jobs: [...this.#jobs.keys()], problems };
   }

@@ -26,6 +26,7 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 const filesMax = 200_000;
 /** Other files with the same content that `describe` returns. */
 const placesMax = 8;
+const noMetadata = { attributes: {}, contentVersion: 0 };
 
 export type DataServiceDependencies = {
   readonly id: MasterId;
@@ -63,7 +64,13 @@ export class DataService {
     // A direct write (`create`, then `complete`) has made the inode, but the file has no content yet.
     if (file === undefined) throw new HeadpondError("not-found", `${path} does not exist yet: it is being written`);
     if (!relaxed && leadership.leads && !this.#isThere(file)) await this.#refuseLost(file);
-    return this.opened(file, request, read);
+    // `describeOpened` may have described a newer content.
+    const described = status.etag === file.etag ? status : leadership.namespace.get(status.inodeId);
+    const reply = this.opened(file, request, read);
+    if (described?.etag === file.etag) {
+      reply.metadata = { attributes: described.attributes, contentVersion: described.contentVersion };
+    }
+    return reply;
   }
 
   /** Whether the under store or the live workers have the content. */
@@ -96,7 +103,7 @@ export class DataService {
     read = this.#deps.leadership.readInfo(request),
   ): Reply<"open"> {
     const { workersTag, ...workers } = this.workers(request);
-    const reply = { file, holders: this.#holders(file), workers, workersTag };
+    const reply = { file, holders: this.#holders(file), workers, workersTag, metadata: noMetadata };
     return read === undefined ? reply : { ...reply, read };
   }
 

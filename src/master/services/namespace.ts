@@ -10,6 +10,7 @@ import type { InodeId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { CommandResults, Create, InodeDone, Origin } from "../../namespace/command.ts";
+import { createdMark } from "../../namespace/explicit-directories.ts";
 import type { InodeRef, MasterMethods, ReadOptions } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
@@ -136,7 +137,7 @@ export class NamespaceService {
       mode: request.mode ?? directoryMode,
       owner: defaultOwner,
       group: defaultOwner,
-      attributes: request.attributes ?? noAttributes,
+      attributes: request.attributes ?? (leadership.mountOf(path) === undefined ? noAttributes : createdMark),
       ...stampOf(request, leadership.proposer.nowMs()),
     });
     if (done.intentId === undefined) return { inodeId: done.inodeId, version: done.version, contentVersion: 0 };
@@ -157,12 +158,20 @@ export class NamespaceService {
         await leadership.sync.beforeList(path, mount);
       }
     }
+    let { ifVersion } = request;
+    if (request.ifImplicit === true) {
+      if (leadership.namespace.isExplicit(path)) {
+        throw new HeadpondError("version-mismatch", `${path} was created explicitly or has settings`);
+      }
+      // A setting that is made before the removal is applied changes the version.
+      ifVersion ??= leadership.namespace.stat(path).version;
+    }
     const done = await leadership.proposer.propose({
       kind: "remove",
       path,
       recursive: request.recursive ?? false,
       ...(request.expect === undefined ? {} : { expect: request.expect }),
-      ...(request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion }),
+      ...(ifVersion === undefined ? {} : { ifVersion }),
       ...stampOf(request, leadership.proposer.nowMs()),
     });
     if (done.intentId !== undefined) await leadership.intents.settle(done.intentId, context.remainingMs());

@@ -20,6 +20,7 @@ import type {
 } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockMap } from "./block-map.ts";
@@ -89,6 +90,7 @@ export type Heartbeat = {
   readonly problems: readonly string[];
   readonly shown?: readonly ShownModel[];
   readonly limit?: WorkerLimit;
+  readonly uploads?: StagedUploads;
 };
 
 export type RegisteredWorker = {
@@ -124,6 +126,8 @@ export type RegisteredWorker = {
   shown: readonly ShownModel[] | undefined;
   /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
+  /** Absent if it has no S3 gateway, or is of an older release. */
+  uploads?: StagedUploads | undefined;
 };
 
 export type RegistryEvents = {
@@ -244,6 +248,7 @@ export class WorkerRegistry {
       known.capacityBytes = attach.capacityBytes;
       const moved = JSON.stringify(known.address) !== JSON.stringify(attach.address);
       known.address = attach.address;
+      known.uploads = unreportedUploads(attach);
       if (sameIncarnation) {
         if (moved && isServing(known.state)) this.#changeList();
         // An earlier `report-all` may have been lost with the stream.
@@ -266,6 +271,7 @@ export class WorkerRegistry {
     const worker: RegisteredWorker = {
       id,
       address: attach.address,
+      uploads: unreportedUploads(attach),
       incarnation: attach.incarnation,
       state: "registering",
       sink,
@@ -340,6 +346,7 @@ export class WorkerRegistry {
     worker.peerRate = beat.peerRate;
     worker.problems = beat.problems;
     worker.limit = beat.limit;
+    worker.uploads = beat.uploads;
     if (beat.shown !== undefined) worker.shown = beat.shown;
   }
 
@@ -443,4 +450,9 @@ export class WorkerRegistry {
 
 export function isServing(state: WorkerState | undefined): boolean {
   return state === "live" || state === "draining";
+}
+
+/** Until its next heartbeat, a worker with an S3 gateway may have uploads, so it cannot count as drained. */
+function unreportedUploads({ address }: Attach): StagedUploads | undefined {
+  return address.gateways["s3"] === undefined ? undefined : { count: 0, refusesNew: false };
 }

@@ -29,6 +29,9 @@ import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-st
 import { Wire } from "./wire.ts";
 
 export type MemoryWorkerOptions = {
+  /** `host:port` of the gateways that it announces. */
+  readonly gateways?: Readonly<Record<string, string>>;
+
   readonly place?: string;
   readonly capacityBytes?: number;
   readonly limits?: Partial<WorkerLimits>;
@@ -99,7 +102,12 @@ export class MemoryCluster {
   }
 
   /** Resolves when all workers know each other. */
-  async addWorker({ place, limits, capacityBytes = cacheBytes }: MemoryWorkerOptions = {}): Promise<MemoryWorker> {
+  async addWorker({
+    gateways = {},
+    place,
+    limits,
+    capacityBytes = cacheBytes,
+  }: MemoryWorkerOptions = {}): Promise<MemoryWorker> {
     const number = this.workers.length + 1;
     const wire = await Wire.listen();
     const worker = await Worker.start({
@@ -107,6 +115,7 @@ export class MemoryCluster {
       incarnation: crypto.randomUUID(),
       place: (place ?? `test/region/zone/host${number}`) as Place,
       directories: [{ path: "/cache", capacityBytes }],
+      gateways: () => gateways,
       disk: new MemoryDisk(),
       clock,
       random: new Random(number),

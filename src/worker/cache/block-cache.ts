@@ -25,6 +25,7 @@ import { recoverDirectory } from "./recovery.ts";
 import { SharedRoom } from "./shared-room.ts";
 import { type CacheExports, CacheSpace } from "./space.ts";
 import { Staging, type StagingLimits } from "./staging.ts";
+import { UploadCacheSpace } from "./upload-space.ts";
 
 export type BlockCacheLimits = MarkLimits &
   StagingLimits & {
@@ -107,6 +108,7 @@ export type CacheUsage = {
 export class BlockCache {
   readonly limits: BlockCacheLimits;
   readonly staging: Staging;
+  readonly uploads: UploadCacheSpace;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #directories: readonly CacheDirectory[];
@@ -149,8 +151,13 @@ export class BlockCache {
       exports: () => this.#exports,
       // If the directory turns out to belong to another cluster, a new file there would be mistaken for one of its own.
       takesNewFiles: (directory) => !this.#unclaimed.has(directory) || directory.identity.clusterId === undefined,
-      stagedBytes: (directory) => this.staging.reservedBytes(directory),
+      stagedBytes: (directory) => this.staging.reservedBytes(directory) + this.uploads.reservedBytes(directory),
       evict: (victims) => this.#evict(victims),
+    });
+    this.uploads = new UploadCacheSpace({
+      directories: this.#directories,
+      admission: this.#admission,
+      space: this.#space,
     });
     this.staging = new Staging({
       clock: options.clock,

@@ -1,0 +1,74 @@
+/**
+ * Cache space for the parts of the S3 gateway's multipart uploads. The gateway writes its own files below the first
+ * cache directory. Their bytes count against that directory's capacity, and cannot be evicted.
+ */
+
+import { present } from "../../base/assert.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Mutex } from "../../base/mutex.ts";
+import { formatBytes } from "../../base/units.ts";
+import type { CacheDirectory } from "./cache-directory.ts";
+import type { CacheSpace } from "./space.ts";
+
+type Dependencies = {
+  readonly directories: readonly CacheDirectory[];
+  /** The cache's admission lock. */
+  readonly admission: Mutex;
+  readonly space: CacheSpace;
+};
+
+export class UploadCacheSpace {
+  readonly #deps: Dependencies;
+  #reservedBytes = 0;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  get #directory(): CacheDirectory {
+    return present(this.#deps.directories[0], "a cache directory");
+  }
+
+  /** In one directory or in all. */
+  reservedBytes(directory = this.#directory): number {
+    return directory === this.#directory ? this.#reservedBytes : 0;
+  }
+
+  /** Evicts cached files if necessary. Throws `no-space`. */
+  reserve(bytes: number): Promise<void> {
+    const { admission, space } = this.#deps;
+    const directory = this.#directory;
+    return admission.run(async () => {
+      const shortage = (): number => directory.shortageFor(bytes);
+      if (directory.state === "failed" || (shortage() > 0 && !(await space.evictFor(directory, shortage)))) {
+        const why = `the cache has ${formatBytes(directory.freeBytes)} free, and nothing more may be evicted`;
+        const message = `no space for ${formatBytes(bytes)} of a multipart upload: ${directory.problem ?? why}`;
+        throw new HeadpondError("no-space", message);
+      }
+      this.#take(bytes);
+    });
+  }
+
+  noteWritten(bytes: number): void {
+    this.#directory.hold(bytes);
+  }
+
+  release(reservedBytes: number, writtenBytes: number): void {
+    this.#reservedBytes -= reservedBytes;
+    this.#directory.noteDeleted(writtenBytes);
+    this.#directory.release(reservedBytes);
+  }
+
+  /** Accounts for parts that a previous process wrote. Until now they counted as files of another program. */
+  async recover(bytes: number): Promise<void> {
+    if (bytes === 0) return;
+    this.#take(bytes);
+    this.noteWritten(bytes);
+    await this.#directory.refreshCapacity();
+  }
+
+  #take(bytes: number): void {
+    this.#reservedBytes += bytes;
+    this.#directory.reserve(bytes);
+  }
+}
