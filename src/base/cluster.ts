@@ -143,8 +143,27 @@ export const ClusterStatus = Type.Object({
   directories: Count,
   /** Security warnings for operators, if any. */
   warnings: Type.Optional(Type.Array(Type.String())),
+  /** Absent if the responding master runs 0.1.0. */
+  featureLevel: Type.Optional(Count),
+  /** A higher level that the responding master supports, if any. */
+  featureLevelAvailable: Type.Optional(Count),
+  /** The nodes that prevent the step to `featureLevelAvailable`, each with its reason. */
+  featureLevelBlockers: Type.Optional(Type.Array(Type.String())),
+  /** The leader is new and waits for workers to register, so `workers` may be incomplete. */
+  awaitsWorkers: Type.Optional(Type.Boolean()),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;
+
+/** A step of the cluster's feature level. `to` equals `from` if there was nothing to raise. */
+export const FeatureLevelChange = Type.Object({
+  from: Count,
+  to: Count,
+  /** The features that the step turns on. */
+  enables: Type.Array(Type.String()),
+  /** The oldest release that can run the cluster after the step. */
+  oldestRelease: Type.Optional(Type.String()),
+});
+export type FeatureLevelChange = Static<typeof FeatureLevelChange>;
 
 /** A worker's cached blocks of one file version, or the change since its last report. */
 export const Holding = Type.Object({

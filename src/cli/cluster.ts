@@ -1,16 +1,19 @@
-/** `status` and `cluster status|members|add|promote|remove|transfer|drain`. */
+/** `status` and `cluster status|members|add|promote|remove|transfer|drain|confirm-upgrade`. */
 
 import type { Command } from "commander";
 import { formatAddress, parseAddressSetting } from "../base/address.ts";
 import type { ClusterStatus, DrainStatus, MasterStatus, WorkerStatus } from "../base/cluster.ts";
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
+import { describeRaise } from "../client/feature-level.ts";
 import { askMasters } from "./core/ask-masters.ts";
 import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { answerOfClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
+import { parseCount } from "./fs/list.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
 
 const drainPollMs = 300;
@@ -29,6 +32,7 @@ export function addCluster({ program, signal }: Commands): void {
   addRemove(cluster, signal);
   addTransfer(cluster, signal);
   addDrain(cluster, signal);
+  addConfirmUpgrade(cluster, signal);
 }
 
 function addStatus(cluster: Command, signal: AbortSignal): void {
@@ -126,6 +130,48 @@ function addTransfer(cluster: Command, signal: AbortSignal): void {
     });
 }
 
+function addConfirmUpgrade(cluster: Command, signal: AbortSignal): void {
+  const summary = "Confirm an upgrade: raise the feature level, which ends rollback";
+  leaf(cluster, "confirm-upgrade", summary, "headpond cluster confirm-upgrade --plan", {
+    details:
+      "Turns on the features of the new release. This cannot be undone: afterwards, older releases cannot open the cluster's data. Fails while a master or worker is too old or unreachable.",
+  })
+    .option("--plan", "Print what the step enables and closes, without taking it")
+    .option("--level <n>", "Raise to this level (default: the newest)")
+    .option("--ignore-lost-workers", "Proceed although some workers are unreachable")
+    .run(signal, async (context, flags) => {
+      const { output } = context;
+      const dryRun = flags["plan"] === true;
+      const level = flags["level"] === undefined ? {} : { level: parseCount(String(flags["level"]), "--level") };
+      const ignoreLostWorkers = flags["ignoreLostWorkers"] === true;
+      const change = await context
+        .client()
+        .membership.confirmUpgrade({ ...level, dryRun, ignoreLostWorkers, signal })
+        .catch((error: unknown) => nameOldNodes(context, error));
+      const { from, to, enables, oldestRelease } = change;
+      output.result({ ...change, changed: to > from && !dryRun }, () => {
+        if (to === from) return output.line(`the feature level is already ${from}: nothing to do`);
+        output.line(
+          dryRun
+            ? `would raise the feature level from ${from} to ${to}: releases before ${oldestRelease} could no longer run this cluster`
+            : describeRaise(change),
+        );
+        for (const feature of enables) output.line(`enables ${feature}`);
+      });
+      return 0;
+    });
+}
+
+/** A master of 0.1.0 does not know the request, so the status supplies the names of the nodes to upgrade. */
+async function nameOldNodes(context: Context, error: unknown): Promise<never> {
+  if (!isHeadpondError(error, "unsupported") || error.details?.["featureLevel"] !== undefined) throw error;
+  const { masters, featureLevelBlockers } = await askMasters(context);
+  const old = masters.filter(({ version }) => version === "0.1.0");
+  if (old.length === 0) throw error;
+  const blockers = featureLevelBlockers ?? old.map(({ id }) => `master ${id} runs 0.1.0: upgrade it`);
+  throw new HeadpondError("unsupported", `cannot raise the feature level: ${blockers.join("; ")}`, { cause: error });
+}
+
 /** Waits for a learner indefinitely unless `--timeout` is given. */
 function joinParts(context: Context): JoinParts {
   const { clock, signal, output, flags, timeoutMs } = context;
@@ -136,10 +182,12 @@ function joinParts(context: Context): JoinParts {
 
 function showStatus(status: ClusterStatus, output: Output): void {
   for (const warning of status.warnings ?? []) output.note(warning);
+  if (status.awaitsWorkers === true) output.note("the leader is new: more workers may still register");
   output.facts([
     ["cluster", `${status.name} (${status.clusterId})`],
     ["journal", `${status.journal}, term ${status.term}`],
     ["leader", status.leader ?? "none"],
+    ["feature level", describeFeatureLevel(status)],
     [
       "namespace",
       `${formatCount(status.files, "file")}, ${formatCount(status.directories, "directory", "directories")}`,

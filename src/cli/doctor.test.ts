@@ -1,12 +1,34 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { ClusterStatus } from "../base/cluster.ts";
 import type { ServerInfo } from "../rpc/master-service.ts";
-import { checkStamps } from "./doctor.ts";
+import { checkStamps, checkUpgrade } from "./doctor.ts";
 
 const dayMs = 86_400_000;
 const wallMs = Date.UTC(2026, 0, 1);
 const stampedAhead = (offMs: number): ReturnType<typeof checkStamps> =>
   checkStamps({ wallMs, clusterMs: wallMs + offMs } as ServerInfo);
+
+test("mixed versions and an unconfirmed feature level are warnings", () => {
+  const masters = [
+    { id: "m1", version: "0.2.0" },
+    { id: "m2", version: "0.1.0" },
+  ];
+  const workers = [
+    { id: "w1", state: "live", version: "0.2.0" },
+    { id: "w2", state: "lost", version: "0.1.0" },
+  ];
+  const findings = (status: object): string[] =>
+    checkUpgrade(status as ClusterStatus).map(({ state, message }) => `${state}: ${message}`);
+  assert.deepEqual(findings({ masters, workers }), [
+    "warning: mixed: 0.2.0 on m1, w1; 0.1.0 on m2: finish the upgrade",
+  ]);
+  const upgraded = { masters: masters.slice(0, 1), workers };
+  assert.deepEqual(findings({ ...upgraded, featureLevel: 5, featureLevelAvailable: 6 }), [
+    "warning: 5; 6 is available: run `headpond cluster confirm-upgrade`",
+  ]);
+  assert.deepEqual(findings({ ...upgraded, featureLevel: 6 }), ["ok: 6 (the newest)"]);
+});
 
 test("a cluster's time that a wrong clock has left ahead is told, with how far and until when", () => {
   const [found] = stampedAhead(30 * dayMs);

@@ -4,6 +4,7 @@ import { parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
+import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { holderOf } from "../io/tls/certificates.ts";
 import { daysLeft, isOverdue, shownCertificate } from "../io/tls/expiry.ts";
@@ -24,6 +25,7 @@ type Finding = {
 
 const workersNamedMax = 10;
 const nodeMajorMin = 24;
+const nodesNamedMax = 5;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
 const stampsOffMsMax = 60_000;
@@ -89,6 +91,7 @@ async function checkCluster(context: Context): Promise<Finding[]> {
           ? { check: "workers", state: "problem", message: `lost: ${lost.map((worker) => worker.id).join(", ")}` }
           : { check: "workers", state: "ok", message: `${status.workers.length} live` },
     );
+    findings.push(...checkUpgrade(status));
     for (const message of status.warnings ?? []) findings.push({ check: "open ports", state: "warning", message });
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
     findings.push(...(await checkPolicies(context)));
@@ -105,6 +108,28 @@ async function checkCluster(context: Context): Promise<Finding[]> {
       state: "problem",
       message: `${context.masters().join(", ")}: ${known.message} (${known.code})`,
     });
+  }
+  return findings;
+}
+
+/** Reports an unfinished upgrade: mixed versions, or a feature level that is not confirmed. */
+export function checkUpgrade(status: ClusterStatus): Finding[] {
+  const nodes = [...status.masters, ...status.workers.filter(({ state }) => state !== "lost")];
+  const byVersion = Map.groupBy(
+    nodes.filter((node) => node.version !== undefined),
+    (node) => node.version,
+  );
+  const groups = Array.from(byVersion, ([release, members]) => {
+    const ids = members.slice(0, nodesNamedMax).map(({ id }) => id);
+    return `${release} on ${ids.join(", ")}${members.length > ids.length ? ` and ${members.length - ids.length} more` : ""}`;
+  });
+  const findings: Finding[] = [];
+  if (groups.length > 1) {
+    findings.push({ check: "versions", state: "warning", message: `mixed: ${groups.join("; ")}: finish the upgrade` });
+  }
+  if (status.featureLevel !== undefined) {
+    const state = status.featureLevelAvailable === undefined ? "ok" : "warning";
+    findings.push({ check: "feature level", state, message: describeFeatureLevel(status) });
   }
   return findings;
 }

@@ -547,7 +547,7 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.cancelJob(job.id);
    */
   cancelJob(id: JobId, options: CallOptions = {}): Promise<JobStatus> {
-    return this.#masters.call(methods.cancelJob, { id }, options);
+    return this.#masters.call(methods.cancelJob, { id }, { ...options, retryUnknown: true });
   }
 
   /**
@@ -557,7 +557,7 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.retryJob(job.id);
    */
   retryJob(id: JobId, options: CallOptions = {}): Promise<JobStatus> {
-    return this.#masters.call(methods.retryJob, { id }, options);
+    return this.#masters.call(methods.retryJob, { id }, { ...options, retryUnknown: true });
   }
 
   /**

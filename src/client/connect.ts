@@ -4,7 +4,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { parseMasterAddresses } from "../base/address.ts";
-import type { WorkerAddress } from "../base/cluster.ts";
+import type { FeatureLevelChange, WorkerAddress } from "../base/cluster.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parsePlace } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
@@ -18,6 +18,7 @@ import type { TlsOptions } from "../io/tls/options.ts";
 import { ClusterClient } from "../rpc/cluster-client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { type ClientParts, HeadpondClient } from "./client.ts";
+import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader } from "./local-data-port.ts";
 import { withCheckedPaths } from "./master-calls.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
@@ -26,6 +27,7 @@ export type { Caller, Credential, Grant, Identification, Limit, Right } from "..
 export type {
   ClusterStatus,
   DrainStatus,
+  FeatureLevelChange,
   JobFailure,
   JobState,
   JobStatus,
@@ -147,6 +149,13 @@ export type ConnectOptions = {
    * Useful for interactive programs.
    */
   readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
+  /**
+   * Whether a call that turns on a feature, such as `mount` or `policies.set`, may raise the cluster's feature level if
+   * the feature needs it. If false, the call fails with `unsupported`. Default true.
+   */
+  readonly raiseFeatureLevel?: boolean;
+  /** Called when a call has raised the feature level. Default: emit a process warning. */
+  readonly onFeatureLevelRaised?: (change: FeatureLevelChange) => void;
   /** Receives the client's logs. Default: no logging. */
   readonly logger?: Logger;
   /** Replaces the clock, for tests. */
@@ -196,23 +205,25 @@ function connectParts(options: ConnectOptions): ClientParts {
       ? others
       : new LocalDataPort({ address: preferredWorker.data, reader: localReader, others });
   const clientName = options.clientName ?? "headpond-sdk";
+  const calls = withCheckedPaths(
+    new ClusterClient({
+      network,
+      addresses,
+      follow: options.follow ?? true,
+      ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
+      ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
+      service: masterService,
+      mastersMethod: masterService.methods.masters,
+      self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
+      // Token files usually end with a newline.
+      token: changing && (async () => checkedToken((await changing()).trim())),
+      clock,
+      logger,
+    }),
+  );
+  const { raiseFeatureLevel = true, onFeatureLevelRaised = warnOfRaise } = options;
   return {
-    masters: withCheckedPaths(
-      new ClusterClient({
-        network,
-        addresses,
-        follow: options.follow ?? true,
-        ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
-        ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
-        service: masterService,
-        mastersMethod: masterService.methods.masters,
-        self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
-        // Token files usually end with a newline.
-        token: changing && (async () => checkedToken((await changing()).trim())),
-        clock,
-        logger,
-      }),
-    ),
+    masters: raiseFeatureLevel ? withFeatureLevelRaising(calls, onFeatureLevelRaised) : calls,
     dataPort,
     clock,
     logger,
@@ -221,6 +232,10 @@ function connectParts(options: ConnectOptions): ClientParts {
     preferredWorker,
     staleOnUnavailable: options.staleOnUnavailable,
   };
+}
+
+function warnOfRaise(change: FeatureLevelChange): void {
+  process.emitWarning(`headpond ${describeRaise(change)}`, { code: "HEADPOND_FEATURE_LEVEL" });
 }
 
 function checkedToken(token: string): string {

@@ -4,6 +4,7 @@
  */
 
 import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
+import type { FeatureLevelChange } from "../base/cluster.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
 import {
   type MemberList,
@@ -73,6 +74,22 @@ export class Membership {
       ...options,
       ...(request.step === "report" ? { readOnly: true } : { retryUnknown: true, isLong: true }),
     });
+  }
+
+  /**
+   * Confirms an upgrade by raising the feature level, by default to the newest. Older releases cannot run the cluster
+   * afterwards. Throws `unsupported`, naming the masters and workers that are too old or unreachable.
+   */
+  confirmUpgrade(
+    options: CallOptions & {
+      readonly level?: number;
+      readonly dryRun?: boolean;
+      readonly ignoreLostWorkers?: boolean;
+    } = {},
+  ): Promise<FeatureLevelChange> {
+    const { level, dryRun = false, ignoreLostWorkers = false, ...call } = options;
+    const request = { ...(level === undefined ? {} : { level }), dryRun, ignoreLostWorkers };
+    return this.#masters.call(methods.raiseFeatureLevel, request, { ...call, retryUnknown: true });
   }
 
   /** Transfers leadership to `id`, or to the most up-to-date voter. Returns the new leader's id, if known. */

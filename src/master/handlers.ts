@@ -25,6 +25,7 @@ import type { PriceService } from "./services/prices.ts";
 import type { SecretService } from "./services/secrets.ts";
 import type { SessionService } from "./services/sessions.ts";
 import type { StatusService } from "./services/status.ts";
+import type { UpgradeService } from "./services/upgrade.ts";
 import type { WorkerService } from "./services/workers.ts";
 import type { EventLog } from "./state/events.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
@@ -49,6 +50,7 @@ export type Services = {
   readonly status: StatusService;
   readonly backups: BackupService;
   readonly members: MemberService;
+  readonly upgrade: UpgradeService;
   readonly lists: MasterLists;
   readonly secrets: SecretService;
   readonly egress: EgressService;
@@ -71,6 +73,18 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       leadership.requireLeader();
       return handler(request, context);
     };
+  /** For state in the leader's memory. The barrier keeps a deposed leader from serving its outdated copy. */
+  const current = <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
+    leader(async (request: Request, context): Promise<Awaited<Answer>> => {
+      await leadership.barrier({});
+      return await leader(handler)(request, context);
+    });
+  /** For responses that depend on the workers' reports, which a new leader may still be waiting for. */
+  const settled = <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
+    leader(async (request: Request, context): Promise<Awaited<Answer>> => {
+      await orders.requireSettled();
+      return await current(handler)(request, context);
+    });
   return {
     openSession: leader((request) => sessions.openSession(request)),
     keepSession: leader((request) => sessions.keepSession(request)),
@@ -115,20 +129,19 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
 
     planLoad: leader((request, context) => jobs.plan(request, context.signal)),
     load: leader((request, context) => jobs.load(request, context.signal)),
-    free: leader((request, context) => data.free(request, context.signal)),
-    jobs: leader((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
-    job: leader((request) => jobs.status(request.id)),
+    free: settled((request, context) => data.free(request, context.signal)),
+    jobs: current((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
+    job: current((request) => jobs.status(request.id)),
     watchJob: leader((request, context) =>
       jobs.watch(request.id, request.intervalMs ?? watchIntervalMsDefault, context.signal),
     ),
-    cancelJob: leader((request) => jobs.cancel(request.id)),
+    cancelJob: current((request) => jobs.cancel(request.id)),
     retryJob: leader((request, context) => jobs.retry(request.id, context.signal)),
-    drain: leader((request) =>
+    drain: settled((request) =>
       request.cancel === true ? upkeep.undrain(request.worker) : upkeep.drain(request.worker),
     ),
-    drains: leader(() => ({ drains: upkeep.statuses() })),
-    models: leader(async (request) => {
-      await leadership.barrier({});
+    drains: settled(() => ({ drains: upkeep.statuses() })),
+    models: settled(async (request) => {
       const path = request.path === undefined ? rootPath : parsePath(request.path);
       const found = await models.list(path, request.limit ?? modelsListedDefault, request.readyOn);
       return { models: services.policies.labelled(found) };
@@ -137,11 +150,11 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     aliases: leader((request) => services.aliases.list(request)),
     setAlias: leader((request, context) => services.aliases.set(request, context)),
     removeAlias: leader((request) => services.aliases.remove(request)),
-    versions: leader((request, context) => services.policies.versions(request, context.signal)),
-    policies: leader((_request, context) => services.policies.list(context.signal)),
+    versions: settled((request, context) => services.policies.versions(request, context.signal)),
+    policies: settled((_request, context) => services.policies.list(context.signal)),
     setPolicy: leader((request, context) => services.policies.set(request, context)),
     removePolicy: leader((request, context) => services.policies.remove(request, context)),
-    planPolicies: leader((request, context) => services.policies.plan(request, context)),
+    planPolicies: settled((request, context) => services.policies.plan(request, context)),
 
     masters: (_request, context) => lists.watch(context.signal),
     members: () => members.members(),
@@ -149,6 +162,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     promoteMember: leader((request, context) => members.promoteMember(request, context.signal)),
     removeMember: leader((request, context) => members.removeMember(request, context.signal)),
     transferLeadership: leader((request, context) => members.transferLeadership(request, context.signal)),
+    raiseFeatureLevel: settled((request, context) => services.upgrade.raise(request, context)),
 
     clusterStatus: () => status.clusterStatus(),
     journalStatus: () => status.journalStatus(),

@@ -19,6 +19,7 @@ import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { LocalJournal } from "../journal/local-journal.ts";
 import { formatJournal } from "../journal/raft/format.ts";
 import type { CommandResult } from "../namespace/command.ts";
+import { encodeCommand } from "../namespace/command-codec.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { MemoryStore } from "../namespace/store/memory-store.ts";
 import { RpcClient } from "../rpc/client.ts";
@@ -72,6 +73,8 @@ export class TestMaster {
       readonly issuers?: MasterOptions["issuers"];
       /** Where webhooks go. */
       readonly outside?: Outside;
+      /** Start on the data of an older release, which left the cluster at this level. */
+      readonly featureLevel?: number;
     } = {},
   ) {
     this.clusterId = (options.clusterId ?? clusterId) as ClusterId;
@@ -98,27 +101,40 @@ export class TestMaster {
       clusterId: test.clusterId,
       segmentBytes: 1 << 20,
     });
+    if (options.featureLevel !== undefined) {
+      const journal = test.journalOf(new Namespace({ store: new MemoryStore(), backgroundFlush: false }));
+      await journal.start();
+      const timeMs = test.clock.wallMs();
+      await journal.propose(encodeCommand({ kind: "set-feature-level", level: options.featureLevel, timeMs }));
+      await journal.close();
+    }
     await test.open();
     return test;
   }
 
-  async open(): Promise<void> {
+  /** The journal on this master's disk, applying to `namespace`. Not started yet. */
+  journalOf(namespace: Namespace): LocalJournal<CommandResult> {
     const { disk, clock, clusterId } = this;
-    this.namespace = new Namespace({ store: new MemoryStore() });
-    this.journal = new LocalJournal<CommandResult>({
+    return new LocalJournal<CommandResult>({
       disk,
       clock,
       logger: silentLogger,
       metrics: new Metrics(),
       directory: "/journal",
       clusterId,
-      machine: this.namespace,
+      machine: namespace,
       limits: {},
       bootId: "boot",
       onFatal: (error) => {
         throw error;
       },
     });
+  }
+
+  async open(): Promise<void> {
+    const { disk, clock, clusterId } = this;
+    this.namespace = new Namespace({ store: new MemoryStore() });
+    this.journal = this.journalOf(this.namespace);
     this.master = new Master({
       id: "m1" as MasterId,
       clusterId,
@@ -198,6 +214,8 @@ export type FakeWorkerOptions = {
   /** Its advertised data port. */
   readonly data?: string;
   readonly takesChanges?: boolean;
+  /** The release that it reports. */
+  readonly version?: string;
   /** It can store `workers://` files. */
   readonly keeps?: boolean;
   /** What the worker does with a file that it is ordered to load; by default it has it at once. */
@@ -253,7 +271,7 @@ export class FakeWorker {
           },
           incarnation: this.incarnation,
           capacityBytes: this.#options.capacityBytes ?? 2 ** 40,
-          version: "test",
+          version: this.#options.version ?? "test",
           takesChanges: this.#options.takesChanges === true,
           keeps: this.#options.keeps === true,
         },

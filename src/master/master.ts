@@ -184,9 +184,7 @@ export class Master {
       term = journal.status().term;
       if (!(await this.#catchUp()) || !(await this.#settleTime())) return;
     }
-    const { state, leader, workers, egress, replication, orders, originLimits, jobs, housekeeping, hooks } =
-      this.#parts;
-    const { features, proposer } = state;
+    const { leader, workers, egress, replication, orders, originLimits, jobs, housekeeping, hooks } = this.#parts;
     this.#leading = true;
     workers.registry.beginTerm(journal.status().term);
     workers.lists.refresh();
@@ -197,7 +195,6 @@ export class Master {
     // A master that has been a standby for a while already knows the workers, which report to all masters.
     const openMs = this.#listensSinceMs === undefined ? 0 : this.#clock.monotonicMs() - this.#listensSinceMs;
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
-    features.start((level) => proposer.propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() }));
     leader.intents.start();
     jobs.start();
     replication.upkeep.start();
@@ -226,6 +223,7 @@ export class Master {
     const { state, pauses } = this.#parts;
     const { journal, namespace } = this.#options;
     state.leaderClock.begin(namespace.nowMs);
+    if (!(await this.#initializeFeatureLevel())) return false;
     // Housekeeping retries on failure.
     await pauses
       .begin()
@@ -233,14 +231,31 @@ export class Master {
     return journal.role === "leader";
   }
 
+  /** Gives a new cluster the newest feature level, as its first command. Returns false if leadership is lost. */
+  async #initializeFeatureLevel(): Promise<boolean> {
+    const { features, proposer } = this.#parts.state;
+    const { signal } = this.#closing;
+    while (this.#options.journal.role === "leader" && !signal.aborted) {
+      try {
+        const level = await features.initialLevel(signal);
+        if (level !== undefined) await proposer.propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() });
+        return true;
+      } catch (error) {
+        this.#logger.warn("could not set the feature level yet", { error: toHeadpondError(error).message });
+        await this.#clock.sleep(workerTickMs, signal).catch(() => {});
+      }
+    }
+    return false;
+  }
+
   async #stopLeading(): Promise<void> {
     if (!this.#leading) return;
-    const { state, leader, replication, orders, jobs, housekeeping, hooks } = this.#parts;
+    const { leader, replication, orders, jobs, housekeeping, hooks } = this.#parts;
     this.#leading = false;
     orders.unsettle();
     leader.sync.close();
     orders.pushRole();
-    const running = [replication.upkeep, jobs, housekeeping, leader.intents, state.features, hooks];
+    const running = [replication.upkeep, jobs, housekeeping, leader.intents, hooks];
     await Promise.all(running.map((part) => part.stop()));
   }
 

@@ -565,8 +565,10 @@ test("permissions wait until the last master is new enough, and nothing of them 
   const { index } = standby.namespace.applied;
   await assert.rejects(async () => handlers.changeAccess({ isOn: true }, standby.context), {
     code: "unsupported",
-    message: /m1 has 1.*update or remove/,
+    message: /needs feature level 3, the cluster has 1/,
   });
   assert.equal(standby.namespace.applied.index, index);
+  await standby.clock.advance(2000);
+  await assert.rejects(async () => handlers.raiseFeatureLevel({ level: 3 }, standby.context), /master m1 /);
   assert.equal((await handlers.identify({}, standby.context)).isOn, false);
 });

@@ -1,7 +1,7 @@
 /**
  * Feature levels let masters of two versions run together during an upgrade. The state has a level that all masters
- * support, and a newer feature is not proposed until the level allows it. The leader raises the level when all masters
- * report support for the next one. It never decreases, so older software can then no longer join.
+ * support, and a newer feature is not proposed until the level allows it. An operator raises the level, or a command
+ * that first needs it (master/services/upgrade.ts). It never decreases, so older software can then no longer join.
  */
 
 import { isSealed } from "../base/auth/sealed.ts";

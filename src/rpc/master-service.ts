@@ -9,6 +9,7 @@ import type { RecordedEntry } from "../base/auth/audit.ts";
 import {
   ClusterStatus,
   DrainStatus,
+  FeatureLevelChange,
   Holding,
   JobStatus,
   LoadPlan,
@@ -676,6 +677,18 @@ export const masterService = service("headpond.master", 1, {
     "transferLeadership",
     Type.Object({ id: Type.Optional(MasterIdText) }),
     Type.Object({ leader: Type.Optional(Type.String()) }),
+  ),
+  /** Raises the feature level, by default to the newest that the leader supports. */
+  raiseFeatureLevel: unary(
+    "raiseFeatureLevel",
+    Type.Object({
+      level: Type.Optional(Count),
+      dryRun: Type.Optional(Type.Boolean()),
+      ignoreLostWorkers: Type.Optional(Type.Boolean()),
+      /** The method that needs the level, for the log. Absent when an operator confirms an upgrade. */
+      neededBy: Type.Optional(Type.String({ maxLength: 64 })),
+    }),
+    FeatureLevelChange,
   ),
   /** Any master. Its newest `limit` audit entries, oldest first. */
   audit: unary("audit", AuditRequest, Type.Object({ entries: Type.Array(AuditedEntry) })),

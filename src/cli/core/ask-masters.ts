@@ -47,7 +47,10 @@ export async function askMasters(context: Context): Promise<ClusterStatus> {
     const version = worker.version ?? versions.get(worker.id);
     return version === undefined ? worker : { ...worker, version };
   });
-  return { ...newest, masters, workers };
+  // It also omits the feature level, which an upgraded standby knows too.
+  const level = [newest, ...statuses.values()].find(({ featureLevel }) => featureLevel !== undefined) ?? newest;
+  const levelFields = Object.entries(level).filter(([name]) => name.startsWith("featureLevel"));
+  return { ...newest, masters, workers, ...Object.fromEntries(levelFields) };
 }
 
 /** A master of 0.1.0 reports its version only in `serverInfo`, which the caller may not be allowed to read. */

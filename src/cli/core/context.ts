@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
+import { describeRaise } from "../../client/feature-level.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } from "./clusters-file.ts";
 import { readConfigFile } from "./config-file.ts";
@@ -147,6 +148,7 @@ export class Context {
     const token = options.token ?? this.#token();
     return connect({
       clientName: localUser(),
+      onFeatureLevelRaised: (change) => this.output.note(`this command ${describeRaise(change)}`),
       ...options,
       ...(tls === undefined ? {} : { tls }),
       ...(token === undefined ? {} : { token }),

@@ -18,7 +18,7 @@ export type ModelDirectory = { readonly worker: WorkerId; readonly path: Path; r
 
 /** Returns this machine's worker. Throws `unavailable` if there is none. */
 export async function workerHere(context: Context, among?: readonly WorkerId[]): Promise<WorkerId> {
-  const { workers } = await context.client().cluster({ signal: context.signal });
+  const { workers, awaitsWorkers } = await context.client().cluster({ signal: context.signal });
   const found = await workerOfMachine(
     context,
     workers.filter(({ id }) => among?.includes(id) !== false),
@@ -26,6 +26,10 @@ export async function workerHere(context: Context, among?: readonly WorkerId[]):
   if (found !== undefined) {
     requireShown(found);
     return found.id;
+  }
+  if (awaitsWorkers === true) {
+    await context.clock.sleep(pollMs, context.signal);
+    return workerHere(context, among);
   }
   throw new HeadpondError(
     "unavailable",

@@ -12,7 +12,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
+import { egressLevel } from "../../namespace/feature-level.ts";
 import { leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
 import { answerOfClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 
@@ -46,8 +48,8 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
         throw new HeadpondError("invalid", "--csv is for one cluster (--cluster NAME), and not for --json");
       }
       return answerOfClusters(context, {
-        ask: (one) =>
-          one.client().egress.report(
+        ask: async (one) => {
+          const statement = await one.client().egress.report(
             {
               by,
               ...(sinceMs === undefined ? {} : { sinceMs }),
@@ -55,13 +57,27 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
               ...(path === undefined ? {} : { path }),
             },
             { signal },
-          ),
+          );
+          if (statement.rows.length === 0) await noteIfNotRecorded(one);
+          return statement;
+        },
         show: (statement) => (isCsv ? output.raw(csvOf(statement, by)) : showStatement(output, statement, by)),
         rows: ({ rows, total }) => (rows.length === 0 ? [total] : rows),
         columns: [...groupColumns(by), ...sumColumns],
         order: (a, b) => b.dollars - a.dollars,
       });
     });
+}
+
+async function noteIfNotRecorded(context: Context): Promise<void> {
+  const status = await context
+    .client()
+    .cluster({ signal: context.signal })
+    .catch(() => undefined);
+  if (status?.featureLevel === undefined || status.featureLevel >= egressLevel) return;
+  context.output.note(
+    `traffic is recorded from feature level ${egressLevel}, the cluster has ${status.featureLevel}: run \`headpond cluster confirm-upgrade\``,
+  );
 }
 
 export function parseGroups(text: string): readonly EgressGrouping[] {

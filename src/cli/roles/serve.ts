@@ -22,6 +22,7 @@ import { openUnderStore } from "../../under-store/open.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import { SharedRoom } from "../../worker/cache/shared-room.ts";
 import { tlsOf } from "../core/tls-settings.ts";
+import { version } from "../version.ts";
 
 export type Runtime = {
   readonly clock: Clock;
@@ -96,6 +97,9 @@ function readPartToken(file: string | undefined): string | undefined {
 export function makeMetrics({ network, clock }: Runtime): Metrics {
   const metrics = new Metrics();
   metrics.addProcess();
+  metrics.gaugeVector("headpond_build_info", "Always 1; the label is this process's release", ["version"], () => [
+    { labels: { version }, value: 1 },
+  ]);
   const { tls } = network;
   if (tls !== undefined) {
     const days = (): number => (tls.identity().expiresMs - clock.wallMs()) / 86_400_000;

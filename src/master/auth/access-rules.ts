@@ -321,6 +321,7 @@ export const rules: Rules = {
   promoteMember: administrator,
   removeMember: administrator,
   transferLeadership: administrator,
+  raiseFeatureLevel: administrator,
 
   clusterStatus: { ...member, view: () => ({ show: shownCluster }) },
   journalStatus: member,

@@ -17,7 +17,6 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import type { FeatureLevels } from "../state/feature-levels.ts";
 import { type Access, accessKeyContext, type Requester } from "./access.ts";
 import { grantsLeftBy, storedGrant, storedGrantee } from "./stored-grants.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
@@ -31,7 +30,6 @@ const workersNamedMax = 5;
 export type AccessServiceDependencies = {
   readonly access: Access;
   readonly leadership: Leadership;
-  readonly features: Pick<FeatureLevels, "allow">;
   readonly owners: Pick<WorkerOwners, "strangers" | "older">;
   readonly secrets: Pick<SecretKeys, "seal">;
 };
@@ -71,13 +69,12 @@ export class AccessService {
   }
 
   change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
-    const { access, leadership, features } = this.#deps;
+    const { access, leadership } = this.#deps;
     return this.#changing.run(async () => {
       const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
       if (requester !== undefined) this.#check(request, requester);
       else if (request.isOn === true) this.#checkWorkers();
       const command = this.#commandOf(request, requester);
-      await features.allow(command, context.signal);
       const { version } = await leadership.proposer.propose(command);
       await access.refresh();
       return { version };

@@ -84,6 +84,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   promoteMember: "change",
   removeMember: "change",
   transferLeadership: "change",
+  raiseFeatureLevel: "change",
   clusterStatus: "quiet",
   journalStatus: "quiet",
   journalCheckpoint: "change",
@@ -222,7 +223,8 @@ function targetOf({ path, from, to, target, id, worker, step, name, match, ...fi
   if (from !== undefined) return `${String(from)} -> ${String(to)}`;
   if (target !== undefined) return `${String(path)} -> ${String(target)}`;
   if (Array.isArray(match)) return `${String(name)} ${match.join(" ")}`;
-  const named = path ?? id ?? worker ?? step ?? name;
+  if (fields["dryRun"] === true) return "dry run";
+  const named = path ?? id ?? worker ?? step ?? name ?? fields["level"];
   if (named !== undefined) return String(named);
   const { isOn, addCredentials, removeCredentials, grant, revoke } = fields;
   const list = (word: string, items: unknown, text: (item: Fields) => string): string[] =>

@@ -53,7 +53,7 @@ export class HookService {
     if (hook?.direction === "out") await outgoing.end(name);
     if (hook?.direction === "out" && hook.on.includes("ready")) await this.#deps.beforeReadySubscription();
     const { proposer } = leadership;
-    await proposer.proposeWhenUnderstood({
+    await proposer.propose({
       kind: "set-setting",
       key: `${hookPrefix}${name}`,
       value,

@@ -4,6 +4,7 @@ import type { ClusterStatus, JobStatus, MasterStatus, ModelStatus } from "../../
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeFeatureLevel } from "../../base/feature-level-status.ts";
 import type { MountInfo } from "../../base/file.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 
@@ -58,6 +59,7 @@ export function statusPage(data: StatusPageData): string {
     `${cluster.journal} journal, term ${cluster.term}`,
     `${cluster.files} files, ${cluster.directories} directories`,
     `${live} of ${cluster.workers.length} workers live`,
+    `feature level ${describeFeatureLevel(cluster)}`,
   ];
   return `<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta http-equiv="refresh" content="${refreshSeconds}">

@@ -36,6 +36,8 @@ const arrivalMaxMs = 50_000;
 /** Intervals for checking whether all workers have arrived, and later for updating the known workers. */
 const settlePollMs = 50;
 const rememberMs = 1000;
+/** How long a request waits for the workers before it is refused. */
+const settleWaitMs = 2000;
 /** Minimum gap between worker lists, per worker, unless a load is waiting. A broadcast takes about 5 % of it. */
 const listRestMsPerWorker = 1;
 
@@ -104,6 +106,21 @@ export class WorkerOrders {
   /** Resolves when the workers have had time to register with this leader, or when leadership ends. */
   get settled(): Promise<void> {
     return this.#settling;
+  }
+
+  get isSettled(): boolean {
+    return this.#isSettled;
+  }
+
+  /** Waits briefly for `settled`, then throws `overloaded`, so that the client retries and tells its user why. */
+  async requireSettled(): Promise<void> {
+    if (this.#isSettled) return;
+    const { clock, leadership } = this.#deps;
+    const done = new AbortController();
+    await Promise.race([this.#settling, clock.sleep(settleWaitMs, done.signal).catch(() => {})]);
+    done.abort();
+    leadership.requireLeader();
+    if (!this.isSettled) throw new HeadpondError("overloaded", "the new leader is waiting for the workers to register");
   }
 
   unsettle(): void {

@@ -16,7 +16,7 @@ const countAgainMs = 1000;
 
 export type StoredDocumentsParts = {
   readonly documents: () => Pick<Documents, "setting" | "settings">;
-  readonly proposer: Pick<Proposer, "proposeWhenUnderstood" | "nowMs">;
+  readonly proposer: Pick<Proposer, "propose" | "nowMs">;
 };
 
 export class StoredDocuments<T extends object> {
@@ -83,7 +83,7 @@ export class StoredDocuments<T extends object> {
       }
       const value = following === undefined ? null : JSON.stringify(following);
       const { proposer } = this.#parts;
-      await proposer.proposeWhenUnderstood({
+      await proposer.propose({
         kind: "set-setting",
         key: this.#keyOf(name),
         value,

@@ -18,7 +18,7 @@ test("when there is no room for another model, those that are gone are forgotten
     }),
     proposer: {
       nowMs: () => nowMs,
-      proposeWhenUnderstood: async ({ key, value }: { key: string; value: string | null }) => {
+      propose: async ({ key, value }: { key: string; value: string | null }) => {
         if (value === null) settings.delete(key);
         else settings.set(key, value);
         return { ok: true };

@@ -93,7 +93,7 @@ export class EgressService {
 
   async #store(request: Mutation, name: string, value: string | null): Promise<void> {
     const { proposer } = this.#deps.leadership;
-    await proposer.proposeWhenUnderstood({
+    await proposer.propose({
       kind: "set-setting",
       key: `${budgetPrefix}${name}`,
       value,

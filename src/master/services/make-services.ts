@@ -43,6 +43,7 @@ import { PriceService } from "./prices.ts";
 import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
 import { StatusService } from "./status.ts";
+import { UpgradeService } from "./upgrade.ts";
 import { WorkerService } from "./workers.ts";
 
 export type Components = {
@@ -64,7 +65,7 @@ export type Components = {
 export function makeServices(context: MasterContext, parts: Components) {
   const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, life } = context;
   const { orders, pauses, originLimits, jobs, aliases, automation, hooks } = parts;
-  const { proposer, features, stores, events, clocks, secrets, secretKeys } = parts.state;
+  const { proposer, stores, events, clocks, secrets, secretKeys } = parts.state;
   const { leadership, sync, intents } = parts.leader;
   const { blockMap, registry, lists, known, lastHolders } = parts.workers;
   const { files, revisions, models } = parts.models;
@@ -117,6 +118,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     trouble: life.trouble,
     keptProblem: () => (leadership.leads ? kept.problem : undefined),
   });
+  const upgrade = new UpgradeService({ id, leadership, registry, known, logger });
   const namespaceService = new NamespaceService({
     leadership,
     blockMap,
@@ -132,7 +134,6 @@ export function makeServices(context: MasterContext, parts: Components) {
   const mounts = new MountService({
     leadership,
     stores,
-    features,
     secrets,
     self: { id: clusterId, name: context.clusterName },
     names: storeNames ?? { normalise: normaliseUnderStoreUri, redact: redactUnderStoreOptions },
@@ -160,7 +161,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const policies = new PolicyService({ aliases, automation, upkeep, jobs, files, leadership, access });
   const handlers = masterHandlers({
     hooks: hooks.service,
-    access: new AccessService({ access, leadership, features, owners, secrets: secretKeys }),
+    access: new AccessService({ access, leadership, owners, secrets: secretKeys }),
     leadership,
     namespace: namespaceService,
     writes,
@@ -195,7 +196,8 @@ export function makeServices(context: MasterContext, parts: Components) {
       writeTargets,
     }),
     backups: new BackupService({ id, clusterId, leadership, disk: context.disk, clock }),
-    status: new StatusService({ master: context, leadership, registry, members, clocks }),
+    status: new StatusService({ master: context, leadership, registry, members, clocks, upgrade, orders }),
+    upgrade,
     members,
     lists,
     audit: context.audit,
@@ -211,7 +213,6 @@ export function makeServices(context: MasterContext, parts: Components) {
       secrets,
       hooks: hooks.book,
       leadership,
-      features,
     }),
   });
   const job = (id: JobId): Path => {

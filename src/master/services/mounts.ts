@@ -14,7 +14,6 @@ import type { RequestContext } from "../../rpc/server.ts";
 import { isClusterUri } from "../../under-store/cluster/uri.ts";
 import { locationOfStore } from "../../under-store/location.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import type { FeatureLevels } from "../state/feature-levels.ts";
 import { originBudget, storeOptions, syncPolicy } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import type { UnderStores } from "../state/under-stores.ts";
@@ -36,7 +35,6 @@ export type MountServiceDependencies = {
   readonly names: StoreNames;
   readonly secrets: Pick<MountSecrets, "seal">;
   readonly onChanged: () => void;
-  readonly features: Pick<FeatureLevels, "allow">;
   /** This cluster. */
   readonly self: ClusterLink;
 };
@@ -54,7 +52,6 @@ export class MountService {
   readonly #names: StoreNames;
   readonly #secrets: Pick<MountSecrets, "seal">;
   readonly #onChanged: () => void;
-  readonly #features: Pick<FeatureLevels, "allow">;
   readonly #self: ClusterLink;
 
   constructor(dependencies: MountServiceDependencies) {
@@ -63,7 +60,6 @@ export class MountService {
     this.#names = dependencies.names;
     this.#secrets = dependencies.secrets;
     this.#onChanged = dependencies.onChanged;
-    this.#features = dependencies.features;
     this.#self = dependencies.self;
   }
 
@@ -92,7 +88,6 @@ export class MountService {
       ...facts,
       ...stampOf(request, leadership.proposer.nowMs()),
     };
-    await this.#features.allow(command, context.signal);
     const done = await leadership.proposer.propose(command);
     this.#onChanged();
     const mount = present(

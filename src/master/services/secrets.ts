@@ -12,7 +12,6 @@ import type { SecretKeysReport, SecretKeysRequest } from "../../rpc/master-servi
 import { accessKeyContext } from "../auth/access.ts";
 import type { HookStore } from "../hooks/hook-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import type { FeatureLevels } from "../state/feature-levels.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 
 /** Access keys per command. */
@@ -23,7 +22,6 @@ export type SecretServiceDependencies = {
   readonly secrets: MountSecrets;
   readonly hooks: Pick<HookStore, "sealed">;
   readonly leadership: Leadership;
-  readonly features: Pick<FeatureLevels, "allow">;
 };
 
 export class SecretService {
@@ -124,7 +122,7 @@ export class SecretService {
   }
 
   async #seal(signal: AbortSignal): Promise<void> {
-    const { keys, secrets, leadership, features, hooks } = this.#deps;
+    const { keys, secrets, leadership, hooks } = this.#deps;
     leadership.requireLeader();
     if (keys.id === undefined) {
       throw new HeadpondError("unsupported", "there is no key for secrets: `headpond secrets rotate` makes one");
@@ -133,7 +131,7 @@ export class SecretService {
       if (!["plain", "other"].includes(secrets.state(mount))) continue;
       const timeMs = leadership.proposer.nowMs();
       const command = { kind: "seal-mount", mountId: mount.id, options: secrets.sealAgain(mount), timeMs } as const;
-      await features.allow(command, signal);
+      signal.throwIfAborted();
       await leadership.proposer.propose(command).catch((error: unknown) => {
         // Unmounted meanwhile.
         if (!isHeadpondError(error, "not-found")) throw error;

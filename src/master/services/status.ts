@@ -7,10 +7,12 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf } from "../../rpc/method.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { MasterContext } from "../options.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { MemberService } from "./members.ts";
+import type { UpgradeService } from "./upgrade.ts";
 
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
@@ -20,6 +22,8 @@ export type StatusServiceDependencies = {
   readonly registry: WorkerRegistry;
   readonly members: Pick<MemberService, "statuses">;
   readonly clocks: Pick<MachineClocks, "workerProblem">;
+  readonly upgrade: Pick<UpgradeService, "status">;
+  readonly orders: Pick<WorkerOrders, "isSettled">;
 };
 
 export class StatusService {
@@ -32,7 +36,7 @@ export class StatusService {
   }
 
   clusterStatus(): ClusterStatus {
-    const { leadership, registry, members, clocks } = this.#deps;
+    const { leadership, registry, members, clocks, upgrade, orders } = this.#deps;
     const { id, version, clusterId, clusterName, life } = this.#deps.master;
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
@@ -51,6 +55,8 @@ export class StatusService {
       files,
       directories,
       ...this.#warnings(),
+      ...upgrade.status(),
+      ...(role === "leader" && !orders.isSettled ? { awaitsWorkers: true } : {}),
     };
   }
 

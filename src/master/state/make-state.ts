@@ -33,7 +33,7 @@ export function makeState(context: MasterContext) {
     clusterMs: () => leaderClock.nowMs(),
   });
   const leaderClock: LeaderClock = new LeaderClock({ clock, clocks });
-  const features = new FeatureLevels({ namespace, journal, clock, logger });
+  const features = new FeatureLevels({ id, namespace, journal, clock });
   const proposer = new Proposer({ journal, clock: leaderClock, features });
   const slices = new TimeSlices({ clock });
   const stores = new UnderStores({ open: openUnderStore, secrets, clock, logger });

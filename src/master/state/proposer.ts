@@ -1,6 +1,6 @@
 /**
  * Proposes commands to the journal, which makes them durable and applies them. A command that fails when applied
- * rejects with its own error, and a journal failure with the journal's. Commands that not all masters understand are
+ * rejects with its own error, and a journal failure with the journal's. Commands above the cluster's feature level are
  * refused as `unsupported` (feature-levels.ts). `alone` blocks other proposals during an exclusive change.
  */
 
@@ -14,14 +14,14 @@ import type { LeaderClock } from "./leader-clock.ts";
 export class Proposer {
   readonly #journal: Journal<CommandResult>;
   readonly #clock: LeaderClock;
-  readonly #features: Pick<FeatureLevels, "check" | "allow">;
+  readonly #features: Pick<FeatureLevels, "check">;
   /** Set during `alone`; other proposals wait for it. */
   #exclusive: Promise<void> | undefined;
 
   constructor(dependencies: {
     readonly journal: Journal<CommandResult>;
     readonly clock: LeaderClock;
-    readonly features: Pick<FeatureLevels, "check" | "allow">;
+    readonly features: Pick<FeatureLevels, "check">;
   }) {
     this.#journal = dependencies.journal;
     this.#clock = dependencies.clock;
@@ -69,12 +69,6 @@ export class Proposer {
     const { result } = await this.#journal.propose(encodeCommand(command));
     if (!result.ok) throw errorFromDocument(result.error);
     return result as CommandResults[C["kind"]];
-  }
-
-  /** Like `propose`, but after a first start or an upgrade it waits briefly for the required feature level. */
-  async proposeWhenUnderstood<C extends Command>(command: C): Promise<CommandResults[C["kind"]]> {
-    await this.#features.allow(command);
-    return this.propose(command);
   }
 
   /** Like `propose`, with one promise fewer and the reply built in the same tick. For the hottest command. */

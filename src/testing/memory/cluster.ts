@@ -45,6 +45,8 @@ export type MemoryClusterOptions = {
   readonly limits?: Partial<MasterLimits>;
   /** Of a test that has several. */
   readonly clusterId?: string;
+  /** The level that an older release left. Default: a new cluster. */
+  readonly featureLevel?: number;
   /** Has the files that options of mounts name. */
   readonly disk?: Disk;
   /** What is special of the stores at some mounts. One that is not among `mounts` is left to be mounted. */
@@ -85,7 +87,8 @@ export class MemoryCluster {
       uri.startsWith("memory:")
         ? storeIn(stores, uri).store
         : openUnderStore(uri, told, { ...runtime, metrics: new Metrics() });
-    const master = await TestMaster.start({ limits, clusterId, openUnderStore: open });
+    const level = options.featureLevel === undefined ? {} : { featureLevel: options.featureLevel };
+    const master = await TestMaster.start({ ...level, limits, clusterId, openUnderStore: open });
     const cluster = new MemoryCluster(master, stores, open);
     for (const path of mounts) {
       // What a test puts into a store is there for the next question.

@@ -1,0 +1,30 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { JobState } from "../base/cluster.ts";
+import { type ErrorCode, HeadpondError } from "../base/errors.ts";
+import type { JobId } from "../base/ids.ts";
+import { watchJob } from "./job.ts";
+import type { MasterCalls } from "./master-calls.ts";
+
+/** Watches a job over successive streams, each of which yields its states and then fails with its error. */
+async function watched(...streams: readonly (readonly [JobState[], ErrorCode?])[]): Promise<JobState[]> {
+  const left = [...streams];
+  async function* openStream(): AsyncGenerator<{ readonly state: JobState }> {
+    const [states, code] = left.shift() ?? assert.fail("one stream too many");
+    for (const state of states) yield { state };
+    if (code !== undefined) throw new HeadpondError(code, code);
+  }
+  const seen: JobState[] = [];
+  for await (const { state } of watchJob({ openStream } as unknown as MasterCalls, 1 as JobId, {})) seen.push(state);
+  return seen;
+}
+
+test("a watch continues at the next leader, also after a master of 0.1.0 has forgotten the job", async () => {
+  for (const code of ["not-leader", "unavailable", "not-found"] as const) {
+    assert.deepEqual(await watched([["running"], code], [["succeeded"]]), ["running", "succeeded"], code);
+  }
+});
+
+test("a job that the next leader does not know either is not found", async () => {
+  await assert.rejects(watched([["running"], "not-found"], [[], "not-found"]), { code: "not-found" });
+});
