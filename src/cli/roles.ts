@@ -5,7 +5,7 @@ import type { Config } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { explainSystemError } from "../base/system-errors.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import type { Role } from "./core/stored-tls.ts";
 import type { JoinOptions } from "./roles/joining.ts";
@@ -22,26 +22,22 @@ export function addRoles({ program, signal }: Commands): void {
     )
     .option("--replace <id>", "With --join: remove this dead master from the cluster")
     .option("--learner", "With --join: replicate the log without voting")
-    .action(
-      action(signal, async (context, flags) =>
-        serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
-          // A token without masters is for the initial masters, and provides only the certificate.
-          const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
-          const { serveMaster } = await loadMaster();
-          return serveMaster(config, runtime, { join: joinOptions({ ...flags, join: seeds }, context, signal) });
-        }),
-      ),
+    .run(signal, async (context, flags) =>
+      serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
+        // A token without masters is for the initial masters, and provides only the certificate.
+        const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
+        const { serveMaster } = await loadMaster();
+        return serveMaster(config, runtime, { join: joinOptions({ ...flags, join: seeds }, context, signal) });
+      }),
     );
   leaf(program, "worker", "Run a worker with its gateways", "headpond worker --config headpond.yaml", {
     details:
       "Workers cache file data and serve it to clients and to each other. Runs in the foreground until SIGINT or SIGTERM.",
   })
     .option("--join <token>", "Obtain or renew this machine's certificate with a token from `certs invite`")
-    .action(
-      action(signal, async (context, flags) =>
-        serveRole(context, "worker", flags["join"], async (config, runtime) =>
-          (await loadWorker()).serveWorker(config, runtime),
-        ),
+    .run(signal, async (context, flags) =>
+      serveRole(context, "worker", flags["join"], async (config, runtime) =>
+        (await loadWorker()).serveWorker(config, runtime),
       ),
     );
 }

@@ -24,7 +24,7 @@ import type { Disk } from "../io/disk/disk.ts";
 import type { Network } from "../io/network.ts";
 import { readMeta } from "../journal/directory.ts";
 import { readIdentity } from "../journal/raft/identity.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import { storedForRole } from "./core/stored-tls.ts";
 import { parsePairs } from "./fs/change.ts";
 import { parseCount } from "./fs/list.ts";
@@ -73,41 +73,38 @@ export function addUp({ program, signal }: Commands): void {
     .option("--workers <n>", "Number of workers, up to 16", "1")
     .option("--port-base <port>", "First port of the range to listen on", String(portBaseDefault))
     .option("--hub <url>", "Hub to fetch unmounted models from, or off (default: huggingface.co)")
-    .action(
-      action(signal, async (context, flags) => {
-        const options: UpOptions = {
-          directory: resolve(String(flags["dir"] ?? join(homedir(), ".local/share/headpond"))),
-          masters: flags["masters"] === undefined ? undefined : parseCount(String(flags["masters"]), "--masters"),
-          workers: parseCount(String(flags["workers"]), "--workers"),
-          portBase: parseCount(String(flags["portBase"]), "--port-base"),
-          hub: flags["hub"] === undefined ? undefined : String(flags["hub"]),
-          mounts: parsePairs((flags["mount"] as readonly string[] | undefined) ?? [], "/models=file:///srv/models"),
-          input: configInput(context),
-        };
-        if (options.workers > workersMax) {
-          throw new HeadpondError("invalid", `--workers ${options.workers}: at most ${workersMax} in one process`);
-        }
-        if (options.masters !== undefined && (options.masters < 1 || options.masters > mastersMax)) {
-          throw new HeadpondError("invalid", `--masters ${options.masters}: from 1 to ${mastersMax} in one process`);
-        }
-        // Authenticates this process's nodes to its masters.
-        const partToken = randomBytes(32).toString("base64url");
-        const served = await serveAll(options, partToken, signal).catch((error: unknown) => {
-          throw startError(error);
-        });
-        try {
-          const warnings = await mountAll(
-            { masters: served.masters, token: partToken, network: served.network },
-            options.mounts,
-          );
-          announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
-          await whenStopped(signal);
-        } finally {
-          await served.close();
-        }
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const options: UpOptions = {
+        directory: resolve(String(flags["dir"] ?? join(homedir(), ".local/share/headpond"))),
+        masters: flags["masters"] === undefined ? undefined : parseCount(String(flags["masters"]), "--masters"),
+        workers: parseCount(String(flags["workers"]), "--workers"),
+        portBase: parseCount(String(flags["portBase"]), "--port-base"),
+        hub: flags["hub"] === undefined ? undefined : String(flags["hub"]),
+        mounts: parsePairs((flags["mount"] as readonly string[] | undefined) ?? [], "/models=file:///srv/models"),
+        input: configInput(context),
+      };
+      if (options.workers > workersMax) {
+        throw new HeadpondError("invalid", `--workers ${options.workers}: at most ${workersMax} in one process`);
+      }
+      if (options.masters !== undefined && (options.masters < 1 || options.masters > mastersMax)) {
+        throw new HeadpondError("invalid", `--masters ${options.masters}: from 1 to ${mastersMax} in one process`);
+      }
+      // Authenticates this process's nodes to its masters.
+      const partToken = randomBytes(32).toString("base64url");
+      const served = await serveAll(options, partToken, signal).catch((error: unknown) => {
+        throw startError(error);
+      });
+      try {
+        const warnings = await mountAll(
+          { masters: served.masters, token: partToken, network: served.network },
+          options.mounts,
+        );
+        announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
+        await whenStopped(signal);
+      } finally {
+        await served.close();
+      }
+    });
 }
 
 async function serveAll(

@@ -18,7 +18,7 @@ import { type BackupAbout, BackupWriter } from "../../journal/tools/backup.ts";
 import { journalStatusAtRest } from "../../journal/tools/inspect.ts";
 import { backupSource, type RestoreSource, restoreJournal, survivorSource } from "../../journal/tools/restore.ts";
 import { restoreSharedJournal, sharedSource } from "../../journal/tools/shared-restore.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { parseCount } from "../fs/list.ts";
@@ -41,30 +41,25 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
     .option("--from <id>", "Master to copy from (default: a standby, or the leader if there is none)")
     .option("--history", "Start at the oldest checkpoint, so that earlier states can be restored too")
     .option("--local", "Copy that master's own log even if there is no leader; it may lack recent changes")
-    .action(
-      action(signal, async (context, flags, directory: string) => {
-        const from = flags["from"] === undefined ? await standby(context) : parseMasterId(flags["from"]);
-        const request = { history: flags["history"] === true, local: flags["local"] === true };
-        const { about, bytes } = await fetchBackup(context, resolve(directory), request, from).catch(
-          (error: unknown) => {
-            throw request.local ? error : withLocalAdvice(error);
-          },
+    .run(signal, async (context, flags, directory: string) => {
+      const from = flags["from"] === undefined ? await standby(context) : parseMasterId(flags["from"]);
+      const request = { history: flags["history"] === true, local: flags["local"] === true };
+      const { about, bytes } = await fetchBackup(context, resolve(directory), request, from).catch((error: unknown) => {
+        throw request.local ? error : withLocalAdvice(error);
+      });
+      const { checkpoint, toIndex, clusterId, master } = about;
+      const result = { directory, clusterId, master, fromIndex: checkpoint?.index ?? 0, toIndex, bytes };
+      context.output.result(result, () => {
+        context.output.facts([
+          ["backup", `${directory}, ${formatBytes(bytes)}`],
+          ["cluster", `${clusterId}, from master ${master}`],
+          ["can be restored", `as of any index from ${result.fromIndex} to ${toIndex}`],
+        ]);
+        context.output.line(
+          "keep it safe, and a copy of secrets.key elsewhere: it contains the secrets of mounts, encrypted if there is a key",
         );
-        const { checkpoint, toIndex, clusterId, master } = about;
-        const result = { directory, clusterId, master, fromIndex: checkpoint?.index ?? 0, toIndex, bytes };
-        context.output.result(result, () => {
-          context.output.facts([
-            ["backup", `${directory}, ${formatBytes(bytes)}`],
-            ["cluster", `${clusterId}, from master ${master}`],
-            ["can be restored", `as of any index from ${result.fromIndex} to ${toIndex}`],
-          ]);
-          context.output.line(
-            "keep it safe, and a copy of secrets.key elsewhere: it contains the secrets of mounts, encrypted if there is a key",
-          );
-        });
-        return 0;
-      }),
-    );
+      });
+    });
   leaf(
     parent,
     "restore",
@@ -87,20 +82,18 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
       "--force-new-cluster",
       "Restore from a surviving master's master.dir after a majority is permanently lost; acknowledged changes may be lost",
     )
-    .action(
-      action(signal, async (context, flags, source: string) => {
-        const forced = flags["forceNewCluster"] === true;
-        if (flags["store"] === undefined && flags["dir"] === undefined) {
-          throw new HeadpondError("invalid", "give a destination: --dir DIRECTORY or --store URI");
-        }
-        const restore = (from: RestoreSource): Promise<number> =>
-          flags["store"] === undefined
-            ? restoreToDirectory(context, flags, from, forced)
-            : restoreToStore(context, flags, from, forced);
-        if (isStoreUri(source)) return withStoreSource(context, source, flags, restore);
-        return restore(await sourceOf(resolve(source), forced));
-      }),
-    );
+    .run(signal, async (context, flags, source: string) => {
+      const forced = flags["forceNewCluster"] === true;
+      if (flags["store"] === undefined && flags["dir"] === undefined) {
+        throw new HeadpondError("invalid", "give a destination: --dir DIRECTORY or --store URI");
+      }
+      const restore = (from: RestoreSource): Promise<number> =>
+        flags["store"] === undefined
+          ? restoreToDirectory(context, flags, from, forced)
+          : restoreToStore(context, flags, from, forced);
+      if (isStoreUri(source)) return withStoreSource(context, source, flags, restore);
+      return restore(await sourceOf(resolve(source), forced));
+    });
 }
 
 /** Without a leader, no master knows whether its log is complete, but it can still provide it. */

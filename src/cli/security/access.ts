@@ -6,7 +6,7 @@ import type { Command } from "commander";
 import { type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import { savedTokensFile, saveToken } from "../core/saved-tokens.ts";
 import { journalDirectory } from "../roles/master-directory.ts";
 import { recoveryMs, removeRecovery, writeRecovery } from "../roles/recovery.ts";
@@ -14,8 +14,9 @@ import { drawToken } from "./new-tokens.ts";
 
 export function addAccess({ program, signal }: Commands): void {
   const access = program.command("access").description("Manage access control, which is off until `access on`");
-  leaf(access, "ls", "List the grants that you may see", "headpond access ls", { isDefault: true }).action(
-    action(signal, async (context) => {
+  leaf(access, "ls", "List the grants that you may see", "headpond access ls", { isDefault: true }).run(
+    signal,
+    async (context) => {
       const { isOn, grants } = await context.client().permissions.state({ signal });
       context.output.result({ isOn, grants }, () => {
         if (!isOn) context.output.line("access is off: any client that reaches the cluster has full access");
@@ -26,8 +27,7 @@ export function addAccess({ program, signal }: Commands): void {
           { title: "AT AND BELOW", value: ({ path }) => path },
         ]);
       });
-      return 0;
-    }),
+    },
   );
   addSwitch(access, signal);
   leaf(
@@ -39,25 +39,19 @@ export function addAccess({ program, signal }: Commands): void {
     .argument("<who>", "User name, group:NAME or everyone")
     .argument("<right>", `One of ${rights.join(", ")}; each includes those before it`)
     .argument("<path>", "Path to grant it on")
-    .action(
-      action(signal, async (context, _flags, who: string, given: string, at: string) => {
-        const grant = { to: who, right: parseRight(given), path: parsePath(at) };
-        await context.client().permissions.change({ grant: [grant] }, { signal });
-        context.output.result(grant, () => context.output.line(`${who} may ${grant.right} ${grant.path}`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, who: string, given: string, at: string) => {
+      const grant = { to: who, right: parseRight(given), path: parsePath(at) };
+      await context.client().permissions.change({ grant: [grant] }, { signal });
+      context.output.message(grant, `${who} may ${grant.right} ${grant.path}`);
+    });
   leaf(access, "revoke", "Revoke a grant", "headpond access revoke group:research /models")
     .argument("<who>", "User name, group:NAME or everyone")
     .argument("<path>", "Path of the grant")
-    .action(
-      action(signal, async (context, _flags, who: string, at: string) => {
-        const revoked = { to: who, path: parsePath(at) };
-        await context.client().permissions.change({ revoke: [revoked] }, { signal });
-        context.output.result({ revoked }, () => context.output.line(`${who} has nothing on ${revoked.path} any more`));
-        return 0;
-      }),
-    );
+    .run(signal, async (context, _flags, who: string, at: string) => {
+      const revoked = { to: who, path: parsePath(at) };
+      await context.client().permissions.change({ revoke: [revoked] }, { signal });
+      context.output.message({ revoked }, `${who} has nothing on ${revoked.path} any more`);
+    });
 }
 
 function addSwitch(access: Command, signal: AbortSignal): void {
@@ -66,60 +60,52 @@ function addSwitch(access: Command, signal: AbortSignal): void {
       "From then on, every request needs a grant. Prints the administrator's token once, and saves it as `headpond login` does.",
   })
     .option("--name <name>", "Name of the administrator", "admin")
-    .action(
-      action(signal, async (context, flags) => {
-        const name = String(flags["name"]);
-        const { secret, credential } = drawToken();
-        const { permissions } = context.client();
-        const before = await permissions.state({ signal });
-        if (before.isOn) {
-          throw new HeadpondError("already-exists", "access is on already: `headpond tokens add` makes more tokens");
-        }
-        const { workers } = await context.client().cluster({ signal });
-        const lost = workers.filter(({ state }) => state === "lost").map(({ id }) => id);
-        await permissions.change(
-          { isOn: true, addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
-          { signal },
-        );
-        const saveError = trySaveToken(context.masters(), secret);
-        const keptIn = saveError === undefined ? { keptIn: savedTokensFile() } : {};
-        context.output.result({ isOn: true, name, token: secret, ...keptIn }, () => {
-          context.output.line(secret);
-          if (lost.length > 0) {
-            context.output.note(
-              `${lost.join(", ")} cannot be reached, and may serve cached files without a ticket until they reach a master`,
-            );
-          }
-          const [tokens, grants] = [before.credentials.length, before.grants.length];
-          // Any client could have created these while access control was off.
-          if (tokens + grants > 0) {
-            context.output.note(
-              `${tokens} tokens and keys and ${grants} grants already existed and apply from now on: review them (headpond tokens, headpond access)`,
-            );
-          }
+    .run(signal, async (context, flags) => {
+      const name = String(flags["name"]);
+      const { secret, credential } = drawToken();
+      const { permissions } = context.client();
+      const before = await permissions.state({ signal });
+      if (before.isOn) {
+        throw new HeadpondError("already-exists", "access is on already: `headpond tokens add` makes more tokens");
+      }
+      const { workers } = await context.client().cluster({ signal });
+      const lost = workers.filter(({ state }) => state === "lost").map(({ id }) => id);
+      await permissions.change(
+        { isOn: true, addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
+        { signal },
+      );
+      const saveError = trySaveToken(context.masters(), secret);
+      const keptIn = saveError === undefined ? { keptIn: savedTokensFile() } : {};
+      context.output.result({ isOn: true, name, token: secret, ...keptIn }, () => {
+        context.output.line(secret);
+        if (lost.length > 0) {
           context.output.note(
-            `access is on. This is the token of ${name}, who may do everything: it is shown once, keep it in a safe place.\n` +
-              (saveError === undefined
-                ? `Commands of this user use it from now on (${savedTokensFile()}, headpond logout).\n`
-                : `It could not be saved for later commands (${saveError}): set HEADPOND_TOKEN to it.\n`) +
-              "next: headpond tokens add ALICE; headpond access grant ALICE read /models",
+            `${lost.join(", ")} cannot be reached, and may serve cached files without a ticket until they reach a master`,
           );
-        });
-        return 0;
-      }),
-    );
+        }
+        const [tokens, grants] = [before.credentials.length, before.grants.length];
+        // Any client could have created these while access control was off.
+        if (tokens + grants > 0) {
+          context.output.note(
+            `${tokens} tokens and keys and ${grants} grants already existed and apply from now on: review them (headpond tokens, headpond access)`,
+          );
+        }
+        context.output.note(
+          `access is on. This is the token of ${name}, who may do everything: it is shown once, keep it in a safe place.\n` +
+            (saveError === undefined
+              ? `Commands of this user use it from now on (${savedTokensFile()}, headpond logout).\n`
+              : `It could not be saved for later commands (${saveError}): set HEADPOND_TOKEN to it.\n`) +
+            "next: headpond tokens add ALICE; headpond access grant ALICE read /models",
+        );
+      });
+    });
   addRecover(access, signal);
   leaf(access, "off", "Turn access control off", "headpond access off", {
     details: "Any client that reaches the cluster then has full access.",
-  }).action(
-    action(signal, async (context) => {
-      await context.client().permissions.change({ isOn: false }, { signal });
-      context.output.result({ isOn: false }, () =>
-        context.output.line("access is off: any client that reaches the cluster has full access"),
-      );
-      return 0;
-    }),
-  );
+  }).run(signal, async (context) => {
+    await context.client().permissions.change({ isOn: false }, { signal });
+    context.output.message({ isOn: false }, "access is off: any client that reaches the cluster has full access");
+  });
 }
 
 /** Saves the token and returns the error, if any. It must not throw: this is the only administrator token. */
@@ -145,36 +131,33 @@ function addRecover(access: Command, signal: AbortSignal): void {
   )
     .requiredOption("--dir <directory>", "master.dir of the leader")
     .option("--name <name>", "Name of the administrator", "admin")
-    .action(
-      action(signal, async (context, flags) => {
-        const [directory, name] = [String(flags["dir"]), String(flags["name"])];
-        const { secret, credential } = drawToken();
-        const token = `${recoveryPrefix}${randomBytes(32).toString("base64url")}`;
-        const hash = createHash("sha256").update(token).digest("hex");
-        if (!existsSync(journalDirectory(directory))) {
-          throw new HeadpondError(
-            "invalid",
-            `${directory} is not a master.dir that this user can read: run this on the leader's machine, as the user that runs the master`,
-          );
-        }
-        writeRecovery(directory, { hash, untilMs: context.clock.wallMs() + recoveryMs });
-        const client = context.connect({ masters: context.masters(), timeoutMs: context.timeoutMs, token });
-        try {
-          await client.permissions.change(
-            { addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
-            { signal },
-          );
-        } finally {
-          removeRecovery(directory);
-          await client.close();
-        }
-        context.output.result({ name, token: secret }, () => {
-          context.output.line(secret);
-          context.output.note(`administrator token of ${name}; it is shown once`);
-        });
-        return 0;
-      }),
-    );
+    .run(signal, async (context, flags) => {
+      const [directory, name] = [String(flags["dir"]), String(flags["name"])];
+      const { secret, credential } = drawToken();
+      const token = `${recoveryPrefix}${randomBytes(32).toString("base64url")}`;
+      const hash = createHash("sha256").update(token).digest("hex");
+      if (!existsSync(journalDirectory(directory))) {
+        throw new HeadpondError(
+          "invalid",
+          `${directory} is not a master.dir that this user can read: run this on the leader's machine, as the user that runs the master`,
+        );
+      }
+      writeRecovery(directory, { hash, untilMs: context.clock.wallMs() + recoveryMs });
+      const client = context.connect({ masters: context.masters(), timeoutMs: context.timeoutMs, token });
+      try {
+        await client.permissions.change(
+          { addCredentials: [{ ...credential, name }], grant: [{ to: name, right: "admin", path: "/" }] },
+          { signal },
+        );
+      } finally {
+        removeRecovery(directory);
+        await client.close();
+      }
+      context.output.result({ name, token: secret }, () => {
+        context.output.line(secret);
+        context.output.note(`administrator token of ${name}; it is shown once`);
+      });
+    });
 }
 
 /** Throws `invalid`. */

@@ -8,7 +8,7 @@ import { parseAddressSetting } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { readAuthority } from "../core/certificate-files.ts";
-import { action, leaf } from "../core/command.ts";
+import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
 import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
@@ -31,7 +31,7 @@ export function addInvite(certs: Command, signal: AbortSignal): void {
     .option("--listen <address>", "Address on which to wait for the new machine", "0.0.0.0:7079")
     .option("--advertise <host>", "Host name by which the new machine reaches this one")
     .option("--for <duration>", "Lifetime of the token", "10m")
-    .action(action(signal, async (context, flags, names: readonly string[]) => invite(context, flags, names)));
+    .run(signal, async (context, flags, names: readonly string[]) => invite(context, flags, names));
 }
 
 async function invite(

@@ -10,7 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { daysLeft, isOverdue } from "../../io/tls/expiry.ts";
 import { readAuthority, readText, writePair } from "../core/certificate-files.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
 import { addInvite } from "./certs-invite.ts";
@@ -29,40 +29,34 @@ export function addCerts({ program, signal }: Commands): void {
   })
     .option("--dir <directory>", "Directory for the CA files", directoryDefault)
     .option("--days <count>", "Validity in days", String(authorityDays))
-    .action(
-      action(signal, async (context, flags) => {
-        const directory = String(flags["dir"]);
-        const days = parseDays(flags["days"]);
-        const [ca, key] = [join(directory, "ca.pem"), join(directory, "ca.key")];
-        for (const path of [ca, key]) {
-          if (existsSync(path)) {
-            throw new HeadpondError(
-              "already-exists",
-              `${path} already exists, and the certificates that it issued depend on it. Choose another --dir for a new CA`,
-            );
-          }
-        }
-        const { makeAuthority } = await import("../../io/tls/authority.ts");
-        const name = `headpond authority ${randomBytes(4).toString("hex")}`;
-        const made = await makeAuthority(name, context.clock.wallMs(), days);
-        mkdirSync(directory, { recursive: true, mode: 0o700 });
-        writeFileSync(key, made.key, { mode: 0o600, flag: "wx" });
-        writeFileSync(ca, made.certificate, { flag: "wx" });
-        context.output.result({ ca, key, name }, () => {
-          context.output.facts([
-            [ca, "its certificate, for every machine of the cluster"],
-            [
-              key,
-              "its key, which can issue access to the cluster. Keep it off the workers, and a copy in a safe place",
-            ],
-          ]);
-          context.output.line(
-            `next, for each machine: headpond certs issue NAME --dir ${directory} (add --role worker for a worker)`,
+    .run(signal, async (context, flags) => {
+      const directory = String(flags["dir"]);
+      const days = parseDays(flags["days"]);
+      const [ca, key] = [join(directory, "ca.pem"), join(directory, "ca.key")];
+      for (const path of [ca, key]) {
+        if (existsSync(path)) {
+          throw new HeadpondError(
+            "already-exists",
+            `${path} already exists, and the certificates that it issued depend on it. Choose another --dir for a new CA`,
           );
-        });
-        return 0;
-      }),
-    );
+        }
+      }
+      const { makeAuthority } = await import("../../io/tls/authority.ts");
+      const name = `headpond authority ${randomBytes(4).toString("hex")}`;
+      const made = await makeAuthority(name, context.clock.wallMs(), days);
+      mkdirSync(directory, { recursive: true, mode: 0o700 });
+      writeFileSync(key, made.key, { mode: 0o600, flag: "wx" });
+      writeFileSync(ca, made.certificate, { flag: "wx" });
+      context.output.result({ ca, key, name }, () => {
+        context.output.facts([
+          [ca, "its certificate, for every machine of the cluster"],
+          [key, "its key, which can issue access to the cluster. Keep it off the workers, and a copy in a safe place"],
+        ]);
+        context.output.line(
+          `next, for each machine: headpond certs issue NAME --dir ${directory} (add --role worker for a worker)`,
+        );
+      });
+    });
   leaf(
     certs,
     "issue",
@@ -79,7 +73,7 @@ export function addCerts({ program, signal }: Commands): void {
     .option("--role <role>", "master (full access), worker (no administration) or client (default: master)")
     .option("--client", "Same as --role client, which cannot act as a master or worker")
     .option("--days <count>", "Validity in days", String(certificateDays))
-    .action(action(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given)));
+    .run(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given));
   addInvite(certs, signal);
   leaf(certs, "ls", "List certificates and their expiry dates", "headpond certs ls", {
     ...cluster,
@@ -87,26 +81,22 @@ export function addCerts({ program, signal }: Commands): void {
   })
     .argument("[files...]", "Certificate files (default: those in --dir and in the configuration)")
     .option("--dir <directory>", "Directory to list", directoryDefault)
-    .action(
-      action(signal, async (context, flags, files: readonly string[]) => {
-        const nowMs = context.clock.wallMs();
-        const paths = files.length > 0 ? files : knownFiles(context, String(flags["dir"]));
-        const rows = paths.flatMap((file) =>
-          certificatesIn(file, readText(file)).map((certificate) => describe(file, certificate, nowMs)),
-        );
-        context.output.result(rows, () =>
-          context.output.table(rows, [
-            { title: "FILE", value: (row) => row.file },
-            { title: "FOR", value: (row) => row.use },
-            { title: "NAMES", value: (row) => row.names.join(" ") },
-            { title: "UNTIL", value: (row) => row.expires.slice(0, 10) },
-            { title: "DAYS", value: (row) => String(row.days), align: "right" },
-            { title: "STATE", value: (row) => context.output.state(row.state) },
-          ]),
-        );
-        return rows.some(({ state }) => state === "expired") ? 1 : 0;
-      }),
-    );
+    .run(signal, async (context, flags, files: readonly string[]) => {
+      const nowMs = context.clock.wallMs();
+      const paths = files.length > 0 ? files : knownFiles(context, String(flags["dir"]));
+      const rows = paths.flatMap((file) =>
+        certificatesIn(file, readText(file)).map((certificate) => describe(file, certificate, nowMs)),
+      );
+      context.output.list(rows, [
+        { title: "FILE", value: (row) => row.file },
+        { title: "FOR", value: (row) => row.use },
+        { title: "NAMES", value: (row) => row.names.join(" ") },
+        { title: "UNTIL", value: (row) => row.expires.slice(0, 10) },
+        { title: "DAYS", value: (row) => String(row.days), align: "right" },
+        { title: "STATE", value: (row) => context.output.state(row.state) },
+      ]);
+      return rows.some(({ state }) => state === "expired") ? 1 : 0;
+    });
 }
 
 async function issueFiles(

@@ -6,7 +6,7 @@
 import type { Identification } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
-import { action, type Commands, leaf } from "../core/command.ts";
+import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { forgetToken, savedTokensFile, saveToken } from "../core/saved-tokens.ts";
 
@@ -17,46 +17,40 @@ export function addLogin({ program, signal }: Commands): void {
   leaf(program, "login", "Save a token for later commands", "headpond login < token.txt", {
     details:
       "Reads the token from standard input or a prompt. HEADPOND_TOKEN and HEADPOND_TOKEN_FILE take precedence over the saved token.",
-  }).action(
-    action(signal, async (context) => {
-      const masters = context.masters();
-      const token = (await readToken(context)).trim();
-      const client = context.connect({ masters, timeoutMs: context.timeoutMs, token });
-      let identity: Identification;
-      try {
-        identity = await client.identify({}, { signal });
-      } finally {
-        await client.close();
+  }).run(signal, async (context) => {
+    const masters = context.masters();
+    const token = (await readToken(context)).trim();
+    const client = context.connect({ masters, timeoutMs: context.timeoutMs, token });
+    let identity: Identification;
+    try {
+      identity = await client.identify({}, { signal });
+    } finally {
+      await client.close();
+    }
+    const { isOn, caller, grants } = identity;
+    saveToken(masters, token);
+    context.output.result({ name: caller.name, isOn, grants, file: savedTokensFile() }, () => {
+      if (!isOn) {
+        context.output.line("token saved; access is off in this cluster, so it was not checked");
+        return;
       }
-      const { isOn, caller, grants } = identity;
-      saveToken(masters, token);
-      context.output.result({ name: caller.name, isOn, grants, file: savedTokensFile() }, () => {
-        if (!isOn) {
-          context.output.line("token saved; access is off in this cluster, so it was not checked");
-          return;
-        }
-        context.output.line(`logged in as ${caller.name}`);
-        for (const { to, right, path } of grants)
-          context.output.line(`  ${right} ${path}${to === caller.name ? "" : ` (${to})`}`);
-      });
-      return 0;
-    }),
-  );
+      context.output.line(`logged in as ${caller.name}`);
+      for (const { to, right, path } of grants)
+        context.output.line(`  ${right} ${path}${to === caller.name ? "" : ` (${to})`}`);
+    });
+  });
   leaf(program, "logout", "Remove the saved token", "headpond logout", {
     details: "The token stays valid until it expires or `headpond tokens rm` revokes it.",
-  }).action(
-    action(signal, async (context) => {
-      const wasThere = forgetToken(context.masters());
-      context.output.result({ wasThere }, () => {
-        context.output.line(
-          wasThere
-            ? "token removed from this machine; it stays valid until it expires or is revoked"
-            : "no token was saved for these masters",
-        );
-      });
-      return 0;
-    }),
-  );
+  }).run(signal, async (context) => {
+    const wasThere = forgetToken(context.masters());
+    context.output.result({ wasThere }, () => {
+      context.output.line(
+        wasThere
+          ? "token removed from this machine; it stays valid until it expires or is revoked"
+          : "no token was saved for these masters",
+      );
+    });
+  });
 }
 
 async function readToken(context: Context): Promise<string> {
