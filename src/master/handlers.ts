@@ -11,10 +11,12 @@ import type { Leadership } from "./leader/leadership.ts";
 import type { StagedWriteService } from "./leader/staged-writes.ts";
 import type { WorkerOrders } from "./leader/worker-orders.ts";
 import type { Models } from "./models/models.ts";
+import type { MasterOptions } from "./options.ts";
 import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
 import type { ReplicationManager } from "./replication/replication-manager.ts";
 import type { BackupService } from "./services/backup.ts";
+import { renewCertificate } from "./services/certificates.ts";
 import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
 import { moveStep } from "./services/journal-move.ts";
@@ -53,6 +55,7 @@ export type Services = {
   readonly upgrade: UpgradeService;
   readonly lists: MasterLists;
   readonly secrets: SecretService;
+  readonly signCertificate: MasterOptions["signCertificate"];
   readonly egress: EgressService;
   readonly prices: PriceService;
   /** Undefined if auditing is off. */
@@ -172,6 +175,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     journalVerify: () => status.journalVerify(),
     audit: async ({ limit, ...query }) => ({ entries: (await services.audit?.search(query, limit)) ?? [] }),
     secretKeys: (request, { signal }) => secrets.step(request, signal),
+    renewCertificate: (request, context) => renewCertificate(services.signCertificate, request, context),
     serverInfo: () => status.serverInfo(),
 
     hooks: leader(() => hooks.list()),

@@ -56,6 +56,7 @@ export class TestMaster {
   readonly #requestsPerSecond: number;
   readonly #issuers: MasterOptions["issuers"];
   readonly #outside: Outside | undefined;
+  readonly #certificates: Pick<MasterOptions, "hub" | "signCertificate">;
 
   constructor(
     options: {
@@ -75,7 +76,7 @@ export class TestMaster {
       readonly outside?: Outside;
       /** Start on the data of an older release, which left the cluster at this level. */
       readonly featureLevel?: number;
-    } = {},
+    } & Pick<MasterOptions, "hub" | "signCertificate"> = {},
   ) {
     this.clusterId = (options.clusterId ?? clusterId) as ClusterId;
     this.clock = options.clock ?? new NodeClock();
@@ -89,6 +90,7 @@ export class TestMaster {
     this.#requestsPerSecond = options.requestsPerSecond ?? 0;
     this.#issuers = options.issuers;
     this.#outside = options.outside;
+    this.#certificates = { hub: options.hub, signCertificate: options.signCertificate };
     this.#limits = { settleMs: 10, listDelayMs: 1, ...options.limits };
   }
 
@@ -160,6 +162,7 @@ export class TestMaster {
       audit: new AuditLog({ disk, clock, logger: silentLogger, directory: "/audit" }),
       callerRates: new CallerRates(this.#requestsPerSecond, () => clock.monotonicMs()),
       issuers: this.#issuers,
+      ...this.#certificates,
       storeNames: {
         normalise: (uri) => uri,
         redact: (_uri, { secret, ...options }) => (secret === undefined ? options : { ...options, secret: "***" }),

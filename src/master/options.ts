@@ -18,6 +18,7 @@ import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
 import { type RecoveryToken } from "./auth/access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
+import { type HubSettings } from "./auth/worker-certificates.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
 import { type MasterLimits } from "./limits.ts";
@@ -64,6 +65,10 @@ export type MasterOptions = {
   readonly accessMemory?: AccessMemory;
   /** External token issuers. The caller closes their client. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
+  /** Renews a node's certificate (DER in base64), and returns PEM. Absent without TLS. */
+  readonly signCertificate?: ((presented: string) => Promise<string>) | undefined;
+  /** Limits the Hub mount that a worker certificate may create. */
+  readonly hub?: HubSettings | undefined;
   readonly openUnderStore: OpenUnderStore;
   /** HTTP client for outgoing webhooks. Without it none are delivered. */
   readonly outside?: Outside;

@@ -701,6 +701,15 @@ export const masterService = service("headpond.master", 1, {
    * - `forget`: delete all keys but `id`.
    */
   secretKeys: unary("secretKeys", SecretKeysRequest, SecretKeysReport),
+  /**
+   * Reissues the certificate (PEM) that the calling master or worker presented, on any master that has the CA key. A dry
+   * run only checks that this is possible.
+   */
+  renewCertificate: unary(
+    "renewCertificate",
+    Type.Object({ isDryRun: Type.Optional(Type.Boolean()) }),
+    Type.Object({ certificate: Type.Optional(Type.String()) }),
+  ),
   /** Facts about the master that `doctor` compares. Contains no secrets. */
   serverInfo: unary("serverInfo", Empty, ServerInfo),
 

@@ -16,6 +16,7 @@ import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
 import { Output } from "./output.ts";
 import { savedToken } from "./saved-tokens.ts";
+import { storedForCommand } from "./stored-tls.ts";
 import { tlsOf } from "./tls-settings.ts";
 
 export type CommonFlags = {
@@ -27,6 +28,8 @@ export type CommonFlags = {
   readonly timeout?: string;
   readonly verbose?: boolean;
   readonly set?: readonly string[];
+  /** Of commands that work on a master's directory, which may name its certificate. */
+  readonly dir?: string;
 };
 
 /** Delay before telling the user what the command is waiting for. */
@@ -84,6 +87,7 @@ export class Context {
       file: file?.content,
       environment: process.env,
       flags: { ...this.settings, ...overrides },
+      stored: (config) => storedForCommand(config, this.flags.dir),
     });
     return this.#loaded;
   }
@@ -123,7 +127,8 @@ export class Context {
     if (text !== undefined) return parseMasterAddresses(text).map(formatAddress);
     const { config, sources } = this.loadConfig();
     // With a clusters file, do not fall back to a master on this machine.
-    if (sources["worker.masters"] === "default" && this.#clustersFile() !== undefined) throw whichCluster();
+    const isConfigured = sources["worker.masters"] !== "default" && sources["worker.masters"] !== "stored";
+    if (!isConfigured && this.#clustersFile() !== undefined) throw whichCluster();
     return config["worker.masters"];
   }
 
@@ -162,7 +167,7 @@ export class Context {
     return cluster === undefined ? tokenFor(masters) : (tokenOfCluster(cluster) ?? savedToken(masters));
   }
 
-  /** Returns the TLS options, if any. With explicit masters, a broken configuration file is ignored. */
+  /** Returns the TLS options, if any. With explicit masters, a broken configuration file is ignored unless it was named. */
   tls(): TlsOptions | undefined {
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.tls;
@@ -170,7 +175,8 @@ export class Context {
     try {
       return tlsOf(this.loadConfig().config);
     } catch (error) {
-      if (isNeeded || Object.keys(process.env).some((name) => name.startsWith("HEADPOND_TLS_"))) throw error;
+      const isNamed = this.flags.config !== undefined || this.flags.set !== undefined;
+      if (isNeeded || isNamed || Object.keys(process.env).some((name) => name.startsWith("HEADPOND_TLS_"))) throw error;
       return undefined;
     }
   }

@@ -16,6 +16,7 @@ import { settleMoves } from "../../journal/migration.ts";
 import { formatJournal } from "../../journal/raft/format.ts";
 import { formatSharedJournal } from "../../journal/shared/format.ts";
 import type { SharedStore } from "../../journal/stores/shared-store.ts";
+import { tlsRecordName } from "../core/stored-tls.ts";
 
 /** Held by the process that works on the directory. */
 const lockName = "lock";
@@ -31,6 +32,7 @@ const ignoredNames: readonly string[] = [
   secretsName,
   `${secretsName}.new`,
   "audit",
+  tlsRecordName,
   accessRecordName,
   `${accessRecordName}.new`,
 ];

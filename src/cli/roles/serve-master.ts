@@ -17,6 +17,7 @@ import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { readBootId } from "../../journal/directory.ts";
 import type { JournalPlace } from "../../journal/move/moving-journal.ts";
 import { verifyJournal } from "../../journal/tools/inspect.ts";
@@ -25,6 +26,7 @@ import { MountSecrets } from "../../master/state/mount-secrets.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";
 import { version } from "../version.ts";
+import { certificateSigner } from "./certificate-renewal.ts";
 import { journalOfFirstStart } from "./founding.ts";
 import { Joining, type JoinOptions } from "./joining.ts";
 import {
@@ -59,6 +61,8 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
   const { join: joins, handsOver = true } = options;
   const runtime = { ...given, disk: given.privateDisk };
   const { clock, disk, network } = runtime;
+  const signCertificate = network.tls === undefined ? undefined : certificateSigner(config, network.tls);
+  refuseLimitedCertificate(network.tls);
   const joining = joins === undefined ? undefined : new Joining(config, runtime, joins);
   const logger = runtime.logger.child({ master: config["master.id"] });
   const metrics = makeMetrics(runtime);
@@ -124,6 +128,12 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
         save: (policy) => writeAccessRecord(disk, directory, { clusterId, ...policy }),
       },
       issuers,
+      signCertificate,
+      hub: {
+        path: parsePath(config["hub.path"]),
+        endpoint: config["hub.endpoint"],
+        tokenFile: config["hub.tokenFile"],
+      },
       secrets,
       audit,
       callerRates: rates,
@@ -160,6 +170,15 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     );
     throw withAdvice(error, config);
   }
+}
+
+function refuseLimitedCertificate(tls: MutualTls | undefined): void {
+  const { name, limitedTo } = tls?.identity().holder ?? {};
+  if (limitedTo === undefined) return;
+  throw new HeadpondError(
+    "invalid",
+    `tls.certificate: ${name} has a ${limitedTo} certificate, which cannot act as a master: get one with \`headpond certs issue\` or \`headpond master --join\``,
+  );
 }
 
 /** Returns the cluster of the locked directory, formatting it first if it is empty and that is safe. */

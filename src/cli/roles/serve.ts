@@ -104,6 +104,11 @@ export function makeMetrics({ network, clock }: Runtime): Metrics {
   if (tls !== undefined) {
     const days = (): number => (tls.identity().expiresMs - clock.wallMs()) / 86_400_000;
     metrics.gauge("headpond_tls_expiry_days", "Days until the first certificate of this process expires.", days);
+    metrics.gauge(
+      "headpond_tls_certificate_problem",
+      "1 if this process's certificate has expired, expires soon or cannot be renewed, else 0.",
+      () => (tls.problem() === undefined ? 0 : 1),
+    );
   }
   return metrics;
 }

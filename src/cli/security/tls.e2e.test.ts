@@ -15,7 +15,15 @@ import { type Issued, issue, makeAuthority } from "../../io/tls/authority.ts";
 import { shownCertificate } from "../../io/tls/expiry.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { runCli, type TestCluster, withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";
-import { freePorts, headpondBin, ServerProcess, type StartedRole, startConfiguredRole } from "../roles/role-process.ts";
+import {
+  freePortBlock,
+  freePorts,
+  headpondBin,
+  ServerProcess,
+  type StartedRole,
+  startConfiguredRole,
+  startRole,
+} from "../roles/role-process.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "headpond-tls-"));
 after(() => rmSync(directory, { recursive: true }));
@@ -190,10 +198,45 @@ async function joinByToken({ directory: place, masterAddress, json }: TestCluste
     // The same command again, as a service's file has it: nobody is asked for a certificate any more.
     await worker.process.stop("SIGTERM");
     worker = await startConfiguredRole("newcomer", "worker", place, settings, options);
+    await worker.process.stop("SIGTERM");
+    worker = await startConfiguredRole("newcomer", "worker", place, settings, { ...options, args: [] });
+    while (!(await isLive())) await clock.sleep(200);
+    const findings = await json<{ check: string; message: string }[]>("doctor");
+    const warned = findings.find(({ check }) => check === "worker certificates")?.message ?? "";
+    assert.match(warned, /grants full access/);
+    assert.doesNotMatch(warned, /newcomer/);
+    // Commands on that machine use its certificate, which is only a worker's.
+    clearEnvironment();
+    const there = (...words: string[]) => runCli([...words, "--config", join(place, "newcomer.yaml")], place);
+    const loaded = await there("load", "/models/acme/tiny", "--to", "all");
+    assert.equal(loaded.code, 0, loaded.stderr);
+    assert.match((await there("secrets", "rotate")).stderr, /has a worker certificate.*run the command on a master/);
   } finally {
     await Promise.all([inviter.stop("SIGKILL"), worker?.process.stop("SIGKILL")]);
   }
 }
+
+test("`up` uses and remembers TLS settings, and refuses those that it cannot honour", async (context) => {
+  context.after(clearEnvironment);
+  const tls = await readyMade("up");
+  const base = await freePortBlock(20);
+  const words = ["up", "--dir", join(directory, "up"), "--port-base", String(base), "--mount", "/own=workers://"];
+  const masters = `127.0.0.1:${base}`;
+  for (const settings of [environmentOf(tls, "require"), {}]) {
+    clearEnvironment();
+    const up = await startRole("up", words, { environment: { ...process.env, ...settings } });
+    try {
+      await using secure = connect({ masters, tls });
+      await using plain = connect({ masters });
+      await secure.stat("/own");
+      await assert.rejects(plain.stat("/own"), /takes TLS only/);
+    } finally {
+      await up.process.stop();
+    }
+  }
+  const environment = { ...process.env, HEADPOND_WORKER_DATA: "127.0.0.1:1" };
+  await assert.rejects(startRole("up", words, { environment }), /HEADPOND_WORKER_DATA: `headpond up` decides this/);
+});
 
 /** Runs in each thread before the thread's own code. Only those that speak TLS count what they have `taken`. */
 const inTlsThreads = (code: string): string => {

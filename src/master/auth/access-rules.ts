@@ -331,6 +331,7 @@ export const rules: Rules = {
   journalMove: administrator,
   journalVerify: administrator,
   secretKeys: administrator,
+  renewCertificate: part,
   audit: administrator,
   serverInfo: member,
 

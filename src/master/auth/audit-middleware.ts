@@ -116,6 +116,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   keepers: "quiet",
   reportEgress: "quiet",
   workerChanges: "quiet",
+  renewCertificate: "change",
 };
 
 export function recorded(

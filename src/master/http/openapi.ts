@@ -17,6 +17,7 @@ const workerMethods: ReadonlySet<string> = new Set([
   "signpost",
   "workerChanges",
   "lookAtStores",
+  "renewCertificate",
 ]);
 
 /** Methods for the CLI only, because they carry secret keys. */

@@ -1,4 +1,7 @@
-/** Builds the RPC services and their middleware. A request passes audit, redaction, aliases and authorization, in that order. */
+/**
+ * Builds the RPC services and their middleware. A request passes audit, certificate limits, redaction, aliases and
+ * authorization, in that order.
+ */
 
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
@@ -10,6 +13,7 @@ import { AccessService } from "../auth/access-service.ts";
 import { recorded } from "../auth/audit-middleware.ts";
 import { guarded } from "../auth/auth-middleware.ts";
 import { redacted } from "../auth/redaction-middleware.ts";
+import { limitWorkerCertificates } from "../auth/worker-certificates.ts";
 import { WorkerOwners } from "../auth/worker-owners.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
 import { masterHandlers } from "../handlers.ts";
@@ -116,6 +120,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     clocks,
     addresses: life.addresses,
     trouble: life.trouble,
+    tls: context.network.tls,
     keptProblem: () => (leadership.leads ? kept.problem : undefined),
   });
   const upgrade = new UpgradeService({ id, leadership, registry, known, logger });
@@ -201,6 +206,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     members,
     lists,
     audit: context.audit,
+    signCertificate: context.signCertificate,
     egress: new EgressService({
       leadership,
       budgets,
@@ -223,7 +229,13 @@ export function makeServices(context: MasterContext, parts: Components) {
   const trees = new RevisionTrees({ namespace, blockMap });
   const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
   const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
-  const audited = recorded(redacted(aliased(authorized, { aliases, leadership }), access, where), {
+  const limited = limitWorkerCertificates(redacted(aliased(authorized, { aliases, leadership }), access, where), {
+    access,
+    registry,
+    hub: context.hub,
+    masters: () => members.statuses().map((master) => `${master.id} at ${master.address}`),
+  });
+  const audited = recorded(limited, {
     access,
     audit: context.audit ?? noAudit,
     rates: context.callerRates,

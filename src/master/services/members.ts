@@ -8,6 +8,7 @@ import type { MasterStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { JournalCluster, JournalMember } from "../../journal/journal.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -29,6 +30,7 @@ export type MemberServiceDependencies = {
   readonly trouble: () => string | undefined;
   /** The current problem with `workers://` files, if this master manages them. */
   readonly keptProblem: () => string | undefined;
+  readonly tls?: Pick<MutualTls, "problem"> | undefined;
 };
 
 /** A digest costs time in proportion to the changes since the last one, so status pages share a cached one. */
@@ -50,14 +52,14 @@ export class MemberService {
 
   /** All masters; with the local journal, only this one. */
   statuses(): MasterStatus[] {
-    const { leadership, id, addresses, clocks, trouble, keptProblem } = this.#deps;
+    const { leadership, id, addresses, clocks, trouble, keptProblem, tls } = this.#deps;
     const { role, commitIndex } = leadership.journal.status();
     const { rpc, http } = addresses();
     const appliedIndex = leadership.namespace.applied.index;
     const lagEntries = Math.max(0, commitIndex - appliedIndex);
     const own = {
       ...{ id, address: rpc, http, role, appliedIndex, lagEntries, ...this.#digestNow(), reachable: true },
-      ...troubleOf(trouble(), [clocks.ownProblem, keptProblem()]),
+      ...troubleOf(trouble(), [clocks.ownProblem, keptProblem(), tls?.problem()]),
     };
     const { cluster } = leadership.journal;
     if (cluster === undefined) return [{ ...own, voter: true }];
@@ -203,7 +205,7 @@ function troubleOf(
   notReady: string | undefined,
   found: readonly (string | undefined)[],
 ): Pick<MasterStatus, "notReady" | "problems"> {
-  const problems = found.filter((problem) => problem !== undefined);
+  const problems = found.filter((problem) => problem !== undefined).filter((problem) => problem !== notReady);
   return { ...(notReady === undefined ? {} : { notReady }), ...(problems.length === 0 ? {} : { problems }) };
 }
 
