@@ -69,7 +69,7 @@ export type ReplicationManagerDependencies = {
   readonly blockMap: BlockMap;
   readonly files: TreeFiles;
   readonly slices: TimeSlices;
-  readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin">;
+  readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin" | "pushListSoon">;
   readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
   readonly wishes: PolicyDemands;
   /** Files under `workers://` mounts. */
@@ -185,6 +185,7 @@ export class ReplicationManager {
     }
     await drains.add(worker);
     registry.setDraining(drains.workers);
+    this.#deps.orders.pushListSoon();
     await this.#reconcile(this.#stopping?.signal ?? AbortSignal.abort(new HeadpondError("not-leader", "no leader")));
     return this.status(worker);
   }
@@ -194,6 +195,7 @@ export class ReplicationManager {
     const { drains, registry } = this.#deps;
     await drains.remove(worker);
     registry.setDraining(drains.workers);
+    this.#deps.orders.pushListSoon();
     this.#drainProgress.delete(worker);
     this.#changes++;
     return this.status(worker);
