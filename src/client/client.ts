@@ -98,6 +98,8 @@ export type CreateOptions = ChangeOptions & {
 export type MakeDirectoryOptions = Omit<CreateOptions, "exclusive">;
 /** Options of `remove`. */
 export type RemoveOptions = ChangeOptions & {
+  /** Fail with `version-mismatch` if the path is a directory that `mkdir` created under a mount, or that has settings. */
+  readonly ifImplicit?: boolean;
   /** Remove a directory with its contents. Default false: a non-empty directory fails with `not-empty`. */
   readonly recursive?: boolean;
   /** Fail with `is-a-directory` or `not-a-directory` unless the path is of this kind. */
@@ -297,9 +299,9 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.remove("/runs/7", { recursive: true });
    */
   async remove(path: string, options: RemoveOptions = {}): Promise<void> {
-    const { recursive, expect, ifEtag } = options;
+    const { recursive, expect, ifEtag, ifImplicit } = options;
     const remove = async (ifVersion: number | undefined): Promise<void> => {
-      const fields = defined({ recursive, expect, ifVersion });
+      const fields = defined({ recursive, expect, ifVersion, ifImplicit });
       await this.#session.change(methods.remove, { path, ...fields, ...requested(options) }, options);
     };
     if (ifEtag === undefined) return remove(options.ifVersion);
@@ -400,13 +402,13 @@ export class HeadpondClient implements AsyncDisposable {
    */
   async open(path: string, options: ReadOptions = {}): Promise<HeadpondFile> {
     const request = { path, ...readFields(options) };
-    const { file, holders, workers, ticket } = await this.#lastKnown(`open ${path}`, async () => {
+    const { file, holders, workers, ticket, metadata } = await this.#lastKnown(`open ${path}`, async () => {
       const known = this.#workers;
       const reply = await this.#read(methods.open, { ...request, ...defined({ workersTag: known.tag }) }, options);
       const { workersTag, ...answer } = reportReadInfo(reply, options);
       return { ...answer, workers: this.#learn(known, answer.workers, workersTag) };
     });
-    return this.#file(file, { holders, workers: workers.workers, ticket });
+    return this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
   }
 
   /**
@@ -833,7 +835,7 @@ export class HeadpondClient implements AsyncDisposable {
     return this.#masters.call(method, request, callOptions);
   }
 
-  #file(file: FileDescriptor, locations: FileLocations): HeadpondFile {
+  #file(file: FileDescriptor, locations: FileLocations, metadata?: HeadpondFile["metadata"]): HeadpondFile {
     const { dataPort, clock, place, preferredWorker } = this.#parts;
     const source = new FileSource({
       file,
@@ -846,7 +848,7 @@ export class HeadpondClient implements AsyncDisposable {
       place,
       preferred: preferredWorker,
     });
-    return new HeadpondFile(source);
+    return new HeadpondFile(source, metadata);
   }
 
   /** The file changed in its under store: makes the masters sync it now instead of at the next interval. */

@@ -13,6 +13,7 @@ import { UploadStore } from "../../gateway/s3/upload-store.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import type { Worker } from "../../worker/worker.ts";
 import type { Runtime } from "./serve.ts";
 
 export type OpenS3 = { readonly handle: HttpHandler; close(): Promise<void> };
@@ -29,7 +30,7 @@ export async function openS3(
   }: {
     readonly client: HeadpondClient;
     readonly callers: GatewayCallers;
-    readonly worker: string;
+    readonly worker: Worker;
     readonly sender: FileSender | undefined;
   },
 ): Promise<OpenS3> {
@@ -39,16 +40,19 @@ export async function openS3(
     disk,
     directory: `${config["worker.dirs"][0]?.path ?? ""}/uploads`,
     roomBytes: config["gateways.s3UploadRoom"],
+    space: worker.cache.uploads,
     clock,
     logger,
   });
+  worker.reportUploads(() => uploads.count);
   const http = new HttpClient({ clock, parts: network.tls });
-  const { handle } = new S3Gateway({
+  const gateway = new S3Gateway({
     client,
     clock,
     logger,
     keys,
-    worker,
+    worker: worker.id,
+    isDraining: () => worker.isDraining,
     uploads,
     http,
     sender,
@@ -56,10 +60,11 @@ export async function openS3(
     domain: config["gateways.s3Domain"],
   });
   const close = async (): Promise<void> => {
+    await gateway.close();
     uploads.close();
     await http.close();
   };
-  return { handle, close };
+  return { handle: gateway.handle, close };
 }
 
 /** Default key on loopback, for clients that insist on having one. */

@@ -89,7 +89,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     for await (const gateway of openGateways(config, runtime, {
       client,
       callers,
-      worker: worker.id,
+      worker,
       ...threads,
       audit,
     })) {
@@ -190,7 +190,7 @@ async function* openGateways(
   parts: WorkerThreads & {
     readonly client: HeadpondClient;
     readonly callers: GatewayCallers;
-    readonly worker: WorkerId;
+    readonly worker: Worker;
     readonly audit: AuditLog;
   },
 ): AsyncGenerator<RunningGateway> {

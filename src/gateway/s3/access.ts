@@ -19,7 +19,9 @@ export function requireAccess({ identity }: S3Caller, request: HttpRequest, buck
   if (path === undefined) return;
   const isRead = request.method === "GET" || request.method === "HEAD";
   // Key listings are filtered and batch deletes are checked per key. Upload listings show everything.
-  const isList = key === "" && (isRead ? !request.query.has("uploads") : request.query.has("delete"));
+  const isTagging = request.query.has("tagging");
+  const isBatchDelete = request.method === "POST" && request.query.has("delete");
+  const isList = key === "" && !isTagging && (isRead ? !request.query.has("uploads") : isBatchDelete);
   const right: Right = isRead ? "read" : "write";
   // A copy also needs to read its source.
   if (!isList && request.headers["x-amz-copy-source"] === undefined) identity.declare(request, right, path);

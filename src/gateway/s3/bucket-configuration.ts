@@ -35,7 +35,6 @@ const absences: Readonly<Record<string, S3Code>> = {
   policy: "NoSuchBucketPolicy",
   cors: "NoSuchCORSConfiguration",
   lifecycle: "NoSuchLifecycleConfiguration",
-  tagging: "NoSuchTagSet",
   website: "NoSuchWebsiteConfiguration",
   encryption: "ServerSideEncryptionConfigurationNotFoundError",
   "object-lock": "ObjectLockConfigurationNotFoundError",

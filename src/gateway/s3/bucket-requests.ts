@@ -8,12 +8,15 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { bucketConfiguration } from "./bucket-configuration.ts";
+import { refuseConditions } from "./conditions.ts";
 import { listObjects, listVersions } from "./listing.ts";
 import type { MultipartUploads } from "./multipart.ts";
+import { statOrNothing } from "./object-lookup.ts";
 import { removeObjects } from "./object-removal.ts";
 import { RequestBody } from "./request-body.ts";
 import { noSuchBucket, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
+import { serveTags } from "./tagging.ts";
 
 /** The region that every bucket reports. Signatures may use any region. */
 const region = "us-east-1";
@@ -33,6 +36,10 @@ export class BucketRequests {
 
   async serve(exchange: S3Exchange): Promise<void> {
     const { request, bucketPath } = exchange;
+    if (request.query.has("tagging")) {
+      const status = await requireBucket(this.#client, bucketPath, exchange.bucket);
+      return serveTags(this.#client, exchange, bucketPath, status);
+    }
     switch (request.method) {
       case "GET":
       case "HEAD":
@@ -41,12 +48,14 @@ export class BucketRequests {
         return this.#create(exchange);
       case "DELETE":
         if (request.query.size > 0) break;
+        refuseConditions(request.headers, "DeleteBucket");
         await this.#remove(bucketPath);
         await this.#uploads.removeOf(exchange.bucket);
         exchange.response.empty(204);
         return;
       case "POST":
         if (!request.query.has("delete")) break;
+        refuseConditions(request.headers, "DeleteObjects");
         return this.#removeObjects(exchange);
     }
     throw new S3Error("NotImplemented", "This bucket operation is not supported.");
@@ -98,15 +107,8 @@ export class BucketRequests {
 }
 
 /** Throws `NoSuchBucket`. */
-export async function requireBucket(client: GatewayClient, path: Path, bucket: string): Promise<void> {
-  if ((await statOrNothing(client, path))?.kind !== "directory") throw noSuchBucket(bucket);
-}
-
-async function statOrNothing(client: GatewayClient, path: Path): Promise<FileStatus | undefined> {
-  try {
-    return await client.stat(path);
-  } catch (error) {
-    if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
-    throw error;
-  }
+export async function requireBucket(client: GatewayClient, path: Path, bucket: string): Promise<FileStatus> {
+  const status = await statOrNothing(client, path);
+  if (status?.kind !== "directory") throw noSuchBucket(bucket);
+  return status;
 }

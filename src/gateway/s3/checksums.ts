@@ -26,7 +26,42 @@ export function checksumTypeOf(headers: Headers): ChecksumType | undefined {
   return headers["x-amz-checksum-algorithm"]?.toUpperCase() === "CRC64NVME" ? "FULL_OBJECT" : undefined;
 }
 
+/** `value` is base64. A composite one ends with `-PARTS`. */
+export type Checksum = { readonly algorithm: ChecksumAlgorithm; readonly type: ChecksumType; readonly value: string };
+
+export function isChecksumAlgorithm(name: string | undefined): name is ChecksumAlgorithm {
+  return algorithms.some((each) => each === name);
+}
+
+/** The algorithm that a client requests for a copy or a multipart upload. Throws `NotImplemented`. */
+export function checksumAlgorithmOf(headers: Headers): ChecksumAlgorithm | undefined {
+  const name = headers["x-amz-checksum-algorithm"]?.toLowerCase();
+  if (name === undefined || isChecksumAlgorithm(name)) return name;
+  throw unsupported(name);
+}
+
+/** The checksum of the parts' checksums, verified against the client's if `headers` have one. Throws `BadDigest`. */
+export function compositeChecksum(
+  algorithm: ChecksumAlgorithm,
+  ofParts: readonly string[],
+  headers: Headers,
+): Checksum {
+  const digest = digestOf(algorithm);
+  for (const part of ofParts) digest.update(Buffer.from(part, "base64"));
+  const bare = base64(digest.hex());
+  const value = `${bare}-${ofParts.length}`;
+  for (const other of algorithms) {
+    const expected = headers[headerOf(other)];
+    if (expected !== undefined && (other !== algorithm || (expected !== value && expected !== bare)))
+      throw badDigest(other);
+  }
+  return { algorithm, type: "COMPOSITE", value };
+}
+
 export class BodyChecks {
+  /** Set by `finish`: the checksum in the wanted algorithm, or else the one that the client sent. */
+  checksum: Checksum | undefined;
+  readonly #wanted: { readonly algorithm: ChecksumAlgorithm; readonly digest: StreamingDigest } | undefined;
   readonly #md5: { readonly digest: Digest; readonly expected: string } | undefined;
   readonly #sha256: { readonly digest: Digest; readonly expected: string } | undefined;
   readonly #checksums = new Map<
@@ -34,8 +69,11 @@ export class BodyChecks {
     { readonly digest: StreamingDigest; expected: string | undefined }
   >();
 
-  /** `payload` is the signed payload hash. Throws `InvalidDigest` or `NotImplemented`. */
-  constructor(headers: Headers, payload: string) {
+  /**
+   * `payload` is the signed payload hash. The checksum in the `wanted` algorithm is computed even if the client sends
+   * none. Throws `InvalidDigest` or `NotImplemented`.
+   */
+  constructor(headers: Headers, payload: string, wanted?: ChecksumAlgorithm) {
     const md5 = headers["content-md5"];
     if (md5 !== undefined) {
       if (Buffer.from(md5, "base64").length !== 16)
@@ -55,22 +93,31 @@ export class BodyChecks {
       const message = "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
       throw new S3Error("InvalidRequest", message);
     }
+    if (wanted !== undefined && !this.#checksums.has(wanted)) {
+      this.#wanted = { algorithm: wanted, digest: digestOf(wanted) };
+    }
   }
 
-  /**
-   * Checks for a completed multipart upload. Only a full-object checksum can be verified. `begun` is the type given
-   * when the upload was created. Throws `NotImplemented`.
-   */
-  static ofWhole(headers: Headers, begun: ChecksumType): BodyChecks {
-    const isOfWhole = (checksumTypeOf(headers) ?? begun) === "FULL_OBJECT";
-    const checksums = Object.entries(headers).filter(([name]) => isOfWhole && name.startsWith("x-amz-checksum-"));
-    return new BodyChecks(Object.fromEntries(checksums), "");
+  /** Checks for the full-object checksum of a completed multipart upload. Throws `NotImplemented`. */
+  static ofWhole(headers: Headers, wanted: ChecksumAlgorithm | undefined): BodyChecks {
+    const checksums = Object.entries(headers).filter(([name]) => name.startsWith("x-amz-checksum-"));
+    return new BodyChecks(Object.fromEntries(checksums), "", wanted);
   }
 
   update(bytes: Uint8Array): void {
     this.#md5?.digest.update(bytes);
     this.#sha256?.digest.update(bytes);
+    this.#wanted?.digest.update(bytes);
     for (const { digest } of this.#checksums.values()) digest.update(bytes);
+  }
+
+  /** Yields the bytes of `body`, and calls `finish` at their end. */
+  async *through(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void, undefined> {
+    for await (const bytes of body) {
+      this.update(bytes);
+      yield bytes;
+    }
+    this.finish();
   }
 
   /** Adds the checksums that followed the body. */
@@ -93,25 +140,35 @@ export class BodyChecks {
       if (expected === undefined || expected.length !== value.length || !/^[A-Za-z0-9+/]+=*$/.test(expected)) {
         throw new S3Error("InvalidRequest", `Value for ${headerOf(algorithm)} header is invalid.`);
       }
-      if (expected !== value) {
-        throw new S3Error(
-          "BadDigest",
-          `The ${algorithm.toUpperCase()} you specified did not match the calculated checksum.`,
-        );
-      }
+      if (expected !== value) throw badDigest(algorithm);
       confirmed[headerOf(algorithm)] = value;
       confirmed["x-amz-checksum-type"] = "FULL_OBJECT";
+      this.checksum = { algorithm, type: "FULL_OBJECT", value };
+    }
+    if (this.#wanted !== undefined) {
+      const { algorithm, digest } = this.#wanted;
+      this.checksum = { algorithm, type: "FULL_OBJECT", value: base64(digest.hex()) };
+      confirmed[headerOf(algorithm)] = this.checksum.value;
     }
     return confirmed;
   }
 
   #expect(header: string, expected: string | undefined): void {
     const algorithm = algorithms.find((each) => headerOf(each) === header);
-    if (algorithm === undefined) {
-      throw new S3Error("NotImplemented", `${header} is not supported: use one of ${algorithms.join(", ")}.`);
-    }
+    if (algorithm === undefined) throw unsupported(header);
     this.#checksums.set(algorithm, { digest: digestOf(algorithm), expected });
   }
+}
+
+function unsupported(name: string): S3Error {
+  return new S3Error("NotImplemented", `${name} is not supported: use one of ${algorithms.join(", ")}.`);
+}
+
+function badDigest(algorithm: ChecksumAlgorithm): S3Error {
+  return new S3Error(
+    "BadDigest",
+    `The ${algorithm.toUpperCase()} you specified did not match the calculated checksum.`,
+  );
 }
 
 function headerOf(algorithm: ChecksumAlgorithm): string {

@@ -1,21 +1,18 @@
 /** Opens the source of a copy, given by the `x-amz-copy-source…` headers. */
 
-import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
-import type { HeadpondFile } from "../../client/file.ts";
 import { judge } from "../../io/http/conditions.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import { objectEtag } from "./object-facts.ts";
+import { preconditionFailed, quoted } from "./conditions.ts";
+import { type OpenObject, openObject } from "./object-lookup.ts";
 import { bucketPath, objectPath } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";
 import { decodeUri } from "./uri-encoding.ts";
 
 type Headers = Readonly<Record<string, string | undefined>>;
 
-export type CopySource = {
+export type CopySource = OpenObject & {
   readonly path: Path;
-  readonly file: HeadpondFile;
-  readonly status: FileStatus;
   /** The requested range. */
   readonly position: number;
   readonly length: number;
@@ -37,23 +34,23 @@ export async function openCopySource(client: GatewayClient, root: Path, headers:
   if (path === undefined || text.endsWith("/")) {
     throw new S3Error("NoSuchKey", "The specified key does not exist.", { details: { Key: text.slice(slash + 1) } });
   }
-  const [file, status] = await Promise.all([client.open(path), client.stat(path)]);
-  const { sizeBytes, modifiedMs } = file.descriptor;
+  const object = await openObject(client, path);
+  const { sizeBytes, modifiedMs } = object.stored;
   const verdict = judge(
     {
-      "if-match": headers["x-amz-copy-source-if-match"],
-      "if-none-match": headers["x-amz-copy-source-if-none-match"],
+      "if-match": quoted(headers["x-amz-copy-source-if-match"]),
+      "if-none-match": quoted(headers["x-amz-copy-source-if-none-match"]),
       "if-modified-since": headers["x-amz-copy-source-if-modified-since"],
       "if-unmodified-since": headers["x-amz-copy-source-if-unmodified-since"],
     },
-    { etag: objectEtag(file.descriptor.etag), modifiedMs, sizeBytes },
+    { etag: object.etag, modifiedMs, sizeBytes },
   );
   switch (verdict.kind) {
     case "failed":
     case "not-modified":
-      throw new S3Error("PreconditionFailed", "At least one of the pre-conditions you specified did not hold.");
+      throw preconditionFailed();
     default:
-      return { path, file, status, ...rangeOf(headers["x-amz-copy-source-range"], sizeBytes) };
+      return { ...object, path, ...rangeOf(headers["x-amz-copy-source-range"], sizeBytes) };
   }
 }
 

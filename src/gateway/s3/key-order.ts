@@ -1,13 +1,15 @@
 /**
  * Lists a bucket's keys in S3's byte order, which differs from a tree walk because `a-b` sorts before `a/b`. A
- * directory sorts as its name plus a slash, and an empty directory is itself a key. A listing can start at any key
- * without scanning the earlier ones.
+ * directory sorts as its name plus a slash, and is itself a key if it is empty or has a marker. A listing can start
+ * at any key without scanning the earlier ones.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { GatewayClient } from "../gateway-client.ts";
+import { hasMarker } from "./directory-markers.ts";
+import { statOrNothing } from "./object-lookup.ts";
 import { objectPath } from "./object-names.ts";
 
 export type KeyRow = {
@@ -40,17 +42,20 @@ export async function* keysInOrder(
   }
   const directory = objectPath(bucket, base);
   if (directory === undefined) return;
-  const status = await statOrNothing(client, directory, query.signal);
+  const status = await statOrNothing(client, directory, { signal: query.signal });
   if (status?.kind === "directory") yield* keysWithin(client, { key: base, status }, query);
 }
 
-/** Yields a directory's contents, or the directory itself if it is empty. */
+/** Yields a directory's contents, and the directory itself if it is a key. */
 async function* keysWithin(
   client: GatewayClient,
   directory: KeyRow,
   query: KeyQuery,
 ): AsyncGenerator<KeyRow, void, undefined> {
   const { key, status } = directory;
+  const isWanted = key.startsWith(query.prefix) && compareKeys(key, query.after) > 0;
+  const isMarked = hasMarker(status);
+  if (isWanted && isMarked) yield directory;
   let isEmpty = true;
   try {
     for await (const row of keysBelow(client, status.path, key, query)) {
@@ -62,8 +67,7 @@ async function* keysWithin(
     if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
     return;
   }
-  const isWanted = key.startsWith(query.prefix) && compareKeys(key, query.after) > 0;
-  if (isEmpty && isWanted && !(await hasChildren(client, status.path, query.signal))) yield directory;
+  if (isEmpty && isWanted && !isMarked && !(await hasChildren(client, status.path, query.signal))) yield directory;
 }
 
 async function* keysBelow(
@@ -121,7 +125,7 @@ async function rowsBefore(
   const found = await Promise.all(
     names.map(async (each) => {
       const path = objectPath(directory, each);
-      const status = path === undefined ? undefined : await statOrNothing(client, path, signal);
+      const status = path === undefined ? undefined : await statOrNothing(client, path, { signal });
       return status === undefined || (each !== name && status.kind === "file") ? undefined : rowOf(base, status);
     }),
   );
@@ -135,15 +139,6 @@ function rowOf(base: string, status: FileStatus): KeyRow | undefined {
   const name = baseName(status.path as Path);
   if (status.kind === "directory") return { key: `${base}${name}/`, status };
   return status.complete && status.etag !== undefined ? { key: base + name, status } : undefined;
-}
-
-async function statOrNothing(client: GatewayClient, path: Path, signal: AbortSignal): Promise<FileStatus | undefined> {
-  try {
-    return await client.stat(path, { signal });
-  } catch (error) {
-    if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
-    throw error;
-  }
 }
 
 async function hasChildren(client: GatewayClient, path: Path, signal: AbortSignal): Promise<boolean> {

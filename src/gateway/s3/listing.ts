@@ -7,7 +7,7 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { type KeyRow, keysInOrder } from "./key-order.ts";
-import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";
+import { objectEtag, xmlTime } from "./object-facts.ts";
 import { readCount } from "./query-numbers.ts";
 import { S3Error } from "./s3-error.ts";
 import { encodeUriPath } from "./uri-encoding.ts";
@@ -121,7 +121,7 @@ function keyEncoder(query: URLSearchParams): (text: string) => string {
 function objectElements(status: FileStatus): readonly string[] {
   return [
     xmlText("LastModified", xmlTime(status.modifiedMs)),
-    xmlText("ETag", objectEtag(status.etag ?? emptyEtag)),
+    xmlText("ETag", objectEtag(status)),
     xmlText("Size", status.sizeBytes),
   ];
 }

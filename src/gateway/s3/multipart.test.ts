@@ -24,13 +24,16 @@ test("an upload is assembled once, even if the caller's permissions are refreshe
   let written = 0;
   const parts = {
     store: {
+      has: () => true,
+      use: (_id: string, request: () => Promise<void>) => request(),
       about: () => ({ bucket: "b", key: "k", notes: {}, startedMs: 0 }),
       parts: () => [part],
       read: async function* () {},
       remove: async () => {},
     },
-    relay: { pass: async () => false },
-    writer: { write: async () => ({ etag: `written-${++written}` }) },
+    locator: { noteHolder: () => {} },
+    handover: { moving: () => undefined },
+    writer: { write: async () => `written-${++written}` },
     clock: new ManualClock(),
     completed: new BoundedMap({ entriesMax: 10 }),
   } as unknown as MultipartParts;

@@ -1,34 +1,38 @@
 /**
  * Multipart uploads. Parts are staged on the disk of the worker that created the upload (upload-store.ts), and written
  * to the under store as one object on completion. The object is therefore written once and atomically in any store.
- * Other workers relay requests (upload-relay.ts). If the staging worker is lost, its uploads must be restarted.
+ * Other workers relay requests (upload-relay.ts). An upload moves if its worker is draining or full
+ * (upload-handover.ts). If the staging worker is lost, its uploads must be restarted.
  */
 
 import type { BoundedMap } from "../../base/bounded-map.ts";
+import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { CheckedRequest } from "./authentication.ts";
-import { BodyChecks, checksumTypeOf } from "./checksums.ts";
+import { BodyChecks, type Checksum, checksumAlgorithmOf, checksumTypeOf, compositeChecksum } from "./checksums.ts";
+import { readConditions, refuseConditions, requireTime } from "./conditions.ts";
 import type { CopySource } from "./copy-source.ts";
-import { compareKeys } from "./key-order.ts";
-import { ownerElement } from "./listing.ts";
-import { objectEtag, xmlTime } from "./object-facts.ts";
+import { checksumElement, checksumElements, xmlTime } from "./object-facts.ts";
 import type { ObjectNotes } from "./object-notes.ts";
 import type { ObjectWriter } from "./object-writer.ts";
-import { readCount, readPartNumber } from "./query-numbers.ts";
+import { readPartNumber } from "./query-numbers.ts";
 import { RequestBody } from "./request-body.ts";
 import { S3Error } from "./s3-error.ts";
+import { sendXml } from "./s3-exchange.ts";
 import { answerSlowly } from "./slow-answer.ts";
+import type { UploadHandover } from "./upload-handover.ts";
+import { listParts, listUploads } from "./upload-listing.ts";
+import type { UploadLocator } from "./upload-locator.ts";
 import type { UploadRelay } from "./upload-relay.ts";
-import { noSuchUpload, type UploadPart, type UploadStore } from "./upload-store.ts";
+import { noSuchUpload, totalBytes, type UploadAbout, type UploadPart, type UploadStore } from "./upload-store.ts";
 import { malformed, readXml, type XmlNode } from "./xml-reading.ts";
-import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
+import { xmlDocument, xmlText } from "./xml-writing.ts";
 
 const partBytesMax = 5 * 1024 ** 3;
 const documentBytesMax = 8 * 1024 * 1024;
-const pageMax = 1000;
 /** Number of completion results retained for clients that lost the response and retry. */
 export const completedMax = 1000;
 
@@ -43,6 +47,9 @@ export type UploadRequest = {
 export type MultipartParts = {
   readonly store: UploadStore;
   readonly relay: UploadRelay;
+  readonly locator: UploadLocator;
+  readonly handover: UploadHandover;
+  readonly isDraining: () => boolean;
   readonly writer: ObjectWriter;
   readonly clock: Clock;
   /** Shared by all callers, so that a retry finds its result even after the caller's identity was refreshed. */
@@ -53,161 +60,124 @@ export type MultipartParts = {
 export type CompletedUploads = BoundedMap<string, Promise<string>>;
 
 export class MultipartUploads {
+  readonly #parts: MultipartParts;
   readonly #store: UploadStore;
-  readonly #relay: UploadRelay;
-  readonly #writer: ObjectWriter;
-  readonly #clock: Clock;
-  readonly #completed: CompletedUploads;
 
   constructor(parts: MultipartParts) {
+    this.#parts = parts;
     this.#store = parts.store;
-    this.#relay = parts.relay;
-    this.#writer = parts.writer;
-    this.#clock = parts.clock;
-    this.#completed = parts.completed;
   }
 
   /** `POST ?uploads`. */
-  async create({ request, bucket, key }: UploadRequest, notes: ObjectNotes): Promise<string> {
-    const id = this.#relay.newId();
-    const sums = checksumTypeOf(request.headers);
-    const startedMs = this.#clock.wallMs();
-    await this.#store.create(id, { bucket, key, notes, startedMs, ...(sums === undefined ? {} : { sums }) });
+  async create({ request, response, bucket, key }: UploadRequest, notes: ObjectNotes): Promise<void> {
+    const { relay, locator, clock, isDraining } = this.#parts;
+    if (isDraining() && (await relay.passToAny(request, response))) return;
+    const id = locator.newId();
+    const [sums, algorithm] = [checksumTypeOf(request.headers), checksumAlgorithmOf(request.headers)];
+    const checksum = { ...(sums === undefined ? {} : { sums }), ...(algorithm === undefined ? {} : { algorithm }) };
+    await this.#store.create(id, { bucket, key, notes, startedMs: clock.wallMs(), ...checksum });
+    if (algorithm !== undefined) {
+      response.set({ "x-amz-checksum-algorithm": algorithm.toUpperCase(), "x-amz-checksum-type": sums ?? "COMPOSITE" });
+    }
     const elements = [xmlText("Bucket", bucket), xmlText("Key", key), xmlText("UploadId", id)];
-    return xmlDocument("InitiateMultipartUploadResult", ...elements);
+    sendXml(response, xmlDocument("InitiateMultipartUploadResult", ...elements));
   }
 
-  /** Serves a request with an `uploadId`. `copy` opens the source of UploadPartCopy. */
+  /** Serves a request with an `uploadId`, on the worker that has the upload. `copy` opens the source of UploadPartCopy. */
   async serve(each: UploadRequest, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
+    const { relay, locator, handover } = this.#parts;
     const { request, response } = each;
-    if (await this.#relay.pass(uploadId, request, response)) return;
+    const holder = this.#store.has(uploadId) ? undefined : await locator.find(uploadId, request.signal);
+    if (holder !== undefined) return relay.pass(holder, request, response);
+    const move = handover.moving(uploadId);
+    if (move !== undefined) return move.then(() => this.serve(each, uploadId, path, copy));
+    if (this.#store.has(uploadId)) locator.noteHolder(uploadId);
+    try {
+      await this.#store.use(uploadId, () => this.#serveHere(each, uploadId, path, copy));
+    } catch (error) {
+      const partBytes = isHeadpondError(error, "no-space") && toHeadpondError(error).details?.["unreadBytes"];
+      if (typeof partBytes !== "number" || !(await handover.move(uploadId, partBytes))) throw error;
+      return this.serve(each, uploadId, path, copy);
+    }
+  }
+
+  /** `GET ?uploads`. */
+  list(request: HttpRequest, bucket: string): Promise<string> {
+    return listUploads(this.#parts, request, bucket);
+  }
+
+  /** Removes this worker's uploads to a deleted bucket. */
+  async removeOf(bucket: string): Promise<void> {
+    for (const { id, about } of this.#store.list()) if (about.bucket === bucket) await this.#store.remove(id);
+  }
+
+  async #serveHere(each: UploadRequest, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
+    const { request, response } = each;
+    const { clock } = this.#parts;
     switch (request.method) {
       case "PUT":
-        this.#check(each, uploadId);
         if (request.headers["x-amz-copy-source"] === undefined) return this.#putPart(each, uploadId);
-        return answerSlowly(response, this.#clock, this.#copyPart(each, uploadId, await copy()));
+        this.#about(each, uploadId);
+        return answerSlowly(response, clock, this.#copyPart(each, uploadId, await copy()));
       case "POST":
-        return answerSlowly(response, this.#clock, this.#complete(each, uploadId, path));
+        return answerSlowly(response, clock, this.#complete(each, uploadId, path));
       case "DELETE":
-        this.#check(each, uploadId);
+        refuseConditions(request.headers, "AbortMultipartUpload");
+        requireTime(request.headers["x-amz-if-match-initiated-time"], this.#about(each, uploadId).startedMs);
         await this.#store.remove(uploadId);
-        response.empty(204);
-        return;
+        return response.empty(204);
       case "GET":
-        this.#check(each, uploadId);
-        response.bytes(200, Buffer.from(this.#listParts(each, uploadId)), { "content-type": "application/xml" });
-        return;
+        this.#about(each, uploadId);
+        return sendXml(response, listParts(this.#store, request, uploadId));
       default:
         throw new S3Error("MethodNotAllowed", "The specified method is not allowed against this resource.");
     }
   }
 
-  /** `GET ?uploads`: lists the uploads of all workers. */
-  async list(request: HttpRequest, bucket: string): Promise<string> {
-    const { query } = request;
-    const prefix = query.get("prefix") ?? "";
-    const [keyMarker, idMarker] = [query.get("key-marker") ?? "", query.get("upload-id-marker") ?? ""];
-    const max = readCount(query, "max-uploads", pageMax, pageMax);
-    type Row = { readonly key: string; readonly id: string; readonly begun: string };
-    const rows: Row[] = [];
-    for (const { id, about } of this.#store.list()) {
-      if (about.bucket === bucket) rows.push({ key: about.key, id, begun: xmlTime(about.startedMs) });
-    }
-    let othersHaveMore = false;
-    for (const answer of await this.#relay.ask(request, documentBytesMax)) {
-      const listed = readXml(answer, "ListMultipartUploadsResult");
-      othersHaveMore ||= listed.value("IsTruncated") === "true";
-      for (const upload of listed.all("Upload")) {
-        const [key = "", id = "", begun = ""] = ["Key", "UploadId", "Initiated"].map((name) => upload.value(name));
-        rows.push({ key, id, begun });
-      }
-    }
-    const isAfterMarker = ({ key, id }: Row): boolean => {
-      const order = compareKeys(key, keyMarker);
-      return order > 0 || (order === 0 && idMarker !== "" && id > idMarker);
-    };
-    const found = rows
-      .filter((row) => row.key.startsWith(prefix) && (keyMarker === "" || isAfterMarker(row)))
-      .sort((a, b) => compareKeys(a.key, b.key) || (a.id < b.id ? -1 : 1));
-    const delimiter = query.get("delimiter") ?? "";
-    const commonOf = ({ key }: Row): string | undefined => {
-      const at = delimiter === "" ? -1 : key.indexOf(delimiter, prefix.length);
-      return at === -1 ? undefined : key.slice(0, at + delimiter.length);
-    };
-    const page: Row[] = [];
-    const commons = new Set<string>();
-    let taken = 0;
-    for (const row of found) {
-      const common = commonOf(row);
-      const isListed = common !== undefined && (commons.has(common) || keyMarker.startsWith(common));
-      if (!isListed && page.length + commons.size === max) break;
-      if (common === undefined) page.push(row);
-      else if (!isListed) commons.add(common);
-      taken++;
-    }
-    const isTruncated = (othersHaveMore || found.length > taken) && taken > 0;
-    const last = found[taken - 1];
-    return xmlDocument(
-      "ListMultipartUploadsResult",
-      xmlText("Bucket", bucket),
-      xmlText("KeyMarker", keyMarker),
-      xmlText("UploadIdMarker", idMarker),
-      isTruncated ? xmlText("NextKeyMarker", last?.key) + xmlText("NextUploadIdMarker", last?.id) : "",
-      xmlText("Prefix", prefix),
-      delimiter === "" ? "" : xmlText("Delimiter", delimiter),
-      xmlText("MaxUploads", max),
-      xmlText("IsTruncated", isTruncated),
-      ...page.map(({ key, id, begun }) =>
-        xmlElement(
-          "Upload",
-          xmlText("Key", key),
-          xmlText("UploadId", id),
-          ownerElement,
-          xmlText("StorageClass", "STANDARD"),
-          xmlText("Initiated", begun),
-        ),
-      ),
-      ...[...commons].map((each) => xmlElement("CommonPrefixes", xmlText("Prefix", each))),
-    );
-  }
-
-  /** Removes the uploads of a deleted bucket. */
-  async removeOf(bucket: string): Promise<void> {
-    for (const { id, about } of this.#store.list()) if (about.bucket === bucket) await this.#store.remove(id);
-  }
-
-  /** Checks that the upload belongs to this bucket and key. */
-  #check({ bucket, key }: UploadRequest, uploadId: string): void {
+  /** Throws `NoSuchUpload` unless the upload belongs to this bucket and key. */
+  #about({ bucket, key }: UploadRequest, uploadId: string): UploadAbout {
     const about = this.#store.about(uploadId);
     if (about.bucket !== bucket || about.key !== key) throw noSuchUpload();
+    return about;
   }
 
-  async #putPart({ request, response, checked }: UploadRequest, uploadId: string): Promise<void> {
-    const body = new RequestBody(request, checked);
-    const { md5 } = await this.#store.writePart(uploadId, readPartNumber(request), body.stream(partBytesMax));
+  async #putPart(each: UploadRequest, uploadId: string): Promise<void> {
+    const { request, response, checked } = each;
+    const { algorithm } = this.#about(each, uploadId);
+    const body = new RequestBody(request, checked, "object", algorithm);
+    const { md5 } = await this.#store.writePart(uploadId, readPartNumber(request), body.stream(partBytesMax), {
+      sizeBytes: body.sizeWithin(partBytesMax),
+      checksum: () => (algorithm === undefined ? undefined : body.checksum?.value),
+    });
     response.empty(200, { etag: `"${md5}"`, ...body.confirmed });
   }
 
-  async #copyPart({ request }: UploadRequest, uploadId: string, source: CopySource): Promise<string> {
-    const { file, position, length } = source;
-    const number = readPartNumber(request);
-    const { md5, storedMs } = await this.#store.writePart(uploadId, number, file.borrowedStream({ position, length }));
-    return xmlDocument("CopyPartResult", xmlText("LastModified", xmlTime(storedMs)), xmlText("ETag", `"${md5}"`));
+  async #copyPart(each: UploadRequest, uploadId: string, { file, position, length }: CopySource): Promise<string> {
+    const { algorithm } = this.#about(each, uploadId);
+    const checks = new BodyChecks({}, "", algorithm);
+    const body = checks.through(file.borrowedStream({ position, length }));
+    const { md5, storedMs, checksum } = await this.#store.writePart(uploadId, readPartNumber(each.request), body, {
+      sizeBytes: length,
+      checksum: () => checks.checksum?.value,
+    });
+    const elements = [xmlText("LastModified", xmlTime(storedMs)), xmlText("ETag", `"${md5}"`)];
+    return xmlDocument("CopyPartResult", ...elements, checksumElement(algorithm, checksum));
   }
 
   async #complete(each: UploadRequest, uploadId: string, path: Path): Promise<string> {
+    const { completed } = this.#parts;
     const body = new RequestBody(each.request, each.checked, "document");
     const document = readXml(await body.text(documentBytesMax), "CompleteMultipartUpload");
     // The name includes bucket and key, so that only a caller authorized for them gets the result.
     const name = JSON.stringify([uploadId, each.bucket, each.key]);
-    const before = this.#completed.get(name);
+    const before = completed.get(name);
     if (before !== undefined) return before;
-    this.#check(each, uploadId);
-    const parts = chosenParts(document, this.#store.parts(uploadId));
+    const about = this.#about(each, uploadId);
+    const parts = chosenParts(document, this.#store.parts(uploadId), about);
     // Continues if the client disconnects, because it will retry.
     const completing = this.#assemble(each, uploadId, path, parts);
-    this.#completed.set(name, completing);
-    completing.catch(() => this.#completed.delete(name));
+    completed.set(name, completing);
+    completing.catch(() => completed.delete(name));
     return completing;
   }
 
@@ -218,7 +188,7 @@ export class MultipartUploads {
     parts: readonly UploadPart[],
   ): Promise<string> {
     const { headers } = request;
-    const sizeBytes = parts.reduce((sum, part) => sum + part.sizeBytes, 0);
+    const sizeBytes = totalBytes(parts);
     const announced = headers["x-amz-mp-object-size"];
     if (announced !== undefined && !/^[0-9]+$/.test(announced)) {
       throw new S3Error("InvalidRequest", `Value for x-amz-mp-object-size header is invalid: '${announced}'`);
@@ -226,59 +196,33 @@ export class MultipartUploads {
     if (announced !== undefined && Number(announced) !== sizeBytes) {
       throw new S3Error("InvalidRequest", `The parts have ${sizeBytes} bytes together, not ${announced}.`);
     }
-    const checks = BodyChecks.ofWhole(headers, this.#store.about(uploadId).sums ?? "COMPOSITE");
-    const read = this.#store.read(uploadId, parts);
-    const stream = async function* (): AsyncGenerator<Uint8Array, void, undefined> {
-      for await (const bytes of read) {
-        checks.update(bytes);
-        yield bytes;
-      }
-      checks.finish();
-    };
-    const { notes } = this.#store.about(uploadId);
-    const { etag } = await this.#writer.write({ path, body: stream(), sizeBytes, headers, notes });
+    const { notes, sums, algorithm } = this.#store.about(uploadId);
+    const isOfWhole = (checksumTypeOf(headers) ?? sums) === "FULL_OBJECT";
+    const checks = isOfWhole ? BodyChecks.ofWhole(headers, algorithm) : new BodyChecks({}, "");
+    const ofParts = parts.map((part) => part.checksum ?? "");
+    const composite = isOfWhole || algorithm === undefined ? undefined : compositeChecksum(algorithm, ofParts, headers);
+    const checksum = (): Checksum | undefined => composite ?? checks.checksum;
+    const body = checks.through(this.#store.read(uploadId, parts));
+    const conditions = readConditions(headers);
+    const etag = await this.#parts.writer.write({ path, body, sizeBytes, conditions, notes, checksum, parts });
     await this.#store.remove(uploadId);
     return xmlDocument(
       "CompleteMultipartUploadResult",
       xmlText("Location", `/${bucket}/${key}`),
       xmlText("Bucket", bucket),
       xmlText("Key", key),
-      xmlText("ETag", objectEtag(etag)),
-    );
-  }
-
-  #listParts({ request, bucket, key }: UploadRequest, uploadId: string): string {
-    const marker = readCount(request.query, "part-number-marker", 0);
-    const max = readCount(request.query, "max-parts", pageMax, pageMax);
-    const remaining = this.#store.parts(uploadId).filter(({ number }) => number > marker);
-    const page = remaining.slice(0, max);
-    const isTruncated = remaining.length > page.length && page.length > 0;
-    return xmlDocument(
-      "ListPartsResult",
-      xmlText("Bucket", bucket),
-      xmlText("Key", key),
-      xmlText("UploadId", uploadId),
-      ownerElement,
-      xmlText("StorageClass", "STANDARD"),
-      xmlText("PartNumberMarker", marker),
-      isTruncated ? xmlText("NextPartNumberMarker", page.at(-1)?.number) : "",
-      xmlText("MaxParts", max),
-      xmlText("IsTruncated", isTruncated),
-      ...page.map(({ number, sizeBytes, md5, storedMs }) =>
-        xmlElement(
-          "Part",
-          xmlText("PartNumber", number),
-          xmlText("LastModified", xmlTime(storedMs)),
-          xmlText("ETag", `"${md5}"`),
-          xmlText("Size", sizeBytes),
-        ),
-      ),
+      xmlText("ETag", etag),
+      checksumElements([checksum()].filter((each) => each !== undefined)),
     );
   }
 }
 
 /** Returns the parts that the client lists, in its order. Throws `InvalidPart` or `InvalidPartOrder`. */
-function chosenParts(document: XmlNode, stored: readonly UploadPart[]): readonly UploadPart[] {
+function chosenParts(
+  document: XmlNode,
+  stored: readonly UploadPart[],
+  { algorithm }: UploadAbout,
+): readonly UploadPart[] {
   const known = new Map(stored.map((part) => [part.number, part]));
   let last = 0;
   const parts = document.all("Part").map((named) => {
@@ -295,7 +239,8 @@ function chosenParts(document: XmlNode, stored: readonly UploadPart[]): readonly
     }
     last = number;
     const part = known.get(number);
-    if (part?.md5 === etag.toLowerCase()) return part;
+    const checksum = algorithm === undefined ? undefined : named.value(`Checksum${algorithm.toUpperCase()}`)?.trim();
+    if (part?.md5 === etag.toLowerCase() && (checksum ?? part.checksum) === part.checksum) return part;
     const message =
       "One or more of the specified parts could not be found.  The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
     throw new S3Error("InvalidPart", message, { details: { PartNumber: String(number), ETag: etag } });

@@ -5,9 +5,9 @@
 
 import { type ContentMetadata, metadataOf } from "../../base/content-metadata.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import type { FileStatus } from "../../base/file.ts";
 import { contentType } from "../content-type.ts";
 import type { GatewayClient } from "../gateway-client.ts";
+import type { StoredObject } from "./object-facts.ts";
 import { S3Error } from "./s3-error.ts";
 
 const headersAttribute = "s3.headers";
@@ -50,8 +50,8 @@ export function headersToKeep(headers: Headers, key: string): ObjectHeaders {
 }
 
 /** Throws `InvalidTag`, `BadRequest`. */
-export function checkTags(tags: readonly (readonly [string, string])[]): ObjectTags {
-  if (tags.length > tagsMax) throw new S3Error("BadRequest", `Object tags cannot be greater than ${tagsMax}`);
+export function checkTags(tags: readonly (readonly [string, string])[], max = tagsMax): ObjectTags {
+  if (tags.length > max) throw new S3Error("BadRequest", `Object tags cannot be greater than ${max}`);
   const names = new Set<string>();
   for (const [name, value] of tags) {
     if (name === "" || name.length > 128) {
@@ -71,11 +71,11 @@ export function parseTags(text: string | undefined): ObjectTags {
   return text === undefined ? {} : checkTags([...new URLSearchParams(text)]);
 }
 
-export function headersOf(status: FileStatus): ObjectHeaders {
+export function headersOf(status: StoredObject): ObjectHeaders {
   return metadataOf(status, headersAttribute);
 }
 
-export function tagsOf(status: FileStatus): ObjectTags {
+export function tagsOf(status: StoredObject): ObjectTags {
   return metadataOf(status, tagsAttribute);
 }
 

@@ -3,7 +3,6 @@ import { test } from "node:test";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { HeadpondFile } from "../../client/file.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { ObjectOpener } from "./object-opener.ts";
 
 const path = "/b/k" as Path;
@@ -17,37 +16,26 @@ function makeOpener(): {
   const content = { etag: "a-1" };
   const answers: (() => void)[] = [];
   const open = (): Promise<HeadpondFile> => {
-    const file = { descriptor: { etag: content.etag } } as HeadpondFile;
+    const file = {
+      descriptor: { etag: content.etag },
+      metadata: { attributes: {}, contentVersion: 1 },
+    } as HeadpondFile;
     return new Promise((resolve) => answers.push(() => resolve(file)));
   };
   const client = { open } as unknown as HeadpondClient;
-  return { opener: new ObjectOpener({ client, clock: new NodeClock(), timeoutMs: 1000 }), answers, content };
+  return { opener: new ObjectOpener({ client, timeoutMs: 1000 }), answers, content };
 }
 
 test("requests that arrive during an open share the next one, and never get an older result", async () => {
   const { opener, answers, content } = makeOpener();
-  const first = opener.open(path, undefined);
+  const first = opener.open(path);
   content.etag = "b-2";
-  const others = Array.from({ length: 50 }, () => opener.open(path, undefined));
+  const others = Array.from({ length: 50 }, () => opener.open(path));
   assert.equal(answers.length, 1);
   answers[0]?.();
-  assert.equal((await first).descriptor.etag, "a-1");
+  assert.equal((await first).stored.etag, "a-1");
   await new Promise((resolve) => setImmediate(resolve));
   assert.equal(answers.length, 2, "one question for all the others");
   answers[1]?.();
-  for (const file of await Promise.all(others)) assert.equal(file.descriptor.etag, "b-2");
-});
-
-test("a download that names its content goes on with it, without a question", async () => {
-  const { opener, answers, content } = makeOpener();
-  const opened = opener.open(path, undefined);
-  answers[0]?.();
-  await opened;
-  content.etag = "b-2";
-  assert.equal((await opener.open(path, '"a-1"')).descriptor.etag, "a-1");
-  assert.equal(answers.length, 1);
-  opener.forget(path);
-  void opener.open(path, '"a-1"');
-  assert.equal(answers.length, 2, "what was forgotten is asked for");
-  answers[1]?.();
+  for (const file of await Promise.all(others)) assert.equal(file.stored.etag, "b-2");
 });

@@ -1,34 +1,37 @@
 /**
  * GetObject and HeadObject. HEAD is handled like GET, including ranges, because some clients start every download with
- * one. A checksum is sent only with the whole content. Response headers go out early, even if the first block must
- * still be fetched, because clients consider a server dead after a second of silence.
+ * one. A checksum is sent only with the bytes that it covers. Response headers go out early, even if the first block
+ * must still be fetched, because clients consider a server dead after a second of silence.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import { contentKeyOf, type FileDescriptor, type FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
-import type { HeadpondFile } from "../../client/file.ts";
 import type { Clock } from "../../io/clock.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { contentType } from "../content-type.ts";
-import type { GatewayClient } from "../gateway-client.ts";
 import type { RefusedEnds } from "../refused-ends.ts";
 import { sendFile } from "../send-file.ts";
-import { checksumHeaders, emptyEtag, objectEtag } from "./object-facts.ts";
-import { headersOf } from "./object-notes.ts";
+import type { Checksum } from "./checksums.ts";
+import { quoted } from "./conditions.ts";
+import type { DownloadName, Downloads } from "./downloads.ts";
+import { checksumHeaders, checksumsOf, clientChecksumOf, emptyEtag } from "./object-facts.ts";
+import type { OpenObject } from "./object-lookup.ts";
+import { headersOf, tagsOf } from "./object-notes.ts";
 import type { ObjectOpener } from "./object-opener.ts";
+import { partsOf } from "./object-parts.ts";
 import { readPartNumber } from "./query-numbers.ts";
 import { S3Error } from "./s3-error.ts";
+import type { S3Exchange } from "./s3-exchange.ts";
 
 /** On a slower cache miss the headers are sent first. A later error can then only close the connection. */
 const headWithinMs = 400;
 
 export type ObjectReadingParts = {
-  readonly client: GatewayClient;
   readonly opener: ObjectOpener;
+  readonly downloads: Downloads;
   readonly clock: Clock;
   readonly refused: RefusedEnds;
   /** Timeout while no worker delivers a byte. */
@@ -39,51 +42,37 @@ export type ObjectReadingParts = {
 export async function readObject(
   parts: ObjectReadingParts,
   path: Path,
-  request: HttpRequest,
-  response: HttpResponse,
+  { request, response, checked }: S3Exchange,
 ): Promise<void> {
-  const ifMatch = quoted(request.headers["if-match"]);
+  const { opener, downloads } = parts;
   const part = partOf(request);
-  const tryNow = async (): Promise<void> => {
-    const opening = parts.opener.open(path, ifMatch);
-    const [file, notes] = await Promise.all([opening, notesFor(parts, path, request)]);
-    const key = notes === undefined ? undefined : contentKeyOf(notes);
-    const isSame = key?.inodeId === file.descriptor.inodeId && key.contentVersion === file.descriptor.contentVersion;
-    await respond(parts, file, notes !== undefined && isSame ? headersOf(notes) : {}, part, request, response);
-  };
+  const isRanged = part !== undefined || request.headers["range"] !== undefined;
+  const wanted = isRanged ? quoted(request.headers["if-match"]) : undefined;
+  const name: DownloadName = `${checked.accessKeyId ?? ""}\n${path}`;
+  const lookUp = (): Promise<OpenObject> => opener.open(path);
+  const object = await downloads.open(name, wanted, lookUp);
   try {
-    await tryNow();
+    await respond(parts, object, part, request, response);
   } catch (error) {
     if (!isHeadpondError(error, "compacted")) throw error;
     // The object was replaced in its under store, and the masters have synced it by now.
-    parts.opener.forget(path);
+    downloads.forget(name, object.etag);
     if (response.headSent) throw error;
-    await tryNow();
+    await respond(parts, await downloads.open(name, undefined, lookUp), part, request, response);
   }
-}
-
-/** Fetches user metadata for whole-object reads only. Engines that read thousands of ranges do not need it. */
-async function notesFor(
-  { client }: ObjectReadingParts,
-  path: Path,
-  { headers, signal }: HttpRequest,
-): Promise<FileStatus | undefined> {
-  if (headers["range"] !== undefined) return undefined;
-  // If `open` fails too, its error is reported.
-  return client.stat(path, { signal }).catch(() => undefined);
 }
 
 async function respond(
   { clock, refused, idleTimeoutMs, sender }: ObjectReadingParts,
-  file: HeadpondFile,
-  notes: HttpHeaders,
+  object: OpenObject,
   part: number | undefined,
   request: HttpRequest,
   response: HttpResponse,
 ): Promise<void> {
+  const { file } = object;
   const { descriptor } = file;
   const { sizeBytes, modifiedMs } = descriptor;
-  const known = factsOf(descriptor);
+  const { known, notes } = factsOf(object);
   const { etag } = known;
   const { headers } = request;
   const isConditional = headers["if-match"] !== undefined || headers["if-none-match"] !== undefined;
@@ -109,13 +98,11 @@ async function respond(
     }
     case "part":
     case "whole": {
-      if (part !== undefined && part !== 1) {
-        throw new S3Error("InvalidPartNumber", "The requested partnumber is not satisfiable.", { headers: known });
-      }
-      const isPart = verdict.kind === "part" || part === 1;
-      const { position, length } = verdict.kind === "part" ? verdict : { position: 0, length: sizeBytes };
+      const numbered = part === undefined ? undefined : numberedPart(object, part);
+      const isPart = verdict.kind === "part" || numbered !== undefined;
+      const { position, length } = verdict.kind === "part" ? verdict : (numbered ?? { position: 0, length: sizeBytes });
       const range = isPart ? { "content-range": `bytes ${position}-${position + length - 1}/${sizeBytes}` } : {};
-      const wantsChecksum = headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED" && length === sizeBytes;
+      const wantsChecksum = headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED";
       await sendFile(request, response, {
         file,
         position,
@@ -126,7 +113,8 @@ async function respond(
           "content-type": contentType(baseName(descriptor.path as Path)),
           ...notes,
           ...(length === 0 ? {} : range),
-          ...(wantsChecksum ? checksumHeaders(descriptor.digest) : {}),
+          ...(numbered?.count === undefined ? {} : { "x-amz-mp-parts-count": numbered.count }),
+          ...(wantsChecksum ? checksumHeaders(checksumsFor(object, length, numbered?.checksum)) : {}),
           ...overrides(request),
         },
         clock,
@@ -139,21 +127,54 @@ async function respond(
   }
 }
 
-type Facts = { readonly etag: string; readonly "last-modified": string; readonly "accept-ranges": "bytes" };
+type NumberedPart = {
+  readonly position: number;
+  readonly length: number;
+  /** Only for an object with recorded parts. Any other object is its own first part. */
+  readonly count: number | undefined;
+  readonly checksum: string | undefined;
+};
 
-/** Cached, because they are the same for thousands of range requests. */
-const facts = new WeakMap<FileDescriptor, Facts>();
-
-function factsOf(file: FileDescriptor): Facts {
-  let known = facts.get(file);
-  if (known === undefined) {
-    known = { etag: objectEtag(file.etag), "last-modified": httpDate(file.modifiedMs), "accept-ranges": "bytes" };
-    facts.set(file, known);
+function numberedPart(object: OpenObject, number: number): NumberedPart {
+  const parts = partsOf(object.stored);
+  const part = (parts ?? [{ position: 0, sizeBytes: object.stored.sizeBytes, checksum: undefined }])[number - 1];
+  if (part !== undefined) {
+    return { position: part.position, length: part.sizeBytes, count: parts?.length, checksum: part.checksum };
   }
-  return known;
+  const headers = factsOf(object).known;
+  throw new S3Error("InvalidPartNumber", "The requested partnumber is not satisfiable.", { headers });
 }
 
-/** Reads `partNumber`. Every object appears to have a single part. */
+/** Clients verify the bytes of the response against these. */
+function checksumsFor({ stored }: OpenObject, length: number, ofPart: string | undefined): readonly Checksum[] {
+  const sent = clientChecksumOf(stored);
+  if (sent !== undefined && ofPart !== undefined) return [{ ...sent, value: ofPart }];
+  return length === stored.sizeBytes ? checksumsOf(stored) : [];
+}
+
+type Facts = {
+  readonly known: { readonly etag: string; readonly "last-modified": string; readonly "accept-ranges": "bytes" };
+  readonly notes: HttpHeaders;
+};
+
+/** Cached, because they are the same for thousands of range requests. */
+const facts = new WeakMap<OpenObject, Facts>();
+
+function factsOf(object: OpenObject): Facts {
+  let found = facts.get(object);
+  if (found === undefined) {
+    const { etag, stored } = object;
+    const tagCount = Object.keys(tagsOf(stored)).length;
+    found = {
+      known: { etag, "last-modified": httpDate(stored.modifiedMs), "accept-ranges": "bytes" },
+      notes: { ...headersOf(stored), ...(tagCount === 0 ? {} : { "x-amz-tagging-count": tagCount }) },
+    };
+    facts.set(object, found);
+  }
+  return found;
+}
+
+/** Reads `partNumber`. */
 function partOf(request: HttpRequest): number | undefined {
   if (!request.target.includes("partNumber=")) return undefined;
   const part = readPartNumber(request);
@@ -181,11 +202,6 @@ function overrides(request: HttpRequest): HttpHeaders {
     headers[header] = value;
   }
   return headers;
-}
-
-/** S3 also accepts an ETag without quotes. */
-function quoted(etag: string | undefined): string | undefined {
-  return etag === undefined || etag.includes('"') || etag.trim() === "*" ? etag : `"${etag.trim()}"`;
 }
 
 /** Serves a directory as the empty marker object that some tools create. */

@@ -5,21 +5,19 @@ import type { Clock } from "../../io/clock.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { accessControlDocument } from "./bucket-configuration.ts";
 import { requireBucket } from "./bucket-requests.ts";
+import { readConditions } from "./conditions.ts";
 import { openCopySource } from "./copy-source.ts";
 import type { MultipartUploads } from "./multipart.ts";
 import { answerAttributes } from "./object-attributes.ts";
 import { objectPath, writablePath } from "./object-names.ts";
-import { keepNotes, tagsOf } from "./object-notes.ts";
 import { answerDirectory, type ObjectReadingParts, readObject } from "./object-reading.ts";
 import { removeObject } from "./object-removal.ts";
 import { copyObject, notesToKeep, putObject, type StoringParts } from "./object-storing.ts";
-import { RequestBody } from "./request-body.ts";
 import { noSuchKey, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
 import { answerSlowly } from "./slow-answer.ts";
-import { readTagging, taggingDocument } from "./tagging.ts";
+import { serveTags } from "./tagging.ts";
 
-const documentBytesMax = 64 * 1024;
 /** Subresources of the S3 API that are not supported. */
 const unserved = ["legal-hold", "retention", "torrent", "select", "restore", "renameObject"];
 
@@ -49,7 +47,7 @@ export class ObjectRequests {
       case "PUT":
         return this.#put(exchange);
       case "DELETE":
-        await removeObject(this.#parts.client, bucketPath, { key, ifMatch: request.headers["if-match"] });
+        await removeObject(this.#parts.client, bucketPath, { key, conditions: readConditions(request.headers) });
         response.empty(204);
         return;
       default:
@@ -82,7 +80,7 @@ export class ObjectRequests {
         );
       writablePath(bucketPath, key);
       await requireBucket(client, bucketPath, exchange.bucket);
-      sendXml(response, await uploads.create(exchange, notesToKeep(request.headers, key)));
+      await uploads.create(exchange, notesToKeep(request.headers, key));
       return true;
     }
     if (query.has("tagging")) {
@@ -101,10 +99,11 @@ export class ObjectRequests {
     return true;
   }
 
-  async #read({ request, response, bucketPath, key }: S3Exchange): Promise<void> {
+  async #read(exchange: S3Exchange): Promise<void> {
+    const { request, response, bucketPath, key } = exchange;
     const path = objectPath(bucketPath, key);
     if (path === undefined) throw noSuchKey(key);
-    if (!key.endsWith("/")) return readObject(this.#parts.reading, path, request, response);
+    if (!key.endsWith("/")) return readObject(this.#parts.reading, path, exchange);
     const { kind, modifiedMs } = await this.#parts.client.stat(path, { signal: request.signal });
     if (kind !== "directory") throw noSuchKey(key);
     answerDirectory(request, response, modifiedMs);
@@ -121,19 +120,13 @@ export class ObjectRequests {
     await answerSlowly(response, clock, copyObject(storing, at, headers, source));
   }
 
-  async #serveTags({ request, response, checked, bucketPath, key }: S3Exchange): Promise<void> {
+  async #serveTags(exchange: S3Exchange): Promise<void> {
+    const { bucketPath, key } = exchange;
     const { client } = this.#parts;
     const path = objectPath(bucketPath, key);
     if (path === undefined) throw noSuchKey(key);
     const status = await client.stat(path);
     if (status.kind === "directory") throw noSuchKey(key);
-    if (request.method === "GET") return sendXml(response, taggingDocument(tagsOf(status)));
-    if (request.method !== "PUT" && request.method !== "DELETE") {
-      throw new S3Error("MethodNotAllowed", "The specified method is not allowed against this resource.");
-    }
-    const body = new RequestBody(request, checked);
-    const tags = request.method === "PUT" ? readTagging(await body.text(documentBytesMax)) : {};
-    await keepNotes(client, path, status, { tags });
-    response.empty(request.method === "PUT" ? 200 : 204);
+    await serveTags(client, exchange, path, status);
   }
 }

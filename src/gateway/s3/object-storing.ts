@@ -6,8 +6,11 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { CheckedRequest } from "./authentication.ts";
+import { BodyChecks, type Checksum, checksumAlgorithmOf } from "./checksums.ts";
+import { readConditions, requireConditions } from "./conditions.ts";
 import type { CopySource } from "./copy-source.ts";
-import { emptyEtag, objectEtag, xmlTime } from "./object-facts.ts";
+import { putMarker } from "./directory-markers.ts";
+import { checksumElements, clientChecksumOf, emptyEtag, xmlTime } from "./object-facts.ts";
 import { headersOf, headersToKeep, keepNotes, type ObjectNotes, parseTags, tagsOf } from "./object-notes.ts";
 import type { ObjectWriter } from "./object-writer.ts";
 import { RequestBody } from "./request-body.ts";
@@ -35,18 +38,15 @@ export async function putObject(
       if (bytes.length > 0)
         throw new S3Error("InvalidRequest", "A key that ends with a slash is a directory: it holds no bytes.");
     }
-    await client.mkdir(path, { recursive: true });
+    await putMarker(client, path);
     response.empty(200, { etag: `"${emptyEtag}"`, ...body.confirmed });
     return;
   }
   const { sizeBytes } = body;
-  const written = await writer
-    .write({ path, body: stream, sizeBytes, headers, notes, signal })
-    .catch((error: unknown) => {
-      // The client wraps body errors as write errors. Report the original.
-      throw body.failure ?? error;
-    });
-  response.empty(200, { etag: objectEtag(written.etag), ...body.confirmed });
+  const conditions = readConditions(headers);
+  const checksum = () => body.checksum;
+  const etag = await writer.write({ path, body: stream, sizeBytes, conditions, notes, checksum, signal });
+  response.empty(200, { etag, ...body.confirmed });
 }
 
 /** Returns the result document. */
@@ -56,7 +56,8 @@ export async function copyObject(
   headers: HttpRequest["headers"],
   source: CopySource,
 ): Promise<string> {
-  const { file, status } = source;
+  const { file, stored } = source;
+  const conditions = readConditions(headers);
   const replaces = (name: string): boolean => {
     const directive = headers[name] ?? "COPY";
     if (directive === "COPY" || directive === "REPLACE") return directive === "REPLACE";
@@ -66,8 +67,8 @@ export async function copyObject(
   };
   const given = notesToKeep(headers, key);
   const notes: ObjectNotes = {
-    headers: replaces("x-amz-metadata-directive") ? (given.headers ?? {}) : headersOf(status),
-    tags: replaces("x-amz-tagging-directive") ? (given.tags ?? {}) : tagsOf(status),
+    headers: replaces("x-amz-metadata-directive") ? (given.headers ?? {}) : headersOf(stored),
+    tags: replaces("x-amz-tagging-directive") ? (given.tags ?? {}) : tagsOf(stored),
   };
   if (source.path === path) {
     // Clients copy an object to itself to change its metadata; rclone sets the modification time this way.
@@ -76,21 +77,26 @@ export async function copyObject(
         "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.";
       throw new S3Error("InvalidRequest", message);
     }
-    await keepNotes(client, path, status, notes);
-    return copyResult(file.descriptor.etag, status.modifiedMs);
+    requireConditions(conditions, stored);
+    const status = await client.stat(path);
+    // Otherwise this copy is ordered before the write that has replaced the content.
+    if (status.etag === stored.etag) await keepNotes(client, path, status, notes);
+    return copyResult(source.etag, stored.modifiedMs, clientChecksumOf(stored));
   }
-  const { sizeBytes } = file;
-  const conditions = { "if-match": headers["if-match"], "if-none-match": headers["if-none-match"] };
+  const checks = new BodyChecks({}, "", checksumAlgorithmOf(headers) ?? clientChecksumOf(stored)?.algorithm);
   // Use owned chunks: the write may still hold one when it requests the next.
-  const written = await writer.write({ path, body: file.stream(), sizeBytes, headers: conditions, notes });
-  return copyResult(written.etag, clock.wallMs());
+  const body = checks.through(file.stream());
+  const checksum = () => checks.checksum;
+  const etag = await writer.write({ path, body, sizeBytes: file.sizeBytes, conditions, notes, checksum });
+  return copyResult(etag, clock.wallMs(), checks.checksum);
 }
 
-function copyResult(etag: string, modifiedMs: number): string {
+function copyResult(etag: string, modifiedMs: number, checksum: Checksum | undefined): string {
   return xmlDocument(
     "CopyObjectResult",
     xmlText("LastModified", xmlTime(modifiedMs)),
-    xmlText("ETag", objectEtag(etag)),
+    xmlText("ETag", etag),
+    checksumElements(checksum === undefined ? [] : [checksum]),
   );
 }
 

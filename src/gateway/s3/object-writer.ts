@@ -1,21 +1,30 @@
-/** Writes objects with S3's conditions `If-None-Match: *` and `If-Match`, which the commit of the write evaluates. */
+/** Writes an object. Its bytes, ETag, checksum and metadata are one commit, which also evaluates the conditions. */
 
+import { entityTagOf } from "../../base/content-metadata.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
-import type { WrittenFile } from "../../client/connect.ts";
+import { Digest } from "../../io/hash/hash.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import { objectEtag } from "./object-facts.ts";
+import type { Checksum } from "./checksums.ts";
+import { type Conditions, isConditional, preconditionFailed, requireConditions } from "./conditions.ts";
+import { checksumRecord } from "./object-facts.ts";
+import { statOrNothing } from "./object-lookup.ts";
 import { notesAsMetadata, type ObjectNotes } from "./object-notes.ts";
+import { encodeParts, partsRecord } from "./object-parts.ts";
 import { S3Error } from "./s3-error.ts";
+import type { UploadPart } from "./upload-store.ts";
 
 export type ObjectToWrite = {
   readonly path: Path;
   /** Nothing is written if it fails, even at its very end. */
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
-  /** Request headers; only `if-match` and `if-none-match` are used. */
-  readonly headers: Readonly<Record<string, string | undefined>>;
+  readonly conditions: Conditions;
   readonly notes: ObjectNotes;
+  /** Called after the body has ended. */
+  readonly checksum: () => Checksum | undefined;
+  /** For a multipart upload. */
+  readonly parts?: readonly UploadPart[];
   readonly signal?: AbortSignal;
 };
 
@@ -29,51 +38,90 @@ export class ObjectWriter {
     this.#client = parts.client;
   }
 
-  /** Throws `PreconditionFailed`, `ConditionalRequestConflict`, `NoSuchKey`, or the errors of the body or `write`. */
-  async write(object: ObjectToWrite): Promise<WrittenFile> {
-    const { path, body, sizeBytes, headers, notes, signal } = object;
-    const ifNoneMatch = headers["if-none-match"]?.trim();
-    if (ifNoneMatch !== undefined && ifNoneMatch !== "*") {
-      throw new S3Error(
-        "NotImplemented",
-        "Writes support only If-None-Match: *, which creates the object unless it exists.",
-      );
-    }
-    const ifMatch = headers["if-match"]?.trim();
-    const condition =
-      ifMatch === undefined
-        ? { exclusive: ifNoneMatch !== undefined }
-        : { ifEtag: await this.#etagToMatch(path, ifMatch) };
-    const bytes = sizeBytes !== undefined && sizeBytes <= bufferedBytesMax ? await collect(body) : body;
+  /**
+   * Returns the quoted ETag. Throws `PreconditionFailed`, `ConditionalRequestConflict`, `NoSuchKey`, or the errors of
+   * the body or `write`.
+   */
+  async write(object: ObjectToWrite): Promise<string> {
+    const { path, sizeBytes, conditions, notes, parts, signal } = object;
+    const condition = await this.#commitCondition(path, conditions);
+    let etag = parts === undefined ? "" : multipartEtag(parts);
+    let bodyError: unknown;
+    const hashed = async function* (): AsyncGenerator<Uint8Array, void, undefined> {
+      const md5 = parts === undefined ? new Digest("md5") : undefined;
+      try {
+        for await (const bytes of object.body) {
+          md5?.update(bytes);
+          yield bytes;
+        }
+      } catch (error) {
+        bodyError = error;
+        throw error;
+      }
+      etag = md5?.hex() ?? etag;
+    };
+    const body = sizeBytes !== undefined && sizeBytes <= bufferedBytesMax ? await collect(hashed()) : hashed();
     try {
-      return await this.#client.write(path, bytes, {
+      await this.#client.write(path, body, {
         ...condition,
-        metadata: notesAsMetadata(notes),
+        entityTag: () => etag,
+        metadata: () => ({
+          ...notesAsMetadata(notes),
+          [checksumRecord]: object.checksum() ?? {},
+          [partsRecord]: parts === undefined ? {} : encodeParts(parts),
+        }),
         ...(sizeBytes === undefined ? {} : { sizeBytes }),
         ...(signal === undefined ? {} : { signal }),
       });
+      return `"${etag}"`;
     } catch (error) {
-      if (isHeadpondError(error, "is-a-directory", "not-a-directory")) throw nameConflict(error);
-      if (ifNoneMatch !== undefined && isHeadpondError(error, "already-exists")) throw preconditionFailed(error);
-      if (!isHeadpondError(error, "version-mismatch")) throw error;
-      const { details = {} } = toHeadpondError(error);
-      if (details["isAbsent"] === true) throw noSuchKey();
-      if (ifMatch !== undefined)
-        throw details["isBeingReplaced"] === true ? conflict(error) : preconditionFailed(error);
-      // Only below the feature level of staged writes.
-      throw new S3Error("SlowDown", "A concurrent write of this key superseded this one: try again.", { cause: error });
+      // The client wraps errors of the body.
+      throw bodyError ?? writeError(error, conditions);
     }
   }
 
-  /** Translates the ETag that S3 clients see into the file's etag. */
-  async #etagToMatch(path: Path, ifMatch: string): Promise<string> {
-    const { etag, kind } = await this.#client.stat(path);
-    if (kind === "directory" || etag === undefined) throw noSuchKey();
-    if (ifMatch === "*") return ifMatch;
-    const quoted = objectEtag(etag);
-    if (ifMatch !== quoted && `"${ifMatch}"` !== quoted) throw preconditionFailed();
-    return etag;
+  /** Evaluates the conditions for the current content, and returns the condition that it is still current. */
+  async #commitCondition(path: Path, conditions: Conditions): Promise<{ exclusive?: true; ifEtag?: string }> {
+    if (!isConditional(conditions)) return {};
+    const { ifMatch, ifNoneMatch } = conditions;
+    if (ifNoneMatch === "*" && ifMatch === undefined) return { exclusive: true };
+    const status = await statOrNothing(this.#client, path);
+    if (status?.kind !== "file" || status.etag === undefined) {
+      if (ifMatch !== undefined) throw noSuchKey();
+      return { exclusive: true };
+    }
+    requireConditions(conditions, status);
+    const isAnyContent = ifMatch === "*" && !isConditional({ ...conditions, ifMatch: undefined });
+    return { ifEtag: isAnyContent ? "*" : (entityTagOf(status) ?? status.etag) };
   }
+}
+
+/** As in Amazon S3: the MD5 of the parts' MD5s, and their number. */
+function multipartEtag(parts: readonly UploadPart[]): string {
+  const digest = new Digest("md5");
+  for (const { md5 } of parts) digest.update(Buffer.from(md5, "hex"));
+  return `${digest.hex()}-${parts.length}`;
+}
+
+function writeError(error: unknown, conditions: Conditions): unknown {
+  if (isHeadpondError(error, "is-a-directory", "not-a-directory")) {
+    const message = "A file and a directory cannot have the same name here: x and x/y exclude each other.";
+    return new S3Error("InvalidRequest", message, { cause: error });
+  }
+  if (!isHeadpondError(error, "version-mismatch", "already-exists")) return error;
+  // Only without staged writes: below their feature level, and on `headpond://` mounts.
+  if (!isConditional(conditions)) {
+    return new S3Error("SlowDown", "A concurrent write of this key superseded this one: try again.", { cause: error });
+  }
+  const { ifMatch, ifNoneMatch } = conditions;
+  const { details = {} } = toHeadpondError(error);
+  if (ifMatch !== undefined && details["isAbsent"] === true) return noSuchKey();
+  if ((ifMatch !== undefined || ifNoneMatch === "*") && details["isBeingReplaced"] !== true) {
+    return preconditionFailed(error);
+  }
+  // The object has changed, but the conditions may hold for the new content too.
+  const message = "The conditional request cannot succeed due to a conflicting operation against this resource.";
+  return new S3Error("ConditionalRequestConflict", message, { cause: error });
 }
 
 async function collect(body: AsyncIterable<Uint8Array>): Promise<Uint8Array> {
@@ -84,18 +132,4 @@ async function collect(body: AsyncIterable<Uint8Array>): Promise<Uint8Array> {
 
 function noSuchKey(): S3Error {
   return new S3Error("NoSuchKey", "The specified key does not exist.");
-}
-
-function preconditionFailed(cause?: unknown): S3Error {
-  return new S3Error("PreconditionFailed", "At least one of the pre-conditions you specified did not hold.", { cause });
-}
-
-function conflict(cause: unknown): S3Error {
-  const message = "The conditional request cannot succeed due to a conflicting operation against this resource.";
-  return new S3Error("ConditionalRequestConflict", message, { cause });
-}
-
-function nameConflict(cause: unknown): S3Error {
-  const message = "A file and a directory cannot have the same name here: x and x/y exclude each other.";
-  return new S3Error("InvalidRequest", message, { cause });
 }

@@ -15,7 +15,7 @@ export function readPartNumber({ query }: HttpRequest): number {
 }
 
 /** Reads a marker or page size, capped at `max`. Throws `InvalidArgument`. */
-export function readCount(query: URLSearchParams, name: string, absent: number, max = numberMax): number {
+export function readCount(query: Pick<URLSearchParams, "get">, name: string, absent: number, max = numberMax): number {
   const text = query.get(name);
   if (text === null || text === "") return absent;
   if (/^[0-9]{1,10}$/.test(text) && Number(text) <= numberMax) return Math.min(Number(text), max);

@@ -2,7 +2,7 @@
 
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { CheckedRequest } from "./authentication.ts";
-import { BodyChecks } from "./checksums.ts";
+import { BodyChecks, type Checksum, type ChecksumAlgorithm } from "./checksums.ts";
 import { decodeChunks } from "./chunked-body.ts";
 import { S3Error } from "./s3-error.ts";
 
@@ -21,17 +21,24 @@ export class RequestBody {
   readonly #checks: BodyChecks;
   /** Response headers that confirm the checksums. Set once the body has been read. */
   confirmed: Readonly<Record<string, string>> = {};
-  /** The original error if the body failed, since its consumer may wrap it. */
-  failure: unknown;
 
-  /** For a `document`, checksum headers may describe the object instead of the body. Throws on invalid headers. */
-  constructor(request: HttpRequest, checked: CheckedRequest, of: "object" | "document" = "object") {
+  /**
+   * For a `document`, checksum headers may describe the object instead of the body. `wanted`: see `BodyChecks`. Throws
+   * on invalid headers.
+   */
+  constructor(
+    request: HttpRequest,
+    checked: CheckedRequest,
+    of: "object" | "document" = "object",
+    wanted?: ChecksumAlgorithm,
+  ) {
     this.#request = request;
     this.#checked = checked;
     const { headers } = request;
     this.#checks = new BodyChecks(
       of === "object" ? headers : { "content-md5": headers["content-md5"] },
       checked.payload,
+      wanted,
     );
     const decoded = request.headers["x-amz-decoded-content-length"];
     if (!checked.payload.startsWith(streaming)) this.sizeBytes = request.lengthBytes;
@@ -42,14 +49,15 @@ export class RequestBody {
     }
   }
 
-  /** Ends without an error only if the size, checksums and signatures all match. */
-  async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
-    try {
-      yield* this.#checkedStream(bytesMax);
-    } catch (error) {
-      this.failure = error;
-      throw error;
-    }
+  /** The announced size, if any. Throws `EntityTooLarge`. */
+  sizeWithin(bytesMax: number): number | undefined {
+    if ((this.sizeBytes ?? 0) > bytesMax) throw tooLarge(bytesMax);
+    return this.sizeBytes;
+  }
+
+  /** Set once the body has been read. */
+  get checksum(): Checksum | undefined {
+    return this.#checks.checksum;
   }
 
   /** Reads the body as UTF-8 text. */
@@ -59,8 +67,9 @@ export class RequestBody {
     return Buffer.concat(chunks).toString("utf8");
   }
 
-  async *#checkedStream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
-    if ((this.sizeBytes ?? 0) > bytesMax) throw tooLarge(bytesMax);
+  /** Ends without an error only if the size, checksums and signatures all match. */
+  async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
+    this.sizeWithin(bytesMax);
     let count = 0;
     for await (const bytes of this.#decoded(bytesMax)) {
       count += bytes.length;

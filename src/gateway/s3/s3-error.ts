@@ -8,6 +8,7 @@ import type { HttpHeaders } from "../../io/http/response.ts";
 
 const statuses = {
   AccessDenied: 403,
+  AccessForbidden: 403,
   AuthorizationHeaderMalformed: 400,
   AuthorizationQueryParametersError: 400,
   BadDigest: 400,

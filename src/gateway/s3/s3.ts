@@ -22,6 +22,7 @@ import { requireAccess } from "./access.ts";
 import { joinRepeated, queryHeaders } from "./amz-headers.ts";
 import { Authentication } from "./authentication.ts";
 import { BucketRequests } from "./bucket-requests.ts";
+import { Downloads } from "./downloads.ts";
 import { sendError } from "./error-answer.ts";
 import type { S3Keys } from "./keys.ts";
 import { ownerElement } from "./listing.ts";
@@ -34,6 +35,9 @@ import { ObjectWriter } from "./object-writer.ts";
 import { readCount } from "./query-numbers.ts";
 import { noSuchBucket, noSuchKey, S3Error, toS3Error } from "./s3-error.ts";
 import { sendXml } from "./s3-exchange.ts";
+import { UploadHandover } from "./upload-handover.ts";
+import { UploadLocator } from "./upload-locator.ts";
+import { peerHeader, UploadPeers } from "./upload-peers.ts";
 import { UploadRelay } from "./upload-relay.ts";
 import type { UploadStore } from "./upload-store.ts";
 import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
@@ -59,6 +63,8 @@ export type S3GatewayParts = {
   readonly worker: string;
   /** Staging store for multipart uploads. The caller closes it. */
   readonly uploads: UploadStore;
+  /** Whether the worker is draining, so that its uploads must move to other workers. */
+  readonly isDraining?: () => boolean;
   /** Relays requests to other workers. */
   readonly http: HttpClient;
   /** Sends locally cached data with `sendfile`. */
@@ -77,6 +83,8 @@ export class S3Gateway {
   readonly #client: HeadpondClient;
   readonly #logger: Logger;
   readonly #authentication: Authentication;
+  readonly #locator: UploadLocator;
+  readonly #handover: UploadHandover;
   readonly #root: Path;
   readonly #domain: string;
   readonly #serversFor: (client: GatewayClient) => Servers;
@@ -84,22 +92,28 @@ export class S3Gateway {
   readonly #requestIds = new RequestIds();
 
   constructor(parts: S3GatewayParts) {
-    const { client, clock, keys, http } = parts;
+    const { client, clock, logger, keys, http, uploads: store, isDraining = () => false } = parts;
     const root = parsePath(parts.root ?? "/");
     const { metadataTimeoutMs, idleTimeoutMs } = { ...defaultLimits, ...parts.limits };
     this.#client = client;
-    this.#logger = parts.logger;
+    this.#logger = logger;
     this.#authentication = new Authentication({ keys, clock });
     this.#root = root;
     this.#domain = (parts.domain ?? "localhost").toLowerCase();
-    const relay = new UploadRelay({ client, http, self: parts.worker, clock });
+    const peers = new UploadPeers({ client, http, self: parts.worker });
+    const relay = new UploadRelay(peers);
+    const locator = new UploadLocator({ peers, store, clock });
+    const handover = new UploadHandover({ store, peers, locator, clock, logger, isDraining });
+    this.#locator = locator;
+    this.#handover = handover;
+    const downloads = new Downloads(clock);
     const refused = new RefusedEnds(clock);
     const completed: CompletedUploads = new BoundedMap({ entriesMax: completedMax });
     this.#serversFor = (of) => {
       const writer = new ObjectWriter({ client: of });
-      const uploads = new MultipartUploads({ store: parts.uploads, relay, writer, clock, completed });
-      const opener = new ObjectOpener({ client: of, clock, timeoutMs: metadataTimeoutMs });
-      const reading = { client: of, opener, clock, idleTimeoutMs, refused, sender: parts.sender };
+      const uploads = new MultipartUploads({ store, relay, locator, handover, isDraining, writer, clock, completed });
+      const opener = new ObjectOpener({ client: of, timeoutMs: metadataTimeoutMs });
+      const reading = { opener, downloads, clock, idleTimeoutMs, refused, sender: parts.sender };
       const storing = { client: of, clock, writer };
       return {
         buckets: new BucketRequests({ client: of, root, uploads }),
@@ -113,6 +127,9 @@ export class S3Gateway {
     response.set({ "x-amz-request-id": requestId });
     let target: S3Target | undefined;
     try {
+      const ofPeer = request.headers[peerHeader];
+      if (ofPeer === "locate") return this.#locator.serve(request, response);
+      if (ofPeer !== undefined) return await this.#handover.serve(request, response);
       target = readTarget(request.path, request.headers["host"], this.#domain);
       await this.#serve(target, request, response);
     } catch (thrown) {
@@ -126,7 +143,12 @@ export class S3Gateway {
     }
   };
 
+  close(): Promise<void> {
+    return this.#handover.close();
+  }
+
   async #serve(target: S3Target, request: HttpRequest, response: HttpResponse): Promise<void> {
+    if (request.method === "OPTIONS") throw preflightError(request);
     joinRepeated(request);
     const checked = await this.#authentication.check(request, target);
     checked.caller.identity?.enter(request);
@@ -185,6 +207,13 @@ export class S3Gateway {
     );
     return isThere && key !== "" ? noSuchKey(key) : noSuchBucket(bucket);
   }
+}
+
+/** Browsers never sign a CORS preflight. The errors are those of S3 for a bucket without CORS rules. */
+function preflightError({ headers }: HttpRequest): S3Error {
+  return headers["origin"] === undefined
+    ? new S3Error("BadRequest", "Insufficient information. Origin request header needed.")
+    : new S3Error("AccessForbidden", "CORS is not enabled for this bucket.");
 }
 
 /** Request ids for log searches: a random per-process prefix and a counter. */

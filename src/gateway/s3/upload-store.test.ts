@@ -4,12 +4,23 @@ import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { S3Error } from "./s3-error.ts";
-import { type UploadPart, UploadStore } from "./upload-store.ts";
+import { type UploadPart, type UploadSpace, UploadStore } from "./upload-store.ts";
 
 const about = { bucket: "b", key: "k", startedMs: 1, notes: {} };
 const [disk, clock] = [new MemoryDisk(), new ManualClock()];
+/** The bytes that the latest store has taken from the cache. */
+const taken = { reserved: 0, written: 0 };
+const space: UploadSpace = {
+  reserve: async (bytes) => void (taken.reserved += bytes),
+  noteWritten: (bytes) => void (taken.written += bytes),
+  release: (reserved, written) => {
+    taken.reserved -= reserved;
+    taken.written -= written;
+  },
+  recover: async (bytes) => void Object.assign(taken, { reserved: bytes, written: bytes }),
+};
 const open = (on = disk, roomBytes = 1000): Promise<UploadStore> =>
-  UploadStore.open({ disk: on, directory: "/uploads", roomBytes, clock, logger: silentLogger });
+  UploadStore.open({ disk: on, directory: "/uploads", roomBytes, space, clock, logger: silentLogger });
 
 async function* pieces(...texts: readonly string[]): AsyncGenerator<Uint8Array> {
   for (const text of texts) yield Buffer.from(text);
@@ -24,20 +35,26 @@ async function read(store: UploadStore, id: string, parts: readonly UploadPart[]
 test("uploads are taken up again after a restart, with the last of each part", async () => {
   const before = await open();
   await before.create("u.1", about);
-  await before.writePart("u.1", 2, pieces("wo", "rld"));
+  await before.writePart("u.1", 2, pieces("wo", "rld"), { checksum: () => "AAA/AA==" });
   await before.writePart("u.1", 1, pieces("replaced"));
   await before.writePart("u.1", 1, pieces("hello "));
   const broken = async function* (): AsyncGenerator<Uint8Array> {
     yield Buffer.from("half");
     throw new Error("the client has left");
   };
-  await assert.rejects(before.writePart("u.1", 3, broken()), /has left/);
+  await assert.rejects(before.writePart("u.1", 3, broken(), { sizeBytes: 100 }), /has left/);
   assert.equal(before.usedBytes, 11);
+  assert.deepEqual(taken, { reserved: 11, written: 11 });
   before.close();
   const after = await open();
   assert.deepEqual(after.about("u.1"), about);
   assert.equal(after.usedBytes, 11);
   assert.equal(await read(after, "u.1", after.parts("u.1")), "hello world");
+  assert.deepEqual(taken, { reserved: 11, written: 11 });
+  assert.deepEqual(
+    after.parts("u.1").map(({ checksum }) => checksum),
+    [undefined, "AAA/AA=="],
+  );
   await after.remove("u.1");
   assert.equal(after.usedBytes, 0);
   assert.deepEqual(await disk.list("/uploads"), []);
@@ -78,6 +95,20 @@ test("an upload that nobody touches for a day goes, a newer one stays", async ()
     store.list().map(({ id }) => id),
     ["new.1"],
   );
+  assert.deepEqual(taken, { reserved: 0, written: 0 });
   assert.throws(() => store.parts("old.1"), { code: "NoSuchUpload" });
   store.close();
+});
+
+test("a copy from another worker that fails halfway leaves nothing behind", async () => {
+  const other = new MemoryDisk();
+  const [source, target] = [await open(), await open(other)];
+  await source.create("u.7", about);
+  for (const number of [1, 2]) await source.writePart("u.7", number, pieces("right"));
+  const manifest = { about, parts: source.parts("u.7"), spareBytes: 0 };
+  const copying = target.adopt("u.7", manifest, ({ number }) => pieces(number === 1 ? "right" : "wrong"));
+  await assert.rejects(copying, { code: "InvalidPart" });
+  assert.deepEqual([target.count, target.usedBytes, await other.list("/uploads")], [0, 0, []]);
+  source.close();
+  target.close();
 });

@@ -1,20 +1,20 @@
 /**
- * Stages the parts of multipart uploads on the worker's disk, as `UPLOAD/about.json` and `UPLOAD/PART.SIZE.MD5`. They
- * survive a restart but are not fsynced; the MD5 in the name detects crash damage on completion. Total size is limited,
- * and uploads idle for a day are removed.
+ * Stages the parts of multipart uploads on the worker's disk (docs/formats/uploads.md). They survive a restart but are
+ * not fsynced; the MD5 in a part's name detects crash damage on completion. Parts take their space from the cache, up
+ * to a limit. Uploads that are idle for a day are removed.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { ChecksumType } from "./checksums.ts";
+import type { ChecksumAlgorithm, ChecksumType } from "./checksums.ts";
 import type { ObjectNotes } from "./object-notes.ts";
 import { S3Error } from "./s3-error.ts";
 
-const retentionMs = 24 * 3600_000;
+export const uploadRetentionMs = 24 * 3600_000;
 const sweepMs = 10 * 60_000;
 const readBytes = 1024 * 1024;
 const aboutBytesMax = 64 * 1024;
@@ -24,8 +24,9 @@ export type UploadAbout = {
   readonly key: string;
   readonly startedMs: number;
   readonly notes: ObjectNotes;
-  /** The type of the client's whole-object checksum, if it gave one. */
+  /** The type and algorithm of the client's whole-object checksum, if it gave them. */
   readonly sums?: ChecksumType;
+  readonly algorithm?: ChecksumAlgorithm;
 };
 
 export type UploadPart = {
@@ -34,19 +35,40 @@ export type UploadPart = {
   /** Hex digest, which is also the part's ETag. */
   readonly md5: string;
   readonly storedMs: number;
+  /** Base64, in the upload's algorithm. */
+  readonly checksum?: string | undefined;
 };
+
+export type PartOptions = {
+  /** If known, the space is reserved before the body is read. */
+  readonly sizeBytes?: number | undefined;
+  /** Called after the body has ended. */
+  readonly checksum?: () => string | undefined;
+};
+
+/** The worker's cache, as the source of disk space. */
+export interface UploadSpace {
+  /** Evicts cached files if necessary. Throws `no-space`. */
+  reserve(bytes: number): Promise<void>;
+  noteWritten(bytes: number): void;
+  release(reservedBytes: number, writtenBytes: number): void;
+  /** Accounts for bytes that a previous process wrote. */
+  recover(bytes: number): Promise<void>;
+}
 
 type Upload = {
   readonly about: UploadAbout;
   readonly parts: Map<number, UploadPart>;
+  readonly requests: Set<Promise<unknown>>;
   touchedMs: number;
-  users: number;
+  isRemoved: boolean;
 };
 
 export type UploadStoreOptions = {
   readonly disk: Disk;
   readonly directory: string;
   readonly roomBytes: number;
+  readonly space: UploadSpace;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -54,6 +76,8 @@ export type UploadStoreOptions = {
 export class UploadStore {
   readonly #options: UploadStoreOptions;
   readonly #uploads = new Map<string, Upload>();
+  /** Uploads that are being created or copied from another worker. */
+  readonly #arriving = new Set<string>();
   #usedBytes = 0;
   #sweep: Timer | undefined;
 
@@ -64,9 +88,10 @@ export class UploadStore {
   /** Opens the store and recovers the uploads of a previous process. */
   static async open(options: UploadStoreOptions): Promise<UploadStore> {
     const store = new UploadStore(options);
-    const { disk, directory } = options;
+    const { disk, directory, space } = options;
     await disk.makeDirectory(directory);
     for (const id of await disk.list(directory)) await store.#recover(id);
+    await space.recover(store.#usedBytes);
     store.#sweepLater();
     return store;
   }
@@ -75,17 +100,42 @@ export class UploadStore {
     return this.#usedBytes;
   }
 
-  /** `id` consists of letters, digits, dots and hyphens. */
-  async create(id: string, about: UploadAbout): Promise<void> {
-    const { disk, clock } = this.#options;
-    await disk.makeDirectory(this.#path(id));
-    const file = await disk.open(`${this.#path(id)}/about.json`, "create");
-    try {
-      await file.write(Buffer.from(JSON.stringify(about)), 0);
-    } finally {
-      await file.close();
-    }
-    this.#uploads.set(id, { about, parts: new Map(), touchedMs: clock.wallMs(), users: 0 });
+  /** The uploads that would be lost with this worker. */
+  get count(): number {
+    return this.#uploads.size + this.#arriving.size;
+  }
+
+  /** `id` consists of letters, digits, dots, hyphens and underscores. */
+  create(id: string, about: UploadAbout): Promise<void> {
+    return this.#add(id, about, async () => {});
+  }
+
+  /**
+   * Copies an upload from another worker, if `spareBytes` more fit as well. It becomes visible when it is complete.
+   * Throws `no-space` or the errors of `fetch`.
+   */
+  adopt(
+    id: string,
+    source: { readonly about: UploadAbout; readonly parts: readonly UploadPart[]; readonly spareBytes: number },
+    fetch: (part: UploadPart) => AsyncIterable<Uint8Array>,
+  ): Promise<void> {
+    const copy = async (upload: Upload): Promise<void> => {
+      const missing = source.parts.filter((part) => (upload.parts.get(part.number)?.storedMs ?? -1) < part.storedMs);
+      const neededBytes = totalBytes(missing) + source.spareBytes;
+      await this.#reserve(neededBytes);
+      this.#release(neededBytes, 0);
+      for (const part of missing) {
+        const options = { sizeBytes: part.sizeBytes, checksum: () => part.checksum };
+        const { md5 } = await this.#writePart(id, upload, part.number, fetch(part), options);
+        if (md5 !== part.md5) throw damaged(part);
+      }
+    };
+    // An earlier copy is here if the other worker crashed before it removed its own.
+    return this.has(id) ? this.use(id, () => copy(this.#upload(id))) : this.#add(id, source.about, copy);
+  }
+
+  has(id: string): boolean {
+    return this.#uploads.has(id);
   }
 
   /** Throws `NoSuchUpload`. */
@@ -102,65 +152,45 @@ export class UploadStore {
     return [...this.#uploads].map(([id, { about }]) => ({ id, about }));
   }
 
-  /**
-   * Stores a part, replacing one with the same number once it is complete. Throws `NoSuchUpload`, `no-space` or the
-   * errors of `body`.
-   */
-  async writePart(id: string, number: number, body: AsyncIterable<Uint8Array>): Promise<UploadPart> {
-    const { disk, clock } = this.#options;
-    const upload = this.#upload(id);
-    upload.users++;
-    const path = `${this.#path(id)}/${crypto.randomUUID()}.new`;
-    let sizeBytes = 0;
+  /** Runs a request on an upload. The upload does not expire meanwhile, and `whenIdle` waits for it. */
+  async use<T>(id: string, request: () => Promise<T>): Promise<T> {
+    const requests = this.#uploads.get(id)?.requests;
+    const running = request();
+    requests?.add(running);
     try {
-      const digest = new Digest("md5");
-      const file = await disk.open(path, "create");
-      try {
-        for await (const bytes of body) {
-          this.#reserve(bytes.length);
-          sizeBytes += bytes.length;
-          digest.update(bytes);
-          await file.write(bytes, sizeBytes - bytes.length);
-        }
-      } finally {
-        await file.close();
-      }
-      const part: UploadPart = { number, sizeBytes, md5: digest.hex(), storedMs: clock.wallMs() };
-      // The upload was aborted in the meantime.
-      if (this.#uploads.get(id) !== upload) throw noSuchUpload();
-      await disk.rename(path, this.#partPath(id, part));
-      if (this.#uploads.get(id) !== upload) throw noSuchUpload();
-      // Read this only now, because the same part may be uploaded twice concurrently.
-      const before = upload.parts.get(number);
-      upload.parts.set(number, part);
-      if (before !== undefined) await this.#removePart(id, before, part);
-      return part;
-    } catch (error) {
-      this.#usedBytes -= sizeBytes;
-      await unlinkIfThere(disk, path).catch(() => {});
-      throw isFullDisk(error) ? this.#noSpace(error) : error;
+      return await running;
     } finally {
-      upload.users--;
-      upload.touchedMs = clock.wallMs();
+      requests?.delete(running);
     }
+  }
+
+  /** Waits for the requests that are running now. */
+  async whenIdle(id: string): Promise<void> {
+    await Promise.allSettled([...(this.#uploads.get(id)?.requests ?? [])]);
+  }
+
+  /**
+   * Stores a part, replacing one with the same number once it is complete. Throws `NoSuchUpload`, the errors of `body`,
+   * or `no-space`, which has the detail `unreadBytes` if the body has not been touched.
+   */
+  writePart(
+    id: string,
+    number: number,
+    body: AsyncIterable<Uint8Array>,
+    options: PartOptions = {},
+  ): Promise<UploadPart> {
+    return this.#writePart(id, this.#upload(id), number, body, options);
   }
 
   /** Yields the bytes of the parts in order. Throws `InvalidPart` for a damaged part. */
   async *read(id: string, parts: readonly UploadPart[]): AsyncGenerator<Uint8Array, void, undefined> {
-    const upload = this.#upload(id);
-    upload.users++;
-    try {
-      for (const part of parts) {
-        const file = await this.#options.disk.open(this.#partPath(id, part), "read");
-        try {
-          yield* readPart(file, part);
-        } finally {
-          await file.close();
-        }
+    for (const part of parts) {
+      const file = await this.#options.disk.open(this.#partPath(id, part), "read");
+      try {
+        yield* readPart(file, part);
+      } finally {
+        await file.close();
       }
-    } finally {
-      upload.users--;
-      upload.touchedMs = this.#options.clock.wallMs();
     }
   }
 
@@ -169,8 +199,7 @@ export class UploadStore {
     const upload = this.#uploads.get(id);
     if (upload === undefined) return;
     this.#uploads.delete(id);
-    for (const { sizeBytes } of upload.parts.values()) this.#usedBytes -= sizeBytes;
-    await this.#options.disk.removeTree(this.#path(id));
+    await this.#discard(id, upload);
   }
 
   close(): void {
@@ -183,19 +212,117 @@ export class UploadStore {
     return upload;
   }
 
-  #reserve(bytes: number): void {
-    if (this.#usedBytes + bytes > this.#options.roomBytes) throw this.#noSpace();
-    this.#usedBytes += bytes;
+  /** `about.json` is written last, so recovery discards an upload that `fill` has not finished. */
+  async #add(id: string, about: UploadAbout, fill: (upload: Upload) => Promise<void>): Promise<void> {
+    const { disk, clock } = this.#options;
+    if (this.#arriving.has(id)) throw new HeadpondError("unavailable", "the upload is already being copied");
+    const upload = newUpload(about, new Map(), clock.wallMs());
+    this.#arriving.add(id);
+    try {
+      await disk.makeDirectory(this.#path(id));
+      await fill(upload);
+      const file = await disk.open(`${this.#path(id)}/about.json`, "create");
+      try {
+        await file.write(Buffer.from(JSON.stringify(about)), 0);
+      } finally {
+        await file.close();
+      }
+      this.#uploads.set(id, upload);
+    } catch (error) {
+      await this.#discard(id, upload).catch(() => {});
+      throw isFullDisk(error) ? this.#fullDisk(error) : error;
+    } finally {
+      this.#arriving.delete(id);
+    }
   }
 
-  #noSpace(cause?: unknown): HeadpondError {
-    const capacity = formatBytes(this.#options.roomBytes);
-    const message = `multipart uploads have used up their ${capacity} on this worker (gateways.s3UploadRoom): complete or abort some`;
+  async #discard(id: string, upload: Upload): Promise<void> {
+    upload.isRemoved = true;
+    const bytes = totalBytes([...upload.parts.values()]);
+    await this.#options.disk.removeTree(this.#path(id)).finally(() => this.#release(bytes, bytes));
+  }
+
+  async #writePart(
+    id: string,
+    upload: Upload,
+    number: number,
+    body: AsyncIterable<Uint8Array>,
+    options: PartOptions,
+  ): Promise<UploadPart> {
+    const { disk, clock, space } = this.#options;
+    const path = `${this.#path(id)}/${crypto.randomUUID()}.new`;
+    let reservedBytes = options.sizeBytes ?? 0;
+    await this.#reserve(reservedBytes, { unreadBytes: reservedBytes });
+    let sizeBytes = 0;
+    let part: UploadPart;
+    try {
+      const digest = new Digest("md5");
+      const file = await disk.open(path, "create");
+      try {
+        for await (const bytes of body) {
+          const lackingBytes = sizeBytes + bytes.length - reservedBytes;
+          if (lackingBytes > 0) {
+            await this.#reserve(lackingBytes);
+            reservedBytes += lackingBytes;
+          }
+          digest.update(bytes);
+          await file.write(bytes, sizeBytes);
+          sizeBytes += bytes.length;
+          space.noteWritten(bytes.length);
+        }
+      } finally {
+        await file.close();
+      }
+      part = { number, sizeBytes, md5: digest.hex(), storedMs: clock.wallMs(), checksum: options.checksum?.() };
+      await disk.rename(path, this.#partPath(id, part));
+      if (upload.isRemoved) throw noSuchUpload();
+    } catch (error) {
+      await unlinkIfThere(disk, path).catch(() => {});
+      this.#release(reservedBytes, sizeBytes);
+      if (upload.isRemoved) throw noSuchUpload();
+      throw isFullDisk(error) ? this.#fullDisk(error) : error;
+    }
+    this.#release(reservedBytes - sizeBytes, 0);
+    upload.touchedMs = part.storedMs;
+    // Read this only now, because the same part may be uploaded twice concurrently.
+    const before = upload.parts.get(number);
+    upload.parts.set(number, part);
+    if (before !== undefined) await this.#removePart(id, before, part);
+    return part;
+  }
+
+  async #reserve(bytes: number, details: Readonly<Record<string, number>> = {}): Promise<void> {
+    const { roomBytes, space } = this.#options;
+    if (bytes === 0) return;
+    if (this.#usedBytes + bytes > roomBytes) {
+      const message = `multipart uploads have used up their ${formatBytes(roomBytes)} on this worker: complete or abort some, or raise gateways.s3UploadRoom`;
+      throw new HeadpondError("no-space", message, { details });
+    }
+    this.#usedBytes += bytes;
+    try {
+      await space.reserve(bytes);
+    } catch (error) {
+      this.#usedBytes -= bytes;
+      if (!isHeadpondError(error, "no-space")) throw error;
+      const remedy = "complete or abort multipart uploads, delete or unpin files, or add capacity";
+      throw new HeadpondError("no-space", `${error.message}: ${remedy}`, { cause: error, details });
+    }
+  }
+
+  #release(reservedBytes: number, writtenBytes: number): void {
+    if (reservedBytes === 0) return;
+    this.#usedBytes -= reservedBytes;
+    this.#options.space.release(reservedBytes, writtenBytes);
+  }
+
+  #fullDisk(cause: unknown): HeadpondError {
+    const message =
+      "no space for the upload: the worker's file system is full; free disk space, or abort multipart uploads";
     return new HeadpondError("no-space", message, { cause });
   }
 
   async #removePart(id: string, before: UploadPart, after: UploadPart): Promise<void> {
-    this.#usedBytes -= before.sizeBytes;
+    this.#release(before.sizeBytes, before.sizeBytes);
     const path = this.#partPath(id, before);
     if (path !== this.#partPath(id, after)) await unlinkIfThere(this.#options.disk, path);
   }
@@ -208,24 +335,20 @@ export class UploadStore {
       const { modifiedMs } = await disk.stat(path);
       const parts = new Map<number, UploadPart>();
       for (const name of await disk.list(path)) {
-        const match = /^([0-9]+)\.([0-9]+)\.([0-9a-f]{32})$/.exec(name);
-        const [, number = "", size = "", md5 = ""] = match ?? [];
-        const other = parts.get(Number(number));
-        const stat = match === null ? undefined : await disk.stat(`${path}/${name}`);
+        if (name === "about.json") continue;
+        const stat = await disk.stat(`${path}/${name}`);
+        const part = parsePartName(name, stat.modifiedMs);
+        const other = parts.get(part?.number ?? 0);
         // A crash may leave partial files, or two parts with one number. The newer part wins.
-        const isRight = stat?.sizeBytes === Number(size) && (other?.storedMs ?? 0) <= stat.modifiedMs;
-        if (isRight)
-          parts.set(Number(number), {
-            number: Number(number),
-            sizeBytes: stat.sizeBytes,
-            md5,
-            storedMs: stat.modifiedMs,
-          });
-        else if (name !== "about.json") await disk.unlink(`${path}/${name}`);
-        if (isRight && other !== undefined) await disk.unlink(this.#partPath(id, other));
+        if (part?.sizeBytes !== stat.sizeBytes || (other?.storedMs ?? 0) > part.storedMs) {
+          await disk.unlink(`${path}/${name}`);
+          continue;
+        }
+        parts.set(part.number, part);
+        if (other !== undefined) await disk.unlink(this.#partPath(id, other));
       }
-      for (const { sizeBytes } of parts.values()) this.#usedBytes += sizeBytes;
-      this.#uploads.set(id, { about, parts, touchedMs: modifiedMs, users: 0 });
+      this.#usedBytes += totalBytes([...parts.values()]);
+      this.#uploads.set(id, newUpload(about, parts, modifiedMs));
     } catch (error) {
       logger.warn("removing an upload that could not be recovered", { path, error });
       await disk.removeTree(path);
@@ -234,9 +357,9 @@ export class UploadStore {
 
   #sweepLater(): void {
     this.#sweep = this.#options.clock.timer(sweepMs, () => {
-      const oldestMs = this.#options.clock.wallMs() - retentionMs;
-      for (const [id, { touchedMs, users }] of this.#uploads) {
-        if (users > 0 || touchedMs >= oldestMs) continue;
+      const oldestMs = this.#options.clock.wallMs() - uploadRetentionMs;
+      for (const [id, { touchedMs, requests }] of this.#uploads) {
+        if (requests.size > 0 || touchedMs >= oldestMs) continue;
         this.remove(id).catch((error: unknown) => {
           this.#options.logger.warn("an old upload could not be removed", { id, error });
         });
@@ -249,9 +372,25 @@ export class UploadStore {
     return `${this.#options.directory}/${id}`;
   }
 
-  #partPath(id: string, { number, sizeBytes, md5 }: UploadPart): string {
-    return `${this.#path(id)}/${number}.${sizeBytes}.${md5}`;
+  #partPath(id: string, { number, sizeBytes, md5, checksum }: UploadPart): string {
+    const suffix = checksum === undefined ? "" : `.${Buffer.from(checksum, "base64").toString("hex")}`;
+    return `${this.#path(id)}/${number}.${sizeBytes}.${md5}${suffix}`;
   }
+}
+
+export function totalBytes(parts: readonly Pick<UploadPart, "sizeBytes">[]): number {
+  return parts.reduce((sum, part) => sum + part.sizeBytes, 0);
+}
+
+function newUpload(about: UploadAbout, parts: Map<number, UploadPart>, touchedMs: number): Upload {
+  return { about, parts, touchedMs, requests: new Set(), isRemoved: false };
+}
+
+function parsePartName(name: string, storedMs: number): UploadPart | undefined {
+  const [, number, size, md5, hex] = /^([0-9]+)\.([0-9]+)\.([0-9a-f]{32})(?:\.([0-9a-f]+))?$/.exec(name) ?? [];
+  if (md5 === undefined) return undefined;
+  const checksum = hex === undefined ? undefined : Buffer.from(hex, "hex").toString("base64");
+  return { number: Number(number), sizeBytes: Number(size), md5, storedMs, checksum };
 }
 
 async function readAbout(disk: Disk, path: string): Promise<UploadAbout> {
@@ -277,11 +416,15 @@ async function* readPart(file: DiskFile, part: UploadPart): AsyncGenerator<Uint8
     at += count;
     yield bytes;
   }
-  if (digest.hex() !== part.md5) throw new S3Error("InvalidPart", `Part ${part.number} was damaged: upload it again.`);
+  if (digest.hex() !== part.md5) throw damaged(part);
 }
 
 export function noSuchUpload(): S3Error {
   const message =
     "The specified multipart upload does not exist. The upload ID may be invalid, or the upload may have been aborted or completed.";
   return new S3Error("NoSuchUpload", message);
+}
+
+function damaged({ number }: UploadPart): S3Error {
+  return new S3Error("InvalidPart", `Part ${number} was damaged: upload it again.`);
 }

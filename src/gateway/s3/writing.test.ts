@@ -222,16 +222,17 @@ test("each object has one version, and tells its attributes", async () => {
 });
 
 test("of many who write only if there is none, or only if it is still that one, each time one wins", async () => {
-  const race = async (more: Partial<PutObjectCommandInput>): Promise<readonly (string | undefined)[]> =>
-    Promise.all(Array.from({ length: 12 }, (_, i) => refusal(put("raced", `writer ${i}`, more))));
-  const first = await race({ IfNoneMatch: "*" });
+  // Each round has its own bodies: the same bytes would have the same ETag.
+  const race = async (round: string, more: Partial<PutObjectCommandInput>): Promise<readonly (string | undefined)[]> =>
+    Promise.all(Array.from({ length: 12 }, (_, i) => refusal(put("raced", `${round} ${i}`, more))));
+  const first = await race("first", { IfNoneMatch: "*" });
   assert.deepEqual(first.filter((each) => each === undefined).length, 1, String(first));
   const content = await get("raced");
-  assert.equal(content, `writer ${first.indexOf(undefined)}`);
+  assert.equal(content, `first ${first.indexOf(undefined)}`);
   const { ETag = "" } = await client.send(new HeadObjectCommand({ Bucket, Key: "raced" }));
-  const second = await race({ IfMatch: ETag });
+  const second = await race("second", { IfMatch: ETag });
   assert.deepEqual(second.filter((each) => each === undefined).length, 1, String(second));
-  assert.equal(await get("raced"), `writer ${second.indexOf(undefined)}`);
+  assert.equal(await get("raced"), `second ${second.indexOf(undefined)}`);
   assert.equal(await refusal(put("raced", "late", { IfMatch: ETag })), "PreconditionFailed");
   assert.equal(await refusal(put("none", "late", { IfMatch: ETag })), "NoSuchKey");
 });

@@ -8,7 +8,7 @@ import { HuggingFaceGateway, type HuggingFaceLimits } from "../../gateway/hub/hu
 import type { HubOriginSettings } from "../../gateway/hub/origin.ts";
 import { clusterS3Keys, fixedS3Keys, type S3AnonymousAccess } from "../../gateway/s3/keys.ts";
 import { S3Gateway } from "../../gateway/s3/s3.ts";
-import { UploadStore } from "../../gateway/s3/upload-store.ts";
+import { type UploadSpace, UploadStore } from "../../gateway/s3/upload-store.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -16,6 +16,13 @@ import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "./cluster.ts";
 import type { MemoryPolicy } from "./policy.ts";
+
+const unlimitedSpace: UploadSpace = {
+  reserve: async () => {},
+  noteWritten: () => {},
+  release: () => {},
+  recover: async () => {},
+};
 
 export type MemoryGateways = {
   readonly cluster: MemoryCluster;
@@ -85,12 +92,23 @@ export async function startMemoryGateways(
   const keys = clusterS3Keys(callers, fixedS3Keys({ headpond: "headpond" }, options.s3Anonymous));
   const logger = silentLogger;
   const roomBytes = options.s3UploadRoomBytes ?? GiB;
-  const uploads = await UploadStore.open({ disk: new MemoryDisk(), directory: "/uploads", roomBytes, clock, logger });
+  // The gateway is not part of a worker, so no cache limits its uploads.
+  const space = unlimitedSpace;
+  const uploads = await UploadStore.open({
+    disk: new MemoryDisk(),
+    directory: "/uploads",
+    roomBytes,
+    space,
+    clock,
+    logger,
+  });
   const http = new HttpClient({ clock });
   const root = options.s3Root ?? "/";
-  const s3 = await serve(new S3Gateway({ client, clock, logger, keys, worker: "w1", uploads, http, root }).handle);
+  const s3Gateway = new S3Gateway({ client, clock, logger, keys, worker: "w1", uploads, http, root });
+  const s3 = await serve(s3Gateway.handle);
   const close = async (): Promise<void> => {
     await Promise.all(servers.map((server) => server.close(10)));
+    await s3Gateway.close();
     uploads.close();
     await http.close();
     await client.close();

@@ -1,0 +1,52 @@
+/** Looks objects up in the cluster. */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { FileStatus } from "../../base/file.ts";
+import type { Path } from "../../base/path.ts";
+import type { CallOptions } from "../../client/connect.ts";
+import type { HeadpondFile } from "../../client/file.ts";
+import type { GatewayClient } from "../gateway-client.ts";
+import { objectEtag, type StoredObject } from "./object-facts.ts";
+
+/** One content, with the metadata of exactly that content. */
+export type OpenObject = {
+  readonly file: HeadpondFile;
+  readonly stored: StoredObject;
+  /** Quoted. */
+  readonly etag: string;
+};
+
+/** Attempts to get an `open` and a `stat` of the same content. */
+const attemptsMax = 3;
+
+/** Throws the errors of the client's `open`. */
+export async function openObject(client: GatewayClient, path: Path, options: CallOptions = {}): Promise<OpenObject> {
+  for (let attempt = 1; ; attempt++) {
+    const file = await client.open(path, options);
+    let { metadata } = file;
+    // Masters of an older release do not send it.
+    if (metadata === undefined) {
+      const status = await client.stat(path, options).catch(() => undefined);
+      if (status?.etag === file.descriptor.etag) metadata = status;
+      else if (status !== undefined && attempt < attemptsMax) continue;
+    }
+    const { etag, digest, sizeBytes, modifiedMs } = file.descriptor;
+    const { attributes = {}, contentVersion = 0 } = metadata ?? {};
+    const stored: StoredObject = { attributes, contentVersion, etag, sizeBytes, modifiedMs };
+    if (digest !== undefined) stored.digest = digest;
+    return { file, stored, etag: objectEtag(stored) };
+  }
+}
+
+export async function statOrNothing(
+  client: GatewayClient,
+  path: Path,
+  options: CallOptions = {},
+): Promise<FileStatus | undefined> {
+  try {
+    return await client.stat(path, options);
+  } catch (error) {
+    if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
+    throw error;
+  }
+}
