@@ -22,7 +22,12 @@ export async function readAccessRecord(disk: Disk, directory: string): Promise<A
   try {
     const file = await disk.open(`${directory}/${accessRecordName}`, "read");
     const buffer = Buffer.alloc(recordBytesMax);
-    const length = await readFully(file, buffer, 0).finally(() => file.close());
+    let length: number;
+    try {
+      length = await readFully(file, buffer, 0);
+    } finally {
+      await file.close();
+    }
     const { format, clusterId, isOn, version } = JSON.parse(buffer.toString("utf8", 0, length)) as Record<
       string,
       unknown

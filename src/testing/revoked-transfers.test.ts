@@ -53,7 +53,8 @@ async function downloadsOf(name: string | undefined, model: string) {
   const token = name === undefined ? undefined : `hp_${name}_${name}`;
   const path = `/models/acme/${model}/model.bin`;
   const client = gateways.cluster.master.connect(token);
-  const { file, ticket = "" } = await client.call(methods.open, { path }).finally(() => client.close());
+  const { file, ticket = "" } = await client.call(methods.open, { path });
+  await client.close();
   const bearer = token === undefined ? {} : { authorization: `Bearer ${token}` };
   const start = (): Promise<IncomingMessage[]> =>
     Promise.all([

@@ -118,7 +118,8 @@ test("the setting survives a restart without masters and without credentials, un
   assert.deepEqual(await afterRestart({ credential: "implicit" }), [], "also before the first heartbeat");
   assert.deepEqual(await afterRestart({ isMasterDown: true }), []);
   const root = master.connect("hp_root_root");
-  await root.call(methods.changeAccess, { isOn: false }).finally(() => root.close());
+  await root.call(methods.changeAccess, { isOn: false });
+  await root.close();
   assert.deepEqual(await afterRestart({}), everything);
   assert.deepEqual(await afterRestart({ isMasterDown: true }), everything);
 });
