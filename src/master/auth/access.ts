@@ -161,12 +161,23 @@ export class Access {
   }
 
   /** Throws `unavailable` while this master cannot tell which callers to admit. */
-  requireCurrent(): void {
+  #requireCurrent(): void {
     if (!this.#enforced.isBehind) return;
     throw new HeadpondError(
       "unavailable",
       "this master admits only masters and workers until it has caught up with a leader: access control may be on, and its own state may be outdated",
     );
+  }
+
+  /** Called before a request is refused. Throws a more helpful error if the cause is not a missing permission. */
+  explainRefusal({ peer }: RequestContext): void {
+    if (peer.token?.startsWith(recoveryPrefix) === true) {
+      throw new HeadpondError(
+        "unauthenticated",
+        `the leader is ${this.#deps.asLeader()}, and that directory is not its master.dir: run \`headpond access recover\` on its machine`,
+      );
+    }
+    this.#requireCurrent();
   }
 
   /** Calls `check` whenever a caller may have lost access. Returns a function that unsubscribes. */
@@ -215,7 +226,7 @@ export class Access {
 
   /** Only cluster nodes may look up access keys. Any holder of a token may look that token up. */
   identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
-    this.requireCurrent();
+    this.#requireCurrent();
     if (!this.policy.isOn || isNobody === true)
       return this.#identification(new Requester(anonymousCaller, this.policy));
     if (token !== undefined) return this.#identification(this.#byToken(token));
@@ -282,7 +293,7 @@ export class Access {
       return new Requester({ name: "this process", groups: [], isPart: true }, this.policy);
     }
     if (token.startsWith(recoveryPrefix)) return this.#byRecoveryToken(token);
-    // The credentials are not known yet. Anything but finding the leader is refused by `requireCurrent`.
+    // The credentials are not known yet. Anything but finding the leader is refused by `explainRefusal`.
     if (this.#enforced.isBehind) return new Requester(anonymousCaller, this.policy);
     const owner = this.#deps.issuers?.known(token);
     if (owner !== undefined) return this.#byIssuer(owner);
@@ -300,7 +311,7 @@ export class Access {
   }
 
   #byRecoveryToken(token: string): Requester {
-    const { recovery, asLeader, clock } = this.#deps;
+    const { recovery, clock } = this.#deps;
     const known = recovery?.();
     if (
       known !== undefined &&
@@ -309,10 +320,8 @@ export class Access {
     ) {
       return new Requester({ name: "recovery", groups: [], isPart: true }, this.policy, clock.wallMs());
     }
-    throw new HeadpondError(
-      "unauthenticated",
-      `the leader is ${asLeader()}, and that directory is not its master.dir: run \`headpond access recover\` on its machine`,
-    );
+    // The client must still be able to find the leader. `explainRefusal` says why it can do nothing else.
+    return new Requester(anonymousCaller, this.policy);
   }
 
   /** Local users and groups take precedence over an issuer whose names look like theirs. */

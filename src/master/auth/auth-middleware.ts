@@ -151,7 +151,7 @@ class Guard {
   #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Requester {
     const requester = this.#deps.access.requesterOf(context);
     if (rule.allows(requester, request, this.#deps.where)) return requester;
-    this.#deps.access.requireCurrent();
+    this.#deps.access.explainRefusal(context);
     throw new Refusal(requester, rule.names(request));
   }
 }

@@ -158,6 +158,9 @@ test("an issuer's user keeps its name when it creates a token for itself", async
 });
 
 test("a recovery token from another directory is answered with the leader's name", async () => {
+  const lists = as("hp_recovery_a.b").openStream(methods.masters, {})[Symbol.asyncIterator]();
+  assert.equal((await lists.next()).done, false, "the client can find the leader");
+  await lists.return?.();
   await assert.rejects(as("hp_recovery_a.b").call(methods.access, {}), {
     code: "unauthenticated",
     message: /the leader is m1 at 127\.0\.0\.1/,
