@@ -89,14 +89,12 @@ export function addUp({ program, signal }: Commands): void {
       if (options.masters !== undefined && (options.masters < 1 || options.masters > mastersMax)) {
         throw new HeadpondError("invalid", `--masters ${options.masters}: from 1 to ${mastersMax} in one process`);
       }
-      // Authenticates this process's nodes to its masters.
-      const partToken = randomBytes(32).toString("base64url");
-      const served = await serveAll(options, partToken, signal).catch((error: unknown) => {
+      const served = await serveAll(options, signal).catch((error: unknown) => {
         throw startError(error);
       });
       try {
         const warnings = await mountAll(
-          { masters: served.masters, token: partToken, network: served.network },
+          { masters: served.masters, token: served.partToken, network: served.network },
           options.mounts,
         );
         announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
@@ -109,9 +107,8 @@ export function addUp({ program, signal }: Commands): void {
 
 async function serveAll(
   options: UpOptions,
-  partToken: string,
   signal: AbortSignal,
-): Promise<Served & { readonly network: Network }> {
+): Promise<Served & { readonly network: Network; readonly partToken: string }> {
   const { directory } = options;
   const { makeRuntime, serveMaster } = await loadMaster();
   const { serveWorker } = await loadWorker();
@@ -125,7 +122,10 @@ async function serveAll(
   };
   // All nodes share one runtime. The first master's directory remembers its TLS settings.
   const shared = sharedConfig(options);
-  const runtime: Runtime = { ...makeRuntime(shared), partToken };
+  const configured = makeRuntime(shared);
+  // Authenticates this process's nodes to its masters.
+  const { partToken = randomBytes(32).toString("base64url") } = configured;
+  const runtime: Runtime = { ...configured, partToken };
   const plans = await masterPlans(options, runtime.disk, signal);
   const workerConfigs = Array.from({ length: options.workers }, (_, index) => workerConfig(options, index, plans));
   try {
@@ -144,7 +144,7 @@ async function serveAll(
     directory,
     close,
   };
-  return { ...(await withTls(served, shared, "master", runtime)), network: runtime.network };
+  return { ...(await withTls(served, shared, "master", runtime)), network: runtime.network, partToken };
 }
 
 function workerConfig(options: UpOptions, index: number, masters: readonly MasterPlan[]): Config {
