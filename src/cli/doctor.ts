@@ -13,7 +13,7 @@ import type { JournalStatus } from "../journal/journal.ts";
 import { slewRatio } from "../master/state/leader-clock.ts";
 import type { ServerInfo } from "../rpc/master-service.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
-import { action, type Commands, leaf } from "./core/command.ts";
+import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { version } from "./version.ts";
 
@@ -37,19 +37,15 @@ export function addDoctor({ program, signal }: Commands): void {
   leaf(program, "doctor", "Check the cluster for common problems and suggest fixes", "headpond doctor", {
     details:
       "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
-  }).action(
-    action(signal, async (context) => {
-      const findings = [checkNode(), checkConfig(context), ...(await checkCluster(context))];
-      context.output.result(findings, () =>
-        context.output.table(findings, [
-          { title: "CHECK", value: (row) => row.check },
-          { title: "STATE", value: (row) => context.output.state(row.state) },
-          { title: "", value: (row) => row.message },
-        ]),
-      );
-      return findings.some((finding) => finding.state === "problem") ? 1 : 0;
-    }),
-  );
+  }).run(signal, async (context) => {
+    const findings = [checkNode(), checkConfig(context), ...(await checkCluster(context))];
+    context.output.list(findings, [
+      { title: "CHECK", value: (row) => row.check },
+      { title: "STATE", value: (row) => context.output.state(row.state) },
+      { title: "", value: (row) => row.message },
+    ]);
+    return findings.some((finding) => finding.state === "problem") ? 1 : 0;
+  });
 }
 
 function checkNode(): Finding {
