@@ -24,31 +24,24 @@ type Action<Args extends readonly unknown[]> = (
 
 /** A command without subcommands. */
 export class Leaf extends Command {
+  /** Sets the action, which creates a context for `body`, prints its error, sets the exit code and closes it. */
   run<Args extends readonly unknown[]>(signal: AbortSignal, body: Action<Args>): void {
-    this.action(action(signal, body));
+    this.action(async (...words: readonly unknown[]) => {
+      // Commander appends the options and the command to the arguments.
+      const args = words.slice(0, -2) as unknown as Args;
+      const context = new Context(this.optsWithGlobals(), signal);
+      try {
+        process.exitCode = (await body(context, this.optsWithGlobals(), ...args)) ?? 0;
+      } catch (thrown) {
+        const error = explainSystemError(thrown) ?? thrown;
+        context.output.error(error);
+        if (context.flags.verbose === true && thrown instanceof Error) context.output.note(String(thrown.stack));
+        process.exitCode = exitCodeOf(error);
+      } finally {
+        await context.close();
+      }
+    });
   }
-}
-
-/** Wraps an action: creates its context, prints its error, sets the exit code and closes the context. */
-export function action<Args extends readonly unknown[]>(
-  signal: AbortSignal,
-  run: Action<Args>,
-): (...words: readonly unknown[]) => Promise<void> {
-  return async (...words) => {
-    const command = words[words.length - 1] as Command;
-    const args = words.slice(0, -2) as unknown as Args;
-    const context = new Context(command.optsWithGlobals(), signal);
-    try {
-      process.exitCode = (await run(context, command.optsWithGlobals(), ...args)) ?? 0;
-    } catch (thrown) {
-      const error = explainSystemError(thrown) ?? thrown;
-      context.output.error(error);
-      if (context.flags.verbose === true && thrown instanceof Error) context.output.note(String(thrown.stack));
-      process.exitCode = exitCodeOf(error);
-    } finally {
-      await context.close();
-    }
-  };
 }
 
 export function exitCodeOf(error: unknown): number {
