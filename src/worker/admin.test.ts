@@ -1,0 +1,29 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HttpServer } from "../io/http/server.ts";
+import { silentLogger } from "../io/logger.ts";
+import { Metrics } from "../io/metrics.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { WorkerAdmin } from "./admin.ts";
+import type { WorkerReport } from "./status.ts";
+
+test("a worker whose certificate has expired is not ready, even with a full cache", async (context) => {
+  const report = { capacityBytes: 1, files: 1, problems: [], masters: [] } as unknown as WorkerReport;
+  const certificate: { expired?: string } = {};
+  const admin = new WorkerAdmin({
+    metrics: new Metrics(),
+    status: { report: () => report, expiredCertificate: () => certificate.expired },
+    access: { isOn: false, firstContact: undefined },
+  });
+  const server = new HttpServer({
+    clock: new NodeClock(),
+    logger: silentLogger,
+    handler: (request, response) => admin.serve(request, response),
+  });
+  context.after(() => server.close(0));
+  const url = `http://127.0.0.1:${(await server.listen({ host: "127.0.0.1", port: 0 })).port}/readyz`;
+  assert.equal(await (await fetch(url)).text(), "ready\n");
+  certificate.expired = "the TLS certificate expired";
+  const response = await fetch(url);
+  assert.deepEqual([response.status, await response.text()], [503, "the TLS certificate expired\n"]);
+});
