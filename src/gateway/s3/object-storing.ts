@@ -102,6 +102,10 @@ function copyResult(etag: string, modifiedMs: number, checksum: Checksum | undef
 
 /** Returns the metadata to store. Throws `InvalidRequest` for object locks and `NotImplemented` for SSE-C. */
 export function notesToKeep(headers: HttpRequest["headers"], key: string): ObjectNotes {
+  if ("x-amz-object-lock-mode" in headers !== "x-amz-object-lock-retain-until-date" in headers) {
+    const message = "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
+    throw new S3Error("InvalidArgument", message);
+  }
   for (const name in headers) {
     if (name.startsWith("x-amz-object-lock-")) {
       throw new S3Error("InvalidRequest", "Bucket is missing ObjectLockConfiguration");
