@@ -15,6 +15,7 @@ const batchSeeds: Record<SoakName, number> = {
   "raft-master": 25,
   "shared-master": 25,
   "shared-journal": 25,
+  writes: 25,
   "raft-core": 500,
 };
 const progressEveryMs = 60_000;

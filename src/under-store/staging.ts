@@ -60,6 +60,11 @@ export function stagedObjectGone(key: string): HeadpondError {
   return new HeadpondError("not-found", `the staged content of ${key} is no longer in the under store`);
 }
 
+/** The store has confirmed the publish, but the key has another object. Trying again cannot tell why. */
+export function replacedSince(key: string): HeadpondError {
+  return new HeadpondError("not-found", `another program has replaced or deleted ${key}`, { outcome: "unknown" });
+}
+
 /** For a failure during or after the request that publishes an object. */
 export function maybePublished(key: string, cause: unknown): HeadpondError {
   const reason = cause instanceof Error ? cause.message : String(cause);

@@ -20,6 +20,7 @@ import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Journal } from "../../journal/journal.ts";
 import type { CommandResults, StoredContent } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intent } from "../../namespace/registry.ts";
@@ -62,6 +63,7 @@ export type IntentsDependencies = {
     | "hasSession"
     | "mountWithSecrets"
   >;
+  readonly journal: Pick<Journal<unknown>, "mayRead" | "readBarrier">;
   readonly stores: UnderStores;
   readonly sync: Pick<MetadataSync, "refreshLater">;
   readonly proposer: Proposer;
@@ -216,6 +218,9 @@ export class Intents {
   async #attempt(intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<Ending | undefined> {
     try {
       const store = await this.#storeOf(intent);
+      // A leader that was paused may have a successor, which has ended this intent and accepted newer writes.
+      if (!this.#deps.journal.mayRead) await this.#deps.journal.readBarrier();
+      if (this.#deps.namespace.intent(intent.id) === undefined) return undefined;
       switch (intent.kind) {
         case "create":
           return undefined;
@@ -274,9 +279,10 @@ export class Intents {
       if (error.code === "already-exists" || error.code === "version-mismatch") {
         return undone(error.code, message, { details: { isConditionFailed: true } });
       }
-      if (error.outcome === "unknown" || signal.aborted || (!isFresh && error.retryable)) throw error;
+      const isDefinite = isFresh && error.outcome === "none";
+      if (signal.aborted || (!isDefinite && error.retryable)) throw error;
       // Clients repeat a request after the codes in this list, and would get the same stored result.
-      if (isFresh)
+      if (isDefinite)
         return undone(
           ["not-found", "unavailable", "timeout", "overloaded"].includes(error.code) ? "under-store" : error.code,
           message,

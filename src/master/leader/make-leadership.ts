@@ -21,7 +21,7 @@ export function makeLeadership(context: MasterContext, { proposer, stores, slice
     logger,
     limits: limits.sync,
   });
-  const intents = new Intents({ namespace, stores, sync, proposer, clock, logger, limits: limits.intents });
+  const intents = new Intents({ namespace, journal, stores, sync, proposer, clock, logger, limits: limits.intents });
   const leadership = new Leadership({
     id,
     namespace,

@@ -156,11 +156,14 @@ export type TestMasters = Pick<TestCluster, "directory" | "workers" | "run" | "j
   ok(...args: readonly string[]): Promise<string>;
   /** Starts one more worker, which knows all masters. */
   startWorker(): Promise<StartedRole>;
+  /** Kills a worker and starts it again, with the same directory and ports. */
+  restartWorker(index: number): Promise<void>;
 };
 
 export type MastersOptions = Omit<MasterGroupOptions, "directory"> & {
   readonly workers?: number;
   readonly worker?: ClusterOptions["worker"];
+  readonly s3?: boolean;
 };
 
 /** As `withCluster`, with `count` masters that replicate their journal by Raft. One leads when `use` is called. */
@@ -172,9 +175,10 @@ export async function withMasters<T>(
   const directory = await mkdtemp(join(tmpdir(), "headpond-masters-"));
   const masters = new MasterGroup({ segmentBytes: testSegmentBytes, ...options, directory });
   const workers: StartedRole[] = [];
-  const startWorker = async (): Promise<StartedRole> => {
-    const index = workers.length;
-    const [data, http, hf, files] = await freePorts(4);
+  const ports: number[][] = [];
+  const startWorker = async (index = workers.length): Promise<StartedRole> => {
+    ports[index] ??= await freePorts(5);
+    const [data, http, hf, files, s3] = ports[index];
     const worker = await startConfiguredRole(`worker-${index}`, "worker", directory, {
       worker: {
         id: `w${index}`,
@@ -186,10 +190,18 @@ export async function withMasters<T>(
         http: `127.0.0.1:${http}`,
         ...options.worker?.(index, directory),
       },
-      gateways: { hf: `127.0.0.1:${hf}`, files: `127.0.0.1:${files}` },
+      gateways: {
+        hf: `127.0.0.1:${hf}`,
+        files: `127.0.0.1:${files}`,
+        ...(options.s3 === true ? { s3: `127.0.0.1:${s3}` } : {}),
+      },
     });
-    workers.push(worker);
+    workers[index] = worker;
     return worker;
+  };
+  const restartWorker = async (index: number): Promise<void> => {
+    await workers[index]?.process.stop("SIGKILL");
+    await startWorker(index);
   };
   try {
     await masters.found(count);
@@ -201,7 +213,7 @@ export async function withMasters<T>(
       if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}: ${stdout}${stderr}`);
       return stdout;
     };
-    return await use({ directory, masters, workers, startWorker, run, ok, json: jsonOf(run) });
+    return await use({ directory, masters, workers, startWorker, restartWorker, run, ok, json: jsonOf(run) });
   } finally {
     await Promise.all([masters.close(), ...workers.map((role) => role.process.stop("SIGKILL"))]);
     await rm(directory, { recursive: true, force: true });

@@ -26,6 +26,7 @@ import type { MasterLimits } from "../../master/limits.ts";
 import type { Master } from "../../master/master.ts";
 import type { CommandResult } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import type { UnderStore } from "../../under-store/under-store.ts";
 import type { MemorySharedStore } from "../memory/memory-shared-store.ts";
 import { DiskTroubles, SimDisk } from "./sim-disk.ts";
 import { SimElection, type SimElections } from "./sim-election.ts";
@@ -68,6 +69,10 @@ export type MachineOptions = {
   /** Absent: the journal is Raft's. */
   readonly shared: SharedStorage | undefined;
   readonly masterLimits: Partial<MasterLimits>;
+  /** The highest feature level that its Raft journal reports. Default 1. */
+  readonly featureLevel?: number;
+  /** Absent: no under stores are simulated. */
+  readonly openUnderStore?: (uri: string, process: SimProcess) => Promise<UnderStore>;
   /** Every so often the state goes to its store. */
   readonly flushStateMs: number;
   readonly segmentBytes: number;
@@ -247,7 +252,9 @@ export class Machine {
         journal,
         namespace,
         verifyJournal: () => Promise.resolve({ ok: true, entries: 0, bytes: 0, findings: [] }),
-        openUnderStore: () => Promise.reject(new HeadpondError("unsupported", "no under stores are simulated")),
+        openUnderStore: (uri) =>
+          this.#options.openUnderStore?.(uri, process) ??
+          Promise.reject(new HeadpondError("unsupported", "no under stores are simulated")),
         limits: masterLimits,
       });
       life = { process, namespace, journal, master, isOpen: false };
@@ -291,7 +298,13 @@ export class Machine {
       listen: { host, port: peerPort },
     });
     const addresses = (): { rpc: string; http: string } => ({ rpc: `${host}:${rpcPort}`, http: "" });
-    return new parts.RaftJournal<CommandResult>({ ...common, peers, addresses, limits });
+    return new parts.RaftJournal<CommandResult>({
+      ...common,
+      peers,
+      addresses,
+      limits,
+      featureLevel: this.#options.featureLevel ?? 1,
+    });
   }
 
   /** The process dies; the machine goes on. */

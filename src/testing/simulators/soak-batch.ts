@@ -6,6 +6,7 @@
 import { simulateMasters } from "./master-simulator.ts";
 import { simulate } from "./raft-core-simulator.ts";
 import { simulateShared } from "./shared-simulator.ts";
+import { simulateWrites } from "./write-simulator.ts";
 
 /** Then all faults end, and it has to recover. */
 export const ticksPerSeed = 20_000;
@@ -23,6 +24,7 @@ const soaks = {
   "raft-master": (seed) => simulateMasters({ seed, ticks: ticksPerSeed }),
   "shared-master": (seed) => simulateMasters({ seed, ticks: ticksPerSeed, journal: "shared" }),
   "shared-journal": (seed) => simulateShared({ seed, ticks: ticksPerSeed }),
+  writes: (seed) => simulateWrites({ seed, ticks: ticksPerSeed }),
   "raft-core": (seed) => {
     const { ticks, violation, leaders, committed, counts } = simulate({ seed, ticks: ticksPerSeed });
     return { ticks, violation, counts: { leaders, committed, ...counts } };

@@ -5,9 +5,26 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { checkStagedName, maybePublished, type PublishOptions, stagedName, stagedObjectGone } from "../staging.ts";
+import {
+  checkStagedName,
+  maybePublished,
+  type PublishOptions,
+  replacedSince,
+  stagedName,
+  stagedObjectGone,
+} from "../staging.ts";
 import { alreadyExists } from "./commit.ts";
 import type { ObjectProtocol, ProtocolStaging, StoredObject } from "./object-store.ts";
+
+function conditionFailure(
+  objectKey: string,
+  current: StoredObject | undefined,
+  { ifAbsent, ifEtag }: PublishOptions,
+): HeadpondError | undefined {
+  if (ifAbsent === true && current !== undefined) return alreadyExists(objectKey);
+  if (ifEtag === undefined || ifEtag === current?.etag) return undefined;
+  return new HeadpondError("version-mismatch", `${objectKey} is ${current?.etag ?? "absent"}, not ${ifEtag}`);
+}
 
 /** `rootKey` turns a name at the root of the mount into an object key. */
 export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) => string): ProtocolStaging {
@@ -41,8 +58,11 @@ export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) =>
     },
     publish: async (objectKey, handle, options) => {
       const { receipt, signal } = options;
-      const source = await head(stagedKey(handle), signal);
-      const refusal = source?.mark === receipt ? await copy(source, objectKey, options) : stagedObjectGone(objectKey);
+      const [source, before] = await Promise.all([head(stagedKey(handle), signal), head(objectKey, signal)]);
+      // Some emulators and proxies ignore the conditions of a copy.
+      let refusal =
+        source?.mark === receipt ? conditionFailure(objectKey, before, options) : stagedObjectGone(objectKey);
+      if (source !== undefined && before?.mark !== receipt) refusal ??= await copy(source, objectKey, options);
       try {
         // Also after a refusal: an earlier attempt may have made the copy.
         const found = await head(objectKey, signal);
@@ -53,7 +73,7 @@ export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) =>
       } catch (error) {
         throw maybePublished(objectKey, error);
       }
-      throw refusal ?? maybePublished(objectKey, "another program has replaced the object");
+      throw refusal ?? replacedSince(objectKey);
     },
     discard: (_objectKey, handle, signal) => protocol.remove(stagedKey(handle), signal),
   };

@@ -28,13 +28,13 @@ import {
 import type { RequestGate } from "../requests/gate.ts";
 import { contentCoding, httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
-import { maybePublished } from "../staging.ts";
+import { maybePublished, type PublishOptions, replacedSince } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { S3Connection } from "./connection.ts";
 import { failureOfBody } from "./errors.ts";
 import { contentIdentity, type ListPosition, s3Page } from "./listing.ts";
 import { partSizeBytesDefault, type S3Settings, s3Uri } from "./settings.ts";
-import { S3Upload, type Written } from "./upload.ts";
+import { markName, markOfHandle, S3Upload } from "./upload.ts";
 
 export type S3UnderStoreDependencies = {
   readonly settings: S3Settings;
@@ -134,7 +134,8 @@ class S3Objects implements ObjectProtocol {
     const etag = contentIdentity(output.ETag, modifiedMs, sizeBytes);
     if (etag === undefined) throw noIdentity(objectKey);
     const digest = digestOf(output);
-    return { objectKey, sizeBytes, etag, modifiedMs, ...(digest === undefined ? {} : { digest }) };
+    const mark = output.Metadata?.[markName];
+    return { objectKey, sizeBytes, etag, modifiedMs, mark, ...(digest === undefined ? {} : { digest }) };
   }
 
   isEtag(): boolean {
@@ -164,7 +165,13 @@ class S3Objects implements ObjectProtocol {
 
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
     throwIfCancelled(options.signal);
-    return this.#describe(objectKey, await this.#upload.write(objectKey, options), options.signal);
+    const written = await this.#upload.write(objectKey, options);
+    const found = await this.head(objectKey, options.signal);
+    const etag = written.etag ?? found?.etag;
+    if (found !== undefined && found.etag === etag) return found;
+    if (etag === undefined) throw noIdentity(objectKey);
+    // Another writer has already replaced the object. Report the version that this call wrote.
+    return { objectKey, etag, sizeBytes: written.sizeBytes, modifiedMs: Math.floor(this.#clock.wallMs()) };
   }
 
   /** A staged object is a multipart upload that is not completed yet. */
@@ -173,24 +180,32 @@ class S3Objects implements ObjectProtocol {
     return {
       begin: (objectKey, signal) => upload.begin(objectKey, signal),
       stage: (objectKey, handle, options) => upload.stage(objectKey, handle, options),
-      publish: async (objectKey, handle, { ifEtag, ...options }) => {
-        const condition = ifEtag !== undefined && isOfS3(ifEtag) ? { ifEtag } : {};
-        const written = await upload.publish(objectKey, handle, { ...options, ...condition });
-        return this.#describe(objectKey, written, options.signal).catch((error: unknown) => {
-          throw maybePublished(objectKey, error);
-        });
-      },
+      publish: (objectKey, handle, options) => this.#publish(objectKey, handle, options),
       discard: (objectKey, handle, signal) => upload.discard(objectKey, handle, signal),
     };
   }
 
-  async #describe(objectKey: string, written: Written, signal: AbortSignal | undefined): Promise<StoredObject> {
-    const found = await this.head(objectKey, signal);
-    const etag = written.etag ?? found?.etag;
-    if (found !== undefined && found.etag === etag) return found;
-    if (etag === undefined) throw noIdentity(objectKey);
-    // Another writer has already replaced the object. Report the version that this call wrote.
-    return { objectKey, etag, sizeBytes: written.sizeBytes, modifiedMs: Math.floor(this.#clock.wallMs()) };
+  /**
+   * The object decides the result, not the response: a repeated completion can be refused although the first one
+   * succeeded, and versitygw confirms the completion of an upload that no longer exists.
+   */
+  async #publish(objectKey: string, handle: string, { ifEtag, ...options }: PublishOptions): Promise<StoredObject> {
+    const condition = ifEtag !== undefined && isOfS3(ifEtag) ? { ifEtag } : {};
+    const result = await this.#upload
+      .publish(objectKey, handle, { ...options, ...condition })
+      .catch((error: unknown) => {
+        if (isHeadpondError(error, "not-found", "already-exists", "version-mismatch")) return error;
+        throw error;
+      });
+    const found = await this.head(objectKey, options.signal).catch((error: unknown) => {
+      throw maybePublished(objectKey, error);
+    });
+    if (found?.mark === markOfHandle(handle)) return found;
+    if (isHeadpondError(result)) throw result;
+    // Some stores drop the metadata.
+    const isSame = found?.sizeBytes === result.sizeBytes && found.etag === (result.etag ?? found.etag);
+    if (isSame && found.mark === undefined) return found;
+    throw replacedSince(objectKey);
   }
 
   copy(

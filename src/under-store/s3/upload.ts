@@ -39,7 +39,7 @@ export type S3UploadDependencies = {
 /** Unique id of a write, stored in the object's metadata. */
 type WriteMark = string;
 /** Metadata key; sent with the prefix `x-amz-meta-`. */
-const markName = "headpond-write";
+export const markName = "headpond-write";
 
 export type Written = { readonly etag: string | undefined; readonly sizeBytes: number };
 type Committed = { readonly ETag?: string | undefined };
@@ -101,26 +101,13 @@ export class S3Upload {
   }
 
   async publish(key: string, handle: string, options: PublishOptions): Promise<Written> {
-    const upload = parse<Upload>(handle);
     const { sizeBytes, etags } = parse<Receipt>(options.receipt);
     try {
-      return { sizeBytes, etag: await this.#complete(key, upload, etags, options) };
+      return { sizeBytes, etag: await this.#complete(key, parse<Upload>(handle), etags, options) };
     } catch (error) {
-      if (isHeadpondError(error, "unsupported") && options.ifEtag !== undefined) {
-        // This store has no If-Match for writes. The leader has compared the etag a moment ago.
-        return this.publish(key, handle, { ...options, ifEtag: undefined });
-      }
-      if (!isHeadpondError(error, "not-found", "already-exists", "version-mismatch")) throw error;
-      // An earlier call may have completed the upload.
-      const { signal } = options;
-      const command = new HeadObjectCommand(this.#target(key));
-      const found = await this.#call("head", key, signal, () =>
-        this.#connection.client.send(command, sending(signal)),
-      ).catch((thrown: unknown) =>
-        isHeadpondError(thrown, "not-found") ? undefined : Promise.reject(maybePublished(key, thrown)),
-      );
-      if (found?.Metadata?.[markName] === upload.mark) return { sizeBytes, etag: s3Etag(found.ETag) };
-      throw error;
+      if (!isHeadpondError(error, "unsupported") || options.ifEtag === undefined) throw error;
+      // This store has no If-Match for writes. The leader has compared the etag a moment ago.
+      return this.publish(key, handle, { ...options, ifEtag: undefined });
     }
   }
 
@@ -382,6 +369,10 @@ function isConflict(sdkError: unknown): boolean {
 }
 
 type SdkError = { readonly code?: string; readonly $metadata?: { readonly httpStatusCode?: number } };
+
+export function markOfHandle(handle: string): WriteMark {
+  return parse<Upload>(handle).mark;
+}
 
 function parse<T extends Upload | Receipt>(text: string): T {
   try {

@@ -1,0 +1,41 @@
+import assert from "node:assert/strict";
+import { randomInt } from "node:crypto";
+import { test } from "node:test";
+import { simulateWrites } from "./write-simulator.ts";
+import { plantInWrites, writeMutations } from "./write-simulator-mutations.ts";
+
+test("object contents are linearizable in 12 fixed histories and 2 random ones, and no space leaks", async (t) => {
+  const first = randomInt(1_000_000, 1_000_000_000);
+  const totals = new Map<string, number>();
+  for (const seed of [...Array.from({ length: 12 }, (_, i) => i + 1), first, first + 1]) {
+    const { violation, lines, counts } = await simulateWrites({ seed, ticks: 5000 });
+    assert.equal(violation, undefined, `seed ${seed}, 5000 ms: ${violation}\n${lines.slice(-40).join("\n")}`);
+    for (const [name, count] of Object.entries(counts)) totals.set(name, (totals.get(name) ?? 0) + count);
+  }
+  t.diagnostic(`random seeds from ${first}; ${[...totals].map((total) => total.join(" ")).join(", ")}`);
+  // Histories in which nothing happens would prove nothing.
+  assert.ok((totals.get("puts") ?? 0) > 150 && (totals.get("elections") ?? 0) > 20);
+  for (const [name, count] of totals) assert.ok(count > 0, `${name} occur`);
+});
+
+test("a seed always gives the same history of writes", async () => {
+  const options = { seed: 3, ticks: 1500 };
+  assert.deepEqual(await simulateWrites(options), await simulateWrites(options));
+});
+
+for (const mutation of writeMutations) {
+  test(`the write simulator finds out when ${mutation.name}`, async (t) => {
+    const parts = await plantInWrites(mutation);
+    const { profile, firstSeed = 1 } = mutation;
+    for (let seed = firstSeed; seed < firstSeed + 40; seed++) {
+      const options = { seed, ticks: 2000, profile };
+      const { violation } = await simulateWrites({ ...options, parts });
+      if (violation === undefined) continue;
+      t.diagnostic(`seed ${seed}: ${violation.split("\n")[0]?.slice(0, 200)}`);
+      // The same seed passes without the bug, so the violation is due to the bug.
+      assert.equal((await simulateWrites(options)).violation, undefined);
+      return;
+    }
+    assert.fail("not found in 40 seeds");
+  });
+}
