@@ -13,9 +13,11 @@ const failsWith = (code: ErrorCode) => (error: unknown) => isHeadpondError(error
 
 type World = { readonly cluster: MemoryCluster; readonly client: HeadpondClient };
 
+const limits = { writes: { leaseMs: 20_000, discardAgainMs: 10 }, housekeeping: { intervalMs: 20 } };
+
 /** `/models` has an under store, and `/runs` is `workers://`. */
 async function withWorld(options: MemoryClusterOptions, run: (world: World) => Promise<void>): Promise<void> {
-  const cluster = await MemoryCluster.start({ workers: [{}, {}], ...options });
+  const cluster = await MemoryCluster.start({ workers: [{}, {}], limits, ...options });
   const client = connect({ masters: cluster.masters, place: "test/region/zone/host1", logger: silentLogger });
   try {
     await client.mount("/runs", "workers://");
@@ -132,7 +134,7 @@ for (const mount of ["/models", "/runs"]) {
 }
 
 test("a write whose client has died expires, cannot be committed, and frees its space; a slow one lives on", () =>
-  withWorld({ limits: { writes: { leaseMs: 1500 }, housekeeping: { intervalMs: 20 } } }, async (world) => {
+  withWorld({ limits: { ...limits, writes: { ...limits.writes, leaseMs: 1500 } } }, async (world) => {
     const { cluster, client } = world;
     const slow = await begin(client, "/runs/slow", "slow");
     const [{ worker } = assert.fail()] = cluster.workers;

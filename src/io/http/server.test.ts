@@ -334,3 +334,17 @@ test("a port that people open in browsers lets no served file act as its page", 
   );
   assert.equal((await headersOf("parts")).get("content-security-policy"), null);
 });
+
+test("a client that reads only after it has sent its whole body gets the error, not a broken pipe", async (context) => {
+  const { port } = await start(context, async (request) => {
+    for await (const _ of request.stream(2 ** 30)) throw new HeadpondError("no-space", "the disk is full");
+  });
+  const body = Buffer.alloc(32 * 2 ** 20);
+  const socket = net.connect({ port, host: "127.0.0.1", allowHalfOpen: true });
+  context.after(() => socket.destroy());
+  socket.write(`PUT /a HTTP/1.1\r\nhost: x\r\ncontent-length: ${body.length}\r\n\r\n`);
+  await new Promise<void>((resolve, reject) =>
+    socket.on("error", reject).write(body, (error) => (error ? reject(error) : resolve())),
+  );
+  assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1.1 507 .*the disk is full/s);
+});

@@ -33,10 +33,17 @@ export type StagedWriteLimits = {
   readonly leaseMs: number;
   /** Between attempts to discard a staged object. */
   readonly discardRetryMs: number;
+  /** A staged object is discarded a second time after this, because a worker may still have been writing it. */
+  readonly discardAgainMs: number;
   readonly discardsAtOnce: number;
 };
 
-const stagedWriteLimits: StagedWriteLimits = { leaseMs: 20_000, discardRetryMs: 30_000, discardsAtOnce: 32 };
+const stagedWriteLimits: StagedWriteLimits = {
+  leaseMs: 20_000,
+  discardRetryMs: 30_000,
+  discardAgainMs: 2000,
+  discardsAtOnce: 32,
+};
 
 export type StagedWritesDependencies = {
   readonly leadership: Leadership;
@@ -58,6 +65,7 @@ export class StagedWriteService {
   /** Commits of one path queue here, so that they do not fail on each other's intent. */
   readonly #commits = new Map<Path, Mutex>();
   readonly #discarding = new Set<FileVersionId>();
+  readonly #discardedOnce = new Set<FileVersionId>();
 
   constructor(dependencies: StagedWritesDependencies) {
     this.#deps = dependencies;
@@ -133,13 +141,18 @@ export class StagedWriteService {
   /** Call when this master becomes the leader: clients could not renew their leases with it before. */
   reset(): void {
     this.#dueMs.clear();
+    this.#discardedOnce.clear();
   }
 
   /** Aborts writes whose lease has expired, and retries failed discards. Call periodically. */
   async sweep(): Promise<void> {
     const { leadership, clock, logger } = this.#deps;
     const nowMs = clock.monotonicMs();
-    for (const id of this.#dueMs.keys()) if (leadership.namespace.stagedWrite(id) === undefined) this.#dueMs.delete(id);
+    for (const id of this.#dueMs.keys()) {
+      if (leadership.namespace.stagedWrite(id) !== undefined) continue;
+      this.#dueMs.delete(id);
+      this.#discardedOnce.delete(id);
+    }
     const expired: Promise<void>[] = [];
     for (const { id, path, state } of leadership.namespace.stagedWrites()) {
       const dueMs = this.#dueMs.get(id) ?? (state === "open" ? nowMs + this.#limits.leaseMs : nowMs);
@@ -194,7 +207,7 @@ export class StagedWriteService {
     const { leadership, clock, logger } = this.#deps;
     const { proposer } = leadership;
     const mount = leadership.mountById(mountId);
-    this.#dueMs.delete(id);
+    this.#dueMs.set(id, clock.monotonicMs());
     if (mount === undefined || this.#discarding.has(id) || this.#discarding.size >= this.#limits.discardsAtOnce) return;
     this.#discarding.add(id);
     try {
@@ -203,6 +216,11 @@ export class StagedWriteService {
           if (toHeadpondError(error).retryable) throw error;
           logger.warn("cannot delete the staged object of an aborted write: delete it by hand", { key, handle, error });
         });
+        if (!this.#discardedOnce.has(id)) {
+          this.#discardedOnce.add(id);
+          this.#dueMs.set(id, clock.monotonicMs() + this.#limits.discardAgainMs);
+          return;
+        }
       }
       await proposer.propose({ kind: "abort-write", id, isDiscarded: true, timeMs: proposer.nowMs() });
     } catch (error) {

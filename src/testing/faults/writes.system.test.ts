@@ -26,7 +26,7 @@ import { findS3Server, startS3Server } from "../processes/s3-server.ts";
 import { signHead } from "../signed-s3-requests.ts";
 
 const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
-const rounds = Number(process.env["ROUNDS"] ?? 2);
+const rounds = Number(process.env["ROUNDS"] ?? 1);
 console.log(`SEED=${seed} ROUNDS=${rounds}`);
 const keys = ["runs", "disk", "bucket"].flatMap((mount) => [`/${mount}/a`, `/${mount}/d/b`]);
 

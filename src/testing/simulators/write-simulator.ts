@@ -199,7 +199,7 @@ class WriteSimulation {
         parts: { RaftJournal, SharedJournal, TcpPeers, ...this.#parts },
         masterLimits: {
           housekeeping: { sessionTimeoutMs: profile.sessionTimeoutMs, intervalMs: 250 },
-          writes: { leaseMs: 2000, discardRetryMs: 500 },
+          writes: { leaseMs: 2000, discardRetryMs: 500, discardAgainMs: 250 },
           deadVersions: { graceMs: 500 },
           intents: { backoffMinMs: 50, backoffMaxMs: 500 },
           events: { keptMax: 256 },

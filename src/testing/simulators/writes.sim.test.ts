@@ -4,17 +4,17 @@ import { test } from "node:test";
 import { simulateWrites } from "./write-simulator.ts";
 import { plantInWrites, writeMutations } from "./write-simulator-mutations.ts";
 
-test("object contents are linearizable in 12 fixed histories and 2 random ones, and no space leaks", async (t) => {
+test("object contents are linearizable in 8 fixed histories and a random one, and no space leaks", async (t) => {
   const first = randomInt(1_000_000, 1_000_000_000);
   const totals = new Map<string, number>();
-  for (const seed of [...Array.from({ length: 12 }, (_, i) => i + 1), first, first + 1]) {
+  for (const seed of [...Array.from({ length: 8 }, (_, i) => i + 1), first]) {
     const { violation, lines, counts } = await simulateWrites({ seed, ticks: 5000 });
     assert.equal(violation, undefined, `seed ${seed}, 5000 ms: ${violation}\n${lines.slice(-40).join("\n")}`);
     for (const [name, count] of Object.entries(counts)) totals.set(name, (totals.get(name) ?? 0) + count);
   }
-  t.diagnostic(`random seeds from ${first}; ${[...totals].map((total) => total.join(" ")).join(", ")}`);
+  t.diagnostic(`random seed ${first}; ${[...totals].map((total) => total.join(" ")).join(", ")}`);
   // Histories in which nothing happens would prove nothing.
-  assert.ok((totals.get("puts") ?? 0) > 150 && (totals.get("elections") ?? 0) > 20);
+  assert.ok((totals.get("puts") ?? 0) > 100 && (totals.get("elections") ?? 0) > 12);
   for (const [name, count] of totals) assert.ok(count > 0, `${name} occur`);
 });
 

@@ -81,8 +81,10 @@ export class LocalUnderStore implements UnderStore {
       this.#translated(key, () => this.#publish(key, checkStagedName(handle), options)),
     discard: (key, handle) =>
       this.#translated(key, async () => {
-        const staged = await this.#findStaged(key, checkStagedName(handle));
-        if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
+        // In the direction in which `removeDirectory` moves staged files, so that none slips through.
+        for (const directory of await this.#existingParents(key)) {
+          await this.#disk.unlink(`${directory}/${checkStagedName(handle)}`).catch(ignoreAbsence);
+        }
       }),
   };
   readonly #disk: Disk;
