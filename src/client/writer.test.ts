@@ -202,7 +202,8 @@ test("a stream goes through another worker when the nearest is full, and fails w
 
 test("without staging, one conditional write runs at a time, and none replaces a newer content", () =>
   withWorld({}, async ({ cluster, client }) => {
-    Object.assign(cluster.store("/models"), { staging: undefined });
+    const { staging = assert.fail() } = cluster.store("/models");
+    staging.begin = () => Promise.reject(new HeadpondError("denied", "only the workers may write"));
     const path = "/models/direct";
     const { etag } = await client.write(path, Buffer.from("first"));
     const winner = await begin(client, path, "second", { ifEtag: etag, entityTag: "md5" });

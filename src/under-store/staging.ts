@@ -25,7 +25,7 @@ export type PublishOptions = CallOptions & {
 };
 
 export interface ObjectStaging {
-  /** Returns the handle that names the staged object in the other calls. */
+  /** Returns the handle that names the staged object in the other calls. May throw `denied` or `read-only`. */
   begin(key: string, options?: CallOptions): Promise<string>;
   /** Changes nothing that `list`, `head` or `read` can observe. */
   stage(key: string, handle: string, options: StageOptions): Promise<StagedObject>;

@@ -75,7 +75,13 @@ export class LocalUnderStore implements UnderStore {
   };
   /** A staged object is a hidden file in the deepest directory of its key that exists. */
   readonly staging: ObjectStaging = {
-    begin: async () => stagedName(Array.from({ length: 3 }, () => this.#random.uint32().toString(36)).join("-")),
+    begin: (key) =>
+      this.#translated(key, async () => {
+        await this.#checkWritable(key);
+        return stagedName(
+          Array.from({ length: 3 }, () => this.#random.uint32().toString(36).padStart(7, "0")).join("-"),
+        );
+      }),
     stage: (key, handle, options) => this.#translated(key, () => this.#stage(key, checkStagedName(handle), options)),
     publish: (key, handle, options) =>
       this.#translated(key, () => this.#publish(key, checkStagedName(handle), options)),
@@ -97,6 +103,7 @@ export class LocalUnderStore implements UnderStore {
   readonly #rootInode: number;
   readonly #listings: LocalListings;
   readonly #spareBuffers: Uint8Array[] = [];
+  #hasWritten = false;
   #smallReader: ReturnType<NonNullable<Disk["makeReader"]>> | undefined;
 
   private constructor(dependencies: LocalUnderStoreDependencies, root: string, rootInode: number) {
@@ -360,6 +367,16 @@ export class LocalUnderStore implements UnderStore {
   async close(): Promise<void> {
     this.#listings.clear();
     this.#spareBuffers.length = 0;
+  }
+
+  /** Masters may see the directory read-only while workers can write. They must know before a body is sent. */
+  async #checkWritable(key: string): Promise<void> {
+    if (this.#hasWritten) return;
+    const [directory = this.#root] = await this.#existingParents(key);
+    const probe = await this.#createTemporary(directory).catch(ignoreAbsence);
+    if (probe === undefined) return;
+    await Promise.all([probe.close(), this.#disk.unlink(probe.path)]);
+    this.#hasWritten = true;
   }
 
   async #stage(key: string, name: string, options: StageOptions): Promise<StagedObject> {
