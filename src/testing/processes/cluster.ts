@@ -157,7 +157,7 @@ export type TestMasters = Pick<TestCluster, "directory" | "workers" | "run" | "j
   /** Starts one more worker, which knows all masters. */
   startWorker(): Promise<StartedRole>;
   /** Kills a worker and starts it again, with the same directory and ports. */
-  restartWorker(index: number): Promise<void>;
+  readonly restartWorker: (index: number) => Promise<void>;
 };
 
 export type MastersOptions = Omit<MasterGroupOptions, "directory"> & {
