@@ -197,7 +197,7 @@ test("a stream goes through another worker when the nearest is full, and fails w
     const { holders } = await client.location("/runs/a");
     assert.deepEqual(holders.map(({ worker }) => worker.id).sort(), ["w2", "w3"]);
     // The master refuses it if it has heard of the first file already, otherwise the workers do.
-    await assert.rejects(write("/runs/b"), { code: "no-space", message: /(add|start) .*worker/ });
+    await assert.rejects(write("/runs/b"), { code: "no-space", message: /add (one|capacity)|start another worker/ });
   });
 });
 

@@ -22,7 +22,8 @@ export interface Model<State, Input, Output> {
   keysOf(input: Input): readonly string[];
   /**
    * The next state if the operation can return `output` in `state`, else `undefined`. An `output` of `undefined` was
-   * not observed: the operation takes effect with any result. Returns `state` itself if nothing changes.
+   * not observed: the operation takes effect with any result. Returns `state` itself only if the operation changes
+   * nothing in any state in which it has this output, because the search then tries no later place for it.
    */
   step(state: State, input: Input, output: Output | undefined): State | undefined;
   /** Different for states that can ever answer differently. */

@@ -19,19 +19,22 @@ export type ObjectOutput = "done" | "failed" | "absent" | { readonly value: stri
 
 const absent = "";
 
-export const objectModel: Model<string, ObjectInput, ObjectOutput> = {
-  initial: absent,
+export const objectModel: Model<{ readonly value: string }, ObjectInput, ObjectOutput> = {
+  initial: { value: absent },
   keysOf: ({ key }) => [key],
   step: (state, input, output) => {
-    if (output === "absent") return state === absent ? state : undefined;
-    if (input.kind === "get") return typeof output !== "object" || output.value === state ? state : undefined;
+    const { value } = state;
+    if (output === "absent") return value === absent ? state : undefined;
+    if (input.kind === "get") return typeof output !== "object" || output.value === value ? state : undefined;
     const isPut = input.kind === "put";
-    const holds = (input.ifValue ?? state) === state && !(isPut && input.ifAbsent === true && state !== absent);
+    const holds = (input.ifValue ?? value) === value && !(isPut && input.ifAbsent === true && value !== absent);
     if (output === "failed") return holds ? undefined : state;
-    if (holds) return isPut ? input.value : absent;
-    return output === undefined || (!isPut && state === absent) ? state : undefined;
+    // A new state even for a missing key: the same DELETE might belong later, where it removes something.
+    if (!isPut && (holds || value === absent)) return { value: absent };
+    if (isPut && holds) return { value: input.value };
+    return output === undefined ? state : undefined;
   },
-  fingerprint: (state) => state,
+  fingerprint: ({ value }) => value,
   describe: (input, output) => `${JSON.stringify(input)}: ${JSON.stringify(output ?? "unknown")}`,
   makes: (input) => (input.kind === "put" ? input.value : undefined),
   shows: (_input, output) => (typeof output === "object" ? output.value : undefined),
