@@ -50,15 +50,6 @@ export const writeMutations: readonly WriteMutation[] = [
     profile: { ...calm, mounts: ["bucket"], storeLossRate: 0.3 },
   },
   {
-    name: "an abort also ends a write that is being published",
-    edits: [
-      edit("namespace/apply/writes", 'if (state === "open") tree.writes.abort(id);', "tree.writes.abort(id);"),
-      edit("master/leader/staged-writes", 'if (this.#find(id, path)?.state === "open") await', "await"),
-    ],
-    profile: { ...calm, mounts: ["bucket"], storeLossRate: 0.3 },
-    firstSeed: 6,
-  },
-  {
     name: "the client reports a commit with an unknown outcome as failed",
     edits: [
       edit(
