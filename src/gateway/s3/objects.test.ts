@@ -153,6 +153,19 @@ for (const Bucket of ["models", "runs"]) {
   });
 }
 
+test("a directory with settings is created in the under store before its objects are deleted", async (context) => {
+  const keys = ["configured/step/a", "configured/step/b", "plain/a"];
+  for (const Key of keys) await one.putObject({ Bucket: "models", Key, Body: "1" });
+  await world.client.replicas("/models/configured", { min: 1, max: 1 });
+  // In an object store, the prefix would otherwise disappear with its last object.
+  const { mock } = context.mock.method(world.cluster.store("/models"), "makeDirectory");
+  for (const Key of keys) await one.deleteObject({ Bucket: "models", Key });
+  assert.deepEqual(
+    mock.calls.map((call) => call.arguments[0]),
+    ["configured"],
+  );
+});
+
 const Bucket = "runs";
 
 test("a folder marker is listed beside its objects, and can be deleted before or with them", async () => {

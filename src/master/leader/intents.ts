@@ -28,6 +28,7 @@ import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { MetadataSync } from "../sync/sync.ts";
+import { DirectoryMarkers } from "./directory-markers.ts";
 
 export type IntentLimits = {
   /** Intents driven at one time; others wait. */
@@ -55,6 +56,7 @@ export type IntentsDependencies = {
   readonly namespace: Pick<
     Namespace,
     | "intent"
+    | "configuredAbove"
     | "intentAbove"
     | "openIntents"
     | "stagedWrite"
@@ -81,6 +83,7 @@ type Ended = Ending & Pick<CommandResults["finish-intent"], "commit">;
 export class Intents {
   readonly #deps: IntentsDependencies;
   readonly #limits: IntentLimits;
+  readonly #markers: DirectoryMarkers;
   readonly #driven = new Map<number, Promise<Ended>>();
   readonly #waiting: (() => void)[] = [];
   #active = 0;
@@ -88,6 +91,7 @@ export class Intents {
 
   constructor(dependencies: IntentsDependencies) {
     this.#deps = dependencies;
+    this.#markers = new DirectoryMarkers(dependencies);
     this.#limits = { ...intentLimits, ...dependencies.limits };
   }
 
@@ -230,6 +234,7 @@ export class Intents {
           await store.makeDirectory(intent.key, { signal });
           break;
         case "remove":
+          await this.#markers.beforeRemoval(store, intent, signal);
           if (!intent.isDirectory) await store.remove(intent.key, { signal });
           else if (intent.recursive === true) await this.#removeTree(store, intent.key, signal);
           else await store.removeDirectory(intent.key, { signal });
