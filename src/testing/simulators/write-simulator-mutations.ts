@@ -8,8 +8,6 @@ export type WriteMutation = {
   readonly edits: readonly Edit[];
   /** Makes the bug show sooner. */
   readonly profile: Partial<WriteProfile>;
-  /** The seed that found it last time. */
-  readonly firstSeed?: number;
 };
 
 const never = Number.POSITIVE_INFINITY;

@@ -26,8 +26,8 @@ test("a seed always gives the same history of writes", async () => {
 for (const mutation of writeMutations) {
   test(`the write simulator finds out when ${mutation.name}`, async (t) => {
     const parts = await plantInWrites(mutation);
-    const { profile, firstSeed = 1 } = mutation;
-    for (let seed = firstSeed; seed < firstSeed + 40; seed++) {
+    const { profile } = mutation;
+    for (let seed = 1; seed <= 40; seed++) {
       const options = { seed, ticks: 2000, profile };
       const { violation } = await simulateWrites({ ...options, parts });
       if (violation === undefined) continue;
