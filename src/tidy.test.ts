@@ -48,6 +48,16 @@ test("every link in the documents leads to a file that is there", () => {
   assert.deepEqual(broken, []);
 });
 
+test("every page that a message or a comment names exists", () => {
+  const sources = filesUnder("src", ".ts").filter((path) => !/test(-support)?\.ts$|^src\/testing\//.test(path));
+  const missing = sources.flatMap((path) =>
+    [...read(path).matchAll(/(?<![\w/])docs\/[\w/-]+\.md/g)].flatMap(([page]) =>
+      existsSync(join(root, page)) ? [] : [`${path}: ${page}`],
+    ),
+  );
+  assert.deepEqual(missing, []);
+});
+
 test("the lock file has every platform's packages, and names no registry", () => {
   const lock = JSON.parse(read("package-lock.json")) as {
     packages: Record<string, { optionalDependencies?: Record<string, string>; resolved?: string }>;

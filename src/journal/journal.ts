@@ -145,7 +145,7 @@ export type SavedCheckpoint = {
   readonly configuration?: object | undefined;
 };
 
-/** The steps of a move to another journal, of this master (docs/migration.md). */
+/** The steps of a move to another journal, of this master (docs/internals/migration.md). */
 export interface JournalMoves {
   report(): MoveReport;
   /** May be asked for again. Throws `invalid`, `already-exists` while another move is prepared. */

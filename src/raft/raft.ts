@@ -1,5 +1,5 @@
 /**
- * The Raft protocol of one member, as a deterministic, synchronous state machine without clock or I/O (docs/raft.md).
+ * The Raft protocol of one member, as a deterministic, synchronous state machine without clock or I/O (docs/internals/raft.md).
  * Inputs are messages, ticks and completed work; `ready` returns what to send, write, apply and respond.
  *
  * Guarantees: at most one leader per term; committed entries are never lost or changed while a majority keeps its

@@ -1,6 +1,6 @@
 /**
  * Opens a master's journal. Chooses the type from the directory and the configuration, and prepares the target of an
- * online migration (docs/migration.md).
+ * online migration (docs/internals/migration.md).
  */
 
 import { randomBytes, randomUUID } from "node:crypto";

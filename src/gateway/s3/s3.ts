@@ -1,6 +1,6 @@
 /**
  * The S3 gateway, through which stock S3 clients read and write the cluster's files. Buckets are directories and keys
- * are paths (object-names.ts). Client behaviour is described in docs/s3.md.
+ * are paths (object-names.ts). Client behaviour is described in docs/reference/s3-api.md.
  *
  * Signatures are checked before a request is served. There are no redirects and no negative caching, and an
  * acknowledged write is in the under store. Versions, ACLs and policies are answered as for a bucket that has none.

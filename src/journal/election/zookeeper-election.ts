@@ -1,5 +1,5 @@
 /**
- * Elects the shared journal's primary through ZooKeeper (docs/shared-journal.md, docs/formats/zookeeper.md). This
+ * Elects the shared journal's primary through ZooKeeper (docs/internals/shared-journal.md, docs/formats/zookeeper.md). This
  * provides liveness only: the elected master tries to lead, and the store decides whose writes commit.
  *
  * Each candidate watches its predecessor, so a failure wakes only one. The list is reread, after a `sync`, on every

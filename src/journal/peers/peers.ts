@@ -1,6 +1,6 @@
 /**
  * The Raft journal's transport interface: Raft messages, checkpoint transfers, identities and progress reports.
- * `tcp-peers.ts` implements it over the network, and the simulator in memory (docs/raft-journal.md).
+ * `tcp-peers.ts` implements it over the network, and the simulator in memory (docs/internals/raft-journal.md).
  *
  * Messages may be lost. One connection never duplicates or reorders them, although Raft would tolerate that.
  */
@@ -33,7 +33,7 @@ export type PeerReport = {
   readonly featureLevel: number;
   /**
    * Set by a founder that is still bootstrapping and has an unused disk (empty log, term 0): the incarnations that it
-   * sees, by member, including its own. The other founders wait for this (docs/raft-journal.md).
+   * sees, by member, including its own. The other founders wait for this (docs/internals/raft-journal.md).
    */
   readonly sees?: Readonly<Record<NodeId, string>> | undefined;
   /** As a founder that has met all others: the disks that founded the cluster, by member. Absent: it has not, or is no founder. */

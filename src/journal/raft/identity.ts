@@ -4,7 +4,7 @@
  *
  * Bootstrap: an initial member ("founder") does not vote until it knows that no other disk has voted or acknowledged
  * under a founder's id. That is certain when all founders report the same disks while those are still unused. A founder
- * that has established this informs the others (docs/raft-journal.md).
+ * that has established this informs the others (docs/internals/raft-journal.md).
  */
 
 import { HeadpondError } from "../../base/errors.ts";

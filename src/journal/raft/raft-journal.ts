@@ -1,5 +1,5 @@
 /**
- * The replicated journal (docs/raft-journal.md): connects the Raft core to the log, state, clock and peers. Input goes
+ * The replicated journal (docs/internals/raft-journal.md): connects the Raft core to the log, state, clock and peers. Input goes
  * to the core immediately. Output is collected once per event-loop turn: one disk write, one message per peer.
  *
  * When `propose` resolves, the command is durable on a majority, and all masters apply it in the same order. The

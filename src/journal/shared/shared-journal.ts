@@ -1,5 +1,5 @@
 /**
- * The journal on shared storage (docs/shared-journal.md). An election picks the master that tries to lead, and the
+ * The journal on shared storage (docs/internals/shared-journal.md). An election picks the master that tries to lead, and the
  * store decides whose writes commit. One loop alternates between following the log and leading.
  *
  * When `propose` resolves, the command is in the store, and all masters apply it in the same order. A deposed primary

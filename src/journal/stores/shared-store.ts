@@ -1,5 +1,5 @@
 /**
- * The storage interface of the shared journal (docs/shared-journal.md): immutable objects, created atomically and
+ * The storage interface of the shared journal (docs/internals/shared-journal.md): immutable objects, created atomically and
  * exclusively. `shared-directory.ts` and `bucket.ts` implement it, and pass `testing/contracts/shared-store.ts`.
  *
  * The protocol relies on two guarantees: exactly one `create` of a name ever returns "created", and every later `read`

@@ -1,5 +1,5 @@
 /**
- * Rebuilds the diverged state of a stopped master (docs/raft-journal.md, failure modes).
+ * Rebuilds the diverged state of a stopped master (docs/internals/raft-journal.md, failure modes).
  *
  * Raft journal: another master's checkpoint replaces the state and the local checkpoints. The log is kept, because it
  * holds the master's votes and acknowledged entries. A damaged log cannot be repaired: the master must rejoin as a new
