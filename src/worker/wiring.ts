@@ -1,7 +1,4 @@
-/**
- * What a worker is made of, around a cache that is open. The parts are made here, each of those above it: the other workers and the
- * masters, what brings blocks in, what serves them, and what the worker says of itself. worker.ts leads their life.
- */
+/** Builds the components of a worker around an open cache, each group from those before it. worker.ts runs them. */
 
 import type { Address } from "../base/address.ts";
 import type { WorkerAddress } from "../base/cluster.ts";
@@ -141,20 +138,47 @@ type Given = Omit<WorkerOptions, "id" | "limits"> & {
   /** Where others reach the worker; its ports are known once it listens. */
   readonly address: () => WorkerAddress;
 };
-type Others = ReturnType<typeof makeOthers>;
+type Peering = ReturnType<typeof makePeering>;
+type Masters = ReturnType<typeof makeMasters>;
+type Origin = ReturnType<typeof makeOrigin>;
 type Fetching = ReturnType<typeof makeFetching>;
+/** The groups that fetching and serving build on. */
+type Cluster = { readonly peering: Peering; readonly masters: Masters; readonly origin: Origin };
 
 export type WorkerParts = ReturnType<typeof makeWorker>;
 
 export function makeWorker(given: Given) {
-  const { cache, clock, logger, tls } = given;
+  const { id, incarnation, software, address, cache, files, clock, logger, tls, tlsThreads } = given;
   const metrics = new WorkerMetrics(given.metrics, clock);
-  const others = makeOthers(given, metrics);
-  const fetching = makeFetching(given, metrics, others);
-  const serving = makeServing(given, metrics, others, fetching);
+  const masters = makeMasters(given);
+  const { links, prices } = masters;
+  const peering = makePeering(given, metrics, links);
+  const origin = makeOrigin(given, metrics, masters);
+  const fetching = makeFetching(given, metrics, { peering, masters, origin });
+  const serving = makeServing(given, metrics, { peering, masters, origin }, fetching);
+  const { members, pace } = peering;
+  const { fetcher, digests, scrub, loads } = fetching;
+  const { server } = serving;
   const damage = new DamageLog();
-  const bottleneck = makeBottleneck(given, metrics, fetching);
-  const status = new WorkerStatus({ ...given, ...others, ...fetching, ...serving, damage, metrics, bottleneck });
+  const status = new WorkerStatus({
+    id,
+    incarnation,
+    software,
+    address,
+    cache,
+    files,
+    links,
+    prices,
+    members,
+    pace,
+    fetcher,
+    digests,
+    damage,
+    loads,
+    server,
+    metrics,
+    bottleneck: makeBottleneck(given, metrics, fetcher),
+  });
   const admin = new WorkerAdmin({ metrics: given.metrics, status, access: given.access, callerOf: given.callerOf });
   const http = new HttpServer({
     clock,
@@ -163,30 +187,14 @@ export function makeWorker(given: Given) {
     admits: "pages",
     handler: (request, response) => admin.serve(request, response),
   });
-  tellOfCache(cache, { ...others, ...fetching, files: given.files, damage, metrics });
-  addWorkerGauges(given.metrics, { ...given, ...others, ...fetching, ...serving });
-  return { ...others, ...fetching, ...serving, status, http };
+  listenToCache(cache, { links, stores: origin.stores, fetcher, digests, scrub, files, damage, metrics });
+  addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, tlsThreads });
+  return { masters, peering, origin, fetching, serving, status, http };
 }
 
-/** The ways to other workers, masters and under stores, and what is known of them. */
-function makeOthers(given: Given, metrics: WorkerMetrics) {
-  const { id, place, cache, clock, random, logger, limits, lanes, tls: parts } = given;
-  const members = new Members({ self: id, place, clock });
-  const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
-  const { partToken } = given;
-  const headers = partToken === undefined ? {} : { [partHeader]: partToken };
-  const bulk = new HttpClient({
-    clock,
-    parts,
-    headers,
-    lanes,
-    limits: { connectionsPerOriginMax: limits.peerConnectionsMax },
-  });
-  const control = new HttpClient({ clock, parts, headers, limits: few });
-  const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
-  const peers = new PeerClient({ http: bulk, control, clock, limits: limits.peer, onBytes });
-  const pace = new Pace({ clock, random, members, peers, receivedBytes: () => metrics.receivedBytes });
-  const { masters, connectMaster: connect } = given;
+/** Links to the masters, and the state that they push. */
+function makeMasters(given: Given) {
+  const { masters, connectMaster: connect, partToken, cache, clock, random, logger, limits } = given;
   const admission = new Admission({ clock, partToken, state: given.access });
   const prices = new KnownPrices();
   const links = new MasterLinks({
@@ -207,6 +215,27 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
     descriptors,
     onRestored: (error) => given.onRestored?.(error),
   });
+  return { admission, prices, links, descriptors, binding };
+}
+
+/** Connections to other workers, and what is known about them. */
+function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
+  const { id, place, clock, random, limits, lanes, tls: parts } = given;
+  const members = new Members({ self: id, place, clock });
+  const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
+  const { partToken } = given;
+  const headers = partToken === undefined ? {} : { [partHeader]: partToken };
+  const bulk = new HttpClient({
+    clock,
+    parts,
+    headers,
+    lanes,
+    limits: { connectionsPerOriginMax: limits.peerConnectionsMax },
+  });
+  const control = new HttpClient({ clock, parts, headers, limits: few });
+  const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
+  const peers = new PeerClient({ http: bulk, control, clock, limits: limits.peer, onBytes });
+  const pace = new Pace({ clock, random, members, peers, receivedBytes: () => metrics.receivedBytes });
   const holders = new Holders({
     self: id,
     members,
@@ -221,6 +250,12 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
       return address === undefined ? undefined : peers.holdings(address, file);
     },
   });
+  return { members, bulk, control, peers, pace, holders };
+}
+
+/** Under stores, with their rate limits and egress accounting. */
+function makeOrigin(given: Given, metrics: WorkerMetrics, { links, prices }: Masters) {
+  const { place, clock, logger, limits } = given;
   const stores = new UnderStores({ open: given.openUnderStore, logger });
   const origins = new OriginShares({
     clock,
@@ -258,31 +293,15 @@ function makeOthers(given: Given, metrics: WorkerMetrics) {
     logger,
     limits: limits.egressReports,
   });
-  return {
-    admission,
-    members,
-    bulk,
-    control,
-    peers,
-    pace,
-    links,
-    descriptors,
-    binding,
-    holders,
-    stores,
-    origins,
-    allowances,
-    egress,
-    egressReports,
-    prices,
-  };
+  return { stores, origins, allowances, egress, egressReports };
 }
 
-/** What brings blocks in, for readers and for loads, and looks after those that are here. */
-function makeFetching(given: Given, metrics: WorkerMetrics, others: Others) {
+/** Fetches blocks for readers and loads, and verifies cached ones. */
+function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, origin }: Cluster) {
   const { cache, clock, logger, limits, incarnation } = given;
-  const { members, peers, pace, links, descriptors, holders, stores, origins, prices } = others;
-  const { egress, egressReports, allowances } = others;
+  const { members, peers, pace, holders } = peering;
+  const { links, descriptors, prices } = masters;
+  const { stores, origins, egress, egressReports, allowances } = origin;
   const buffers = makeBuffers(given);
   const claims = new Claims({
     clock,
@@ -416,9 +435,11 @@ function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
 }
 
 /** What readers and other workers are answered, on the data port. */
-function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetching: Fetching) {
+function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, origin }: Cluster, fetching: Fetching) {
   const { id, software, cache, sender, clock, logger, limits } = given;
-  const { admission, members, pace, descriptors, stores, links } = others;
+  const { members, pace, bulk, peers } = peering;
+  const { admission, descriptors, links } = masters;
+  const { stores, egress } = origin;
   const { buffers, claims, fetcher, digests } = fetching;
   const pool = new BufferPool({ bufferBytes: limits.pieceBytes, countMax: limits.piecesMax });
   const reader = new Reader({
@@ -432,9 +453,9 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     onRead: (_file, bytes, hit) => metrics.readBytes(bytes, hit),
   });
   const chains = {
-    http: others.bulk,
+    http: bulk,
     members,
-    peers: others.peers,
+    peers,
     clock,
     logger,
     hedgeAfterMs: limits.keepHelpAfterMs,
@@ -463,15 +484,15 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     cache,
     written,
     report: tell,
-    http: others.bulk,
-    peers: others.peers,
+    http: bulk,
+    peers,
     members,
     clock,
     logger,
     onBytes: (bytes) => metrics.peerBytesIn(bytes),
     onCopied: ({ mountId, key }, bytes) => {
       const mount = stores.path(mountId);
-      if (mount !== undefined) others.egress.copied({ mountId, path: joinPath(mount as Path, key) }, bytes);
+      if (mount !== undefined) egress.copied({ mountId, path: joinPath(mount as Path, key) }, bytes);
     },
   });
   const server = new DataServer({
@@ -497,7 +518,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
     }),
     claims,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
-    objects: new ObjectRoutes({ stores, written, kept, egress: others.egress, writesMax: limits.writesMax }),
+    objects: new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax }),
     admission,
     rpc: workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
     connectionsMax: limits.connectionsMax,
@@ -508,11 +529,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, others: Others, fetch
   return { reader, server, written, copies };
 }
 
-function makeBottleneck(
-  { clock, machine }: Given,
-  metrics: WorkerMetrics,
-  { fetcher }: Fetching,
-): Bottleneck | undefined {
+function makeBottleneck({ clock, machine }: Given, metrics: WorkerMetrics, fetcher: Fetcher): Bottleneck | undefined {
   if (machine === undefined) return undefined;
   return new Bottleneck({
     clock,
@@ -523,15 +540,18 @@ function makeBottleneck(
   });
 }
 
-type Listeners = Pick<Others, "links" | "stores"> &
-  Pick<Fetching, "fetcher" | "digests" | "scrub"> & {
-    readonly damage: DamageLog;
-    readonly metrics: WorkerMetrics;
-    readonly files: ModelFiles | undefined;
-  };
+type Listeners = {
+  readonly links: MasterLinks;
+  readonly stores: UnderStores;
+  readonly fetcher: Fetcher;
+  readonly digests: FileDigests;
+  readonly scrub: BackgroundScrub;
+  readonly damage: DamageLog;
+  readonly metrics: WorkerMetrics;
+  readonly files: ModelFiles | undefined;
+};
 
-/** Who hears of what comes into the cache and goes. */
-function tellOfCache(
+function listenToCache(
   cache: BlockCache,
   { links, stores, fetcher, digests, scrub, files, damage, metrics }: Listeners,
 ): void {

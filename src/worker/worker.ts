@@ -62,13 +62,13 @@ export class Worker {
     this.#httpAddress = options.http;
     const address = (): WorkerAddress => this.address();
     this.#parts = makeWorker({ ...options, id, cache, files, book, access, limits, logger: this.#logger, address });
-    this.members = this.#parts.members;
-    this.fetcher = this.#parts.fetcher;
-    this.reader = this.#parts.reader;
-    this.pace = this.#parts.pace;
-    this.claims = this.#parts.claims;
-    this.prices = this.#parts.prices;
-    this.egress = this.#parts.egress;
+    this.members = this.#parts.peering.members;
+    this.fetcher = this.#parts.fetching.fetcher;
+    this.reader = this.#parts.serving.reader;
+    this.pace = this.#parts.peering.pace;
+    this.claims = this.#parts.fetching.claims;
+    this.prices = this.#parts.masters.prices;
+    this.egress = this.#parts.origin.egress;
   }
 
   /** Recovers the cache, listens, and attaches to the masters, without waiting for them. */
@@ -126,7 +126,7 @@ export class Worker {
 
   /** Starts exporting READY models as files, if that is enabled. */
   showModels(catalogue: ModelCatalogue): void {
-    const { links } = this.#parts;
+    const { links } = this.#parts.masters;
     this.files?.start(catalogue, { reported: () => links.reported(), onShown: () => links.beat() });
   }
 
@@ -141,16 +141,18 @@ export class Worker {
 
   /** Reattaches after `address()` has changed: masters learn the address on attach. */
   announce(): void {
-    for (const link of this.#parts.links.all()) link.reattach();
+    for (const link of this.#parts.masters.links.all()) link.reattach();
   }
 
   /** Lets readers finish for up to `closeGraceMs`, then stops and makes the cache durable. */
   async close(): Promise<void> {
-    const { links, scrub, loads, claims, server, http, fetcher, origins, digests, reports } = this.#parts;
-    const { written, copies, bulk, control, stores, egress, egressReports } = this.#parts;
+    const { masters, peering, origin, fetching, serving, http } = this.#parts;
+    const { scrub, loads, claims, fetcher, digests, reports } = fetching;
+    const { origins, stores, egress, egressReports } = origin;
+    const { server, written, copies } = serving;
     await this.files?.close();
     await egressReports.close();
-    await links.close();
+    await masters.links.close();
     await this.access.close();
     await scrub.close();
     await loads.close();
@@ -163,27 +165,29 @@ export class Worker {
     await origins.close();
     await digests.close();
     await reports.settle();
-    await bulk.close();
-    await control.close();
+    await peering.bulk.close();
+    await peering.control.close();
     await stores.close();
     await egress.close();
     await this.cache.close();
   }
 
   async #open(): Promise<void> {
-    const { server, http, links, status, digests } = this.#parts;
-    this.#dataAddress = await server.listen(this.#options.data);
+    const { masters, fetching, serving, http, status } = this.#parts;
+    this.#dataAddress = await serving.server.listen(this.#options.data);
     this.#httpAddress = await http.listen(this.#options.http);
     this.#logger.info("the worker is listening", {
       data: formatAddress(this.#dataAddress),
       http: formatAddress(this.#httpAddress),
     });
-    links.start(status, (order, from) => this.#obey(order, from));
-    void digests.catchUp([...this.cache.list()]);
+    masters.links.start(status, (order, from) => this.#obey(order, from));
+    void fetching.digests.catchUp([...this.cache.list()]);
   }
 
   async #obey(order: Order, from: MasterConnection): Promise<void> {
-    const { binding, links, reports, members, stores, origins, allowances, descriptors, loads } = this.#parts;
+    const { binding, links, descriptors } = this.#parts.masters;
+    const { stores, origins, allowances } = this.#parts.origin;
+    const { reports, loads } = this.#parts.fetching;
     switch (order.kind) {
       case "welcome":
         await binding.bind(order.clusterId, {
@@ -193,7 +197,7 @@ export class Worker {
         reports.flush();
         return;
       case "workers":
-        members.setList(order.list);
+        this.members.setList(order.list);
         return;
       case "mounts":
         stores.setMounts(order.mounts);
