@@ -73,19 +73,19 @@ import { OfferedCopies } from "./writes/offered-copies.ts";
 import { WorkerStorageWrites } from "./writes/worker-storage-writes.ts";
 
 export type WorkerOptions = {
-  /** Absent: the one kept in the first cache directory, or drawn from the incarnation and kept there. */
+  /** Absent: the id stored in the cache directories, or a new one derived from the incarnation. */
   readonly id?: WorkerId;
   /** Drawn at random at each start, at least 8 characters. */
   readonly incarnation: string;
   readonly place: Place;
   readonly directories: readonly CacheDirectoryOptions[];
-  /** Of the caches in this process; absent: there is no other. */
+  /** Shared by all caches in this process; absent if this is the only one. */
   readonly room?: SharedRoom;
-  /** Of the real file system that `disk` is; absent: it is none. */
+  /** Link operations, if `disk` is a real file system. */
   readonly links?: Links;
-  /** Whether READY models are there as ordinary files; needs `links`. */
+  /** Whether READY models are exported as ordinary files; needs `links`. */
   readonly showsModels?: boolean;
-  /** Where the repositories of the Hub are; the usual place, if absent. */
+  /** Mount path of the Hub repositories, if not the default. */
   readonly hubRoot?: Path;
   readonly disk: Disk;
   readonly clock: Clock;
@@ -94,7 +94,7 @@ export type WorkerOptions = {
   readonly metrics: Metrics;
   /** One for each master that is known (`RpcMaster`), named by its address. The worker closes them. */
   readonly masters: readonly MasterConnection[];
-  /** Makes one for another master, of which those tell; absent: they are all. */
+  /** Connects to a further master that those announce; absent if they are all. */
   readonly connectMaster?: (address: string) => MasterConnection;
   readonly openUnderStore: OpenUnderStore;
   /** Where the data port listens. Port 0: any. */
@@ -103,7 +103,7 @@ export type WorkerOptions = {
   readonly http: Address;
   /** The host that others reach this worker by. Absent: that of the data port. */
   readonly advertisedHost?: string;
-  /** Hosts of the machine's further network cards, by which others get blocks, too. */
+  /** Hosts of additional network interfaces on which peers may fetch blocks. */
   readonly cardHosts?: readonly string[];
   /** `host:port` of the gateways that run beside this worker. */
   readonly gateways?: () => Readonly<Record<string, string>>;
@@ -111,17 +111,17 @@ export type WorkerOptions = {
   readonly callerOf?: WorkerAdminOptions["callerOf"];
   /** The configuration is one for access control, so the worker enforces it until a master says otherwise. */
   readonly expectsAccess?: boolean;
-  /** Threads that move bytes, where the system has them; they stay their maker's. */
+  /** I/O threads, where the system supports them. The caller closes them. */
   readonly sender?: FileSender | undefined;
   readonly lanes?: Lanes | undefined;
   readonly tlsThreads?: TlsThreads | undefined;
-  /** How much of the machine is in use; absent: nobody knows what the worker's limit is. */
+  /** Machine utilization; without it no bottleneck is reported. */
   readonly machine?: { read(): MachineLoad };
-  /** How the parts of the cluster speak TLS, if they do. */
+  /** Mutual TLS between masters and workers, if enabled. */
   readonly tls?: MutualTls | undefined;
-  /** By which parts of a cluster without certificates know each other. */
+  /** Authenticates masters and workers to each other in a cluster without certificates. */
   readonly partToken?: string | undefined;
-  /** Its masters were restored while it runs: they are a new cluster, which it joins when it is started again. Absent: it only says so. */
+  /** The masters were restored as a new cluster, which the worker joins after a restart. Absent: only logged. */
   readonly onRestored?: (error: HeadpondError) => void;
   /** Release of the software. */
   readonly software: string;
@@ -378,7 +378,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       onLie: () => metrics.damaged("peer"),
       onStale: ({ id, descriptor, heldBytes }) => {
         metrics.stale();
-        logger.warn("the content changed in the under store: what is held of it is still served, the rest is gone", {
+        logger.warn("the content changed in the under store: only its cached blocks can still be served", {
           id,
           path: descriptor.path,
           heldBytes,
@@ -404,7 +404,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     logger,
     onTell: () => {
       links.hurry();
-      // Whoever waited for the load may ask next what it cost.
+      // The client that waited for the load may query its cost next.
       egressReports.hurry();
     },
   });
@@ -427,14 +427,14 @@ function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
   return new FillBuffers({
     bufferBytes: cache.limits.blockSizeBytesMax,
     countMax,
-    // However few there are: what is on its way in has half of them.
+    // At least half of the buffers stay available for fills.
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax, clock },
     isShared: lanes !== undefined,
   });
 }
 
-/** What readers and other workers are answered, on the data port. */
+/** The data port, for readers and peers. */
 function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, origin }: Cluster, fetching: Fetching) {
   const { id, software, cache, sender, clock, logger, limits } = given;
   const { members, pace, bulk, peers } = peering;
@@ -579,7 +579,7 @@ function listenToCache(
   });
 }
 
-/** Before a master has told the mounts, what is pinned may be. */
+/** Whether the file has no under store. Until a master has sent the mounts, any pinned file may be such a file. */
 function isNowhereElse({ isPinned, descriptor }: CachedFile, stores: Pick<UnderStores, "mount">): boolean {
   const mount = stores.mount(descriptor.mountId);
   return mount === undefined ? isPinned : isWorkerStorage(mount);

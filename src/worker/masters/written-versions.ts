@@ -1,9 +1,8 @@
 /**
- * What is written through this worker stays in its cache, so that the under store need not send it back. The masters know that it is here
- * before the writer has its answer: whoever then reads the new file finds it. Nobody is served a byte of it before the masters say that
- * it is complete, with the content that was written. The writer tells them right after it has heard of us, so they are asked soon, and then
- * less and less often; a writer that has died never does. The same holds for what is written through another worker and copied to this one
- * meanwhile (`worker/writes/offered-copies.ts`).
+ * Caches what is written through this worker, or copied to it during a write (`writes/offered-copies.ts`), so that the
+ * under store need not send it back. The masters learn of the copy before the writer gets its response, so the first
+ * reader finds it. No byte is served until the masters confirm that the file is complete with this content. They are
+ * polled with backoff: a writer completes its file right after the response, unless it has died.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -15,11 +14,11 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { WrittenContent, WrittenFile } from "../cache/written-file.ts";
 
 export type WrittenVersionsLimits = {
-  /** Before the first question. */
+  /** Delay before the first poll. */
   readonly askAfterMs: number;
-  /** Between two of them, at most. */
+  /** Longest interval between polls. */
   readonly askEveryMs: number;
-  /** Whoever was to complete the file has had time to come back by then. */
+  /** Long enough for an interrupted writer to return and complete the file. */
   readonly giveUpAfterMs: number;
 };
 
@@ -34,11 +33,11 @@ type Replication = { confirm(content: WrittenContent): Promise<void>; cancel(): 
 
 export type WrittenVersionsDependencies = {
   readonly cache: Pick<BlockCache, "staging">;
-  /** Of a master: throws `not-found` while the version is not complete. */
+  /** Asks a master. Throws `not-found` while the version is incomplete. */
   readonly describe: (id: FileVersionId) => Promise<FileDescriptor>;
-  /** Resolves when the masters have heard that it is here, or cannot be waited for. */
+  /** Resolves when the masters know of the copy, or cannot be waited for. */
   readonly tell: (id: FileVersionId) => Promise<void>;
-  /** To the workers that are to hold it, too. */
+  /** Offers the file to the other workers that should cache it. */
   readonly offer: (file: WrittenFile, path: string) => Replication;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -55,7 +54,7 @@ export class WrittenVersions {
     this.#deps = dependencies;
   }
 
-  /** Undefined: it will not be kept. `end` or `fail` must follow. */
+  /** Undefined if it will not be cached. `end` or `fail` must follow. */
   async begin(id: FileVersionId, path: string, sizeBytes: number): Promise<WrittenFile | undefined> {
     const { cache, offer } = this.#deps;
     const file = await cache.staging.receive(id, path, sizeBytes);
@@ -63,23 +62,23 @@ export class WrittenVersions {
     return file;
   }
 
-  /** Its under store has the whole. */
+  /** The under store has the whole file. */
   async end(file: WrittenFile, content: WrittenContent): Promise<void> {
     file.confirm(content);
     if (!(await file.end())) return this.fail(file);
-    // Others hear of it before its writer does, and so before any reader.
+    // Confirm to the other workers before the writer, and so before any reader.
     await this.#offered.get(file)?.confirm(content);
     this.#offered.delete(file);
     await this.#keep(file);
   }
 
-  /** What came of it is kept as soon as the masters say that it is complete. It was confirmed before. */
+  /** Caches a confirmed file as soon as the masters say that it is complete. */
   async keep(file: WrittenFile): Promise<void> {
     if (!(await file.end())) return this.fail(file);
     await this.#keep(file);
   }
 
-  /** Its under store does not have it, or not by this write. */
+  /** This write did not reach the under store. */
   fail(file: WrittenFile): Promise<void> {
     this.#offered.get(file)?.cancel();
     this.#offered.delete(file);
@@ -106,11 +105,11 @@ export class WrittenVersions {
       if (descriptor === undefined) return await cache.staging.discard(file);
       await cache.staging.adopt(descriptor);
     } catch (error) {
-      logger.warn("what was written is not kept", { id, error: toHeadpondError(error).message });
+      logger.warn("a written file could not be cached", { id, error: toHeadpondError(error).message });
     }
   }
 
-  /** Undefined: it was not completed in time, or this worker stops. */
+  /** Undefined if the file was not completed in time, or the worker is stopping. */
   async #completed(id: FileVersionId): Promise<FileDescriptor | undefined> {
     const { describe, clock, limits } = this.#deps;
     const { signal } = this.#closing;
