@@ -238,7 +238,8 @@ async function checkBudgets(context: Context): Promise<Finding[]> {
     .egress.budgets({ signal })
     .catch(() => []);
   return budgets.map((budget): Finding => {
-    const message = `${formatAmount(budget, budget.spent)} of ${formatAmount(budget, budget.limit)} a ${budget.per} are spent`;
+    const spent = `${formatAmount(budget, budget.spent)} of ${formatAmount(budget, budget.limit)} a ${budget.per} are spent`;
+    const message = budget.state === "ok" ? spent : `${budget.state}: ${budget.reason ?? spent}`;
     return { check: `budget ${budget.name}`, state: budget.state === "ok" ? "ok" : "warning", message };
   });
 }

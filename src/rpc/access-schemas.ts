@@ -70,13 +70,14 @@ export const AccessChange = Type.Object({
     Type.Array(Type.Object({ to: NameText, right: RightSchema, path: PathText }), { maxItems: 1000 }),
   ),
   revoke: Type.Optional(Type.Array(Type.Object({ to: NameText, path: PathText }), { maxItems: 1000 })),
-  // The common fields of a mutation replace these two. Fields are positional, so later additions must follow them.
-  origin: Type.Optional(Type.Object({})),
-  requestId: Type.Optional(Type.Object({})),
+});
+
+/** Later additions to `AccessChange`. Fields are positional, so on the wire these follow the fields of a mutation. */
+export const AccessChangeOptions = Type.Object({
   /** Keep the tokens and keys that were created with `removeCredentials`. Needs `admin` on the root. */
   keepCreated: Type.Optional(Type.Boolean()),
 });
-export type AccessChange = Omit<Static<typeof AccessChange>, "origin" | "requestId">;
+export type AccessChange = Static<typeof AccessChange> & Static<typeof AccessChangeOptions>;
 
 /** A listed token or key, without its secret or hash. */
 export const CredentialInfo = Type.Object({

@@ -47,7 +47,7 @@ import {
   withHeldPosition,
 } from "../base/schema.ts";
 import { StagedUploads } from "../base/staged-uploads.ts";
-import { AccessChange, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
+import { AccessChange, AccessChangeOptions, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
 import { AccessUpdates } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";
@@ -732,7 +732,7 @@ export const masterService = service("headpond.master", 1, {
   access: unary("access", Empty, AccessState),
   changeAccess: unary(
     "changeAccess",
-    Type.Object({ ...AccessChange.properties, ...mutation }),
+    Type.Object({ ...AccessChange.properties, ...mutation, ...AccessChangeOptions.properties }),
     Type.Object({ version: Count }),
   ),
 

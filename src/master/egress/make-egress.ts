@@ -1,5 +1,6 @@
 /** Builds egress accounting: prices, budgets and the recorder of worker reports. */
 
+import type { Metrics } from "../../io/metrics.ts";
 import { type Path } from "../../base/path.ts";
 import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
@@ -25,16 +26,7 @@ export function makeEgress(
     notices,
     logger,
   });
-  metrics.gaugeVector(
-    "headpond_master_egress_budget_state",
-    "State of a budget: 0 ok, 1 near, 2 over (leader only)",
-    ["budget"],
-    () =>
-      (life.isLeading() ? budgets.statuses() : []).map(({ name, state }) => ({
-        labels: { budget: name },
-        value: ["ok", "near", "over"].indexOf(state),
-      })),
-  );
+  addBudgetMetrics(metrics, () => (life.isLeading() ? budgets.statuses() : []));
   const totals = new EgressTotals();
   const recorder = new EgressRecorder({
     namespace,
@@ -46,4 +38,17 @@ export function makeEgress(
     clock,
   });
   return { prices: new PriceStore({ namespace, clock }), budgets, totals, recorder };
+}
+
+export function addBudgetMetrics(metrics: Metrics, statuses: EgressBudgets["statuses"]): void {
+  metrics.gaugeVector(
+    "headpond_master_egress_budget_state",
+    "State of a budget: 0 ok, 1 near, 2 over (leader only)",
+    ["budget"],
+    () =>
+      statuses().map(({ name, state }) => ({
+        labels: { budget: name },
+        value: ["ok", "near", "over"].indexOf(state),
+      })),
+  );
 }

@@ -78,7 +78,12 @@ export function makeAutomation(parts: AutomationParts): Automation {
     clock,
     logger,
   });
-  parts.metrics.gaugeVector(
+  addRolloutMetrics(parts.metrics, automation);
+  return automation;
+}
+
+export function addRolloutMetrics(metrics: Metrics, automation: Pick<Automation, "obstacles">): void {
+  metrics.gaugeVector(
     "headpond_master_rollouts_blocked",
     "Model versions that a policy cannot roll out, by cause (leader only)",
     ["cause"],
@@ -87,5 +92,4 @@ export function makeAutomation(parts: AutomationParts): Automation {
       return blockingCauses.map((cause) => ({ labels: { cause }, value: byCause.get(cause)?.length ?? 0 }));
     },
   );
-  return automation;
 }

@@ -3,6 +3,7 @@
  * authorization, in that order.
  */
 
+import type { Metrics } from "../../io/metrics.ts";
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import { type InodeId, type JobId } from "../../base/ids.ts";
@@ -159,9 +160,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       return `${id} at ${life.addresses().rpc}`;
     },
   });
-  context.metrics.gauge("headpond_master_access_on", "1 while this master enforces access control", () =>
-    Number(access.policy.isOn),
-  );
+  addAccessMetrics(context.metrics, access);
   const owners = new WorkerOwners({ registry, access });
   const policies = new PolicyService({ aliases, automation, upkeep, jobs, files, leadership, access });
   const handlers = masterHandlers({
@@ -241,4 +240,10 @@ export function makeServices(context: MasterContext, parts: Components) {
     rates: context.callerRates,
   });
   return { handlers: audited, housekeeping, access };
+}
+
+export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {
+  metrics.gauge("headpond_master_access_on", "1 while this master enforces access control", () =>
+    Number(access.policy.isOn),
+  );
 }
