@@ -11,7 +11,7 @@ import { describeRaise } from "../client/feature-level.ts";
 import { askMasters } from "./core/ask-masters.ts";
 import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
-import { answerOfClusters } from "./core/many-clusters.ts";
+import { queryClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
 import { parseCount } from "./fs/list.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
@@ -51,7 +51,7 @@ function addStatus(cluster: Command, signal: AbortSignal): void {
 
 function showsStatus(command: Leaf, signal: AbortSignal): void {
   command.run(signal, (context) =>
-    answerOfClusters(context, {
+    queryClusters(context, {
       ask: askMasters,
       show: (status) => showStatus(status, context.output),
       rows: (status) => [status],

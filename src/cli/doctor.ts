@@ -7,7 +7,7 @@ import { toHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { holderOf } from "../io/tls/certificates.ts";
-import { daysLeft, isOverdue, shownCertificate } from "../io/tls/expiry.ts";
+import { daysLeft, fetchPeerCertificate, isOverdue } from "../io/tls/expiry.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { JournalStatus } from "../journal/journal.ts";
 import { slewRatio } from "../master/state/leader-clock.ts";
@@ -152,7 +152,7 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
   await Promise.all(
     nodes.map(async ({ id, address, isWorker }) => {
       try {
-        const seen = await shownCertificate(parts, parseAddress(address), askTimeoutMs);
+        const seen = await fetchPeerCertificate(parts, parseAddress(address), askTimeoutMs);
         if (seen === undefined) return;
         const left = daysLeft(seen, nowMs);
         first = Math.min(first, left);

@@ -186,7 +186,7 @@ test("who may read where an alias leads may read through it, and nobody else", a
 });
 
 test("an alias stays on the version that a mount has shown, when its store shows another one", async () => {
-  const limits = { publishing: { quietMs: 20 }, upkeep: { intervalMs: 10 }, settleMs: 1 };
+  const limits = { publishing: { quietMs: 20 }, replication: { intervalMs: 10 }, settleMs: 1 };
   const cluster = await MemoryCluster.start({ mounts: [], stores: { "/repo": { root: "c1" } }, limits });
   const client = connect({ masters: cluster.masters });
   try {

@@ -14,15 +14,15 @@ import type { CallOptions, WrittenFile } from "../client/connect.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import type { Clock } from "../io/clock.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
-import { refuseForeignPage } from "../io/http/foreign-pages.ts";
+import { refuseCrossSiteRequest } from "../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../io/http/response.ts";
-import { shownTokens, tokenChallenge } from "../io/http/shown-tokens.ts";
+import { parseAuthorization, tokenChallenge } from "../io/http/shown-tokens.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
+import { AbortedDownloads } from "./aborted-downloads.ts";
 import { contentType } from "./content-type.ts";
 import { type GatewayCallers, needsToken } from "./gateway-callers.ts";
 import type { GatewayClient } from "./gateway-client.ts";
-import { RefusedEnds } from "./refused-ends.ts";
 import { decodePath } from "./request-path.ts";
 import { sendFile } from "./send-file.ts";
 
@@ -47,7 +47,7 @@ export class FilesGateway {
   readonly #callers: GatewayCallers;
   readonly #clock: Clock;
   readonly #limits: FilesGatewayLimits;
-  readonly #refused: RefusedEnds;
+  readonly #refused: AbortedDownloads;
   readonly #sender: FileSender | undefined;
 
   constructor(parts: {
@@ -61,7 +61,7 @@ export class FilesGateway {
     this.#clock = parts.clock;
     this.#sender = parts.sender;
     this.#limits = { ...defaultLimits, ...parts.limits };
-    this.#refused = new RefusedEnds(parts.clock);
+    this.#refused = new AbortedDownloads(parts.clock);
   }
 
   readonly handle = async (request: HttpRequest, response: HttpResponse): Promise<void> => {
@@ -74,7 +74,7 @@ export class FilesGateway {
   };
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
-    const { own, hub } = shownTokens(request.headers);
+    const { own, hub } = parseAuthorization(request.headers);
     const found = this.#callers.find(own === undefined ? {} : { token: own });
     // Most callers are cached, and an unneeded `await` costs a tick.
     const caller = found instanceof Promise ? await found : found;
@@ -90,7 +90,7 @@ export class FilesGateway {
       }
       case "PUT": {
         const path = decodePath(request.path);
-        refuseForeignPage(request);
+        refuseCrossSiteRequest(request);
         caller.require("write", path);
         caller.declare(request, "write", path);
         return this.#put(client, path, request, response);

@@ -12,7 +12,7 @@ import type { Clock } from "../io/clock.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../io/http/response.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
-import type { RefusedEnds } from "./refused-ends.ts";
+import type { AbortedDownloads } from "./aborted-downloads.ts";
 
 export type FileBody = {
   readonly file: HeadpondFile;
@@ -28,7 +28,7 @@ export type FileBody = {
   readonly firstBytesMs?: number;
   /** Send the headers after this time even without data, for clients that treat silence as a dead server. */
   readonly headWithinMs?: number;
-  readonly refused: RefusedEnds;
+  readonly refused: AbortedDownloads;
   /** Sends locally cached data with `sendfile`. If absent, all bytes are copied through this thread. */
   readonly sender?: FileSender | undefined;
 };

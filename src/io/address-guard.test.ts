@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AddressGuard, isOfThisMachineOnly } from "./address-guard.ts";
+import { AddressGuard, isLinkLocalOrMetadata } from "./address-guard.ts";
 
 test("link-local addresses and metadata services are known in each way that they are written", () => {
   const hostOf = (host: string): string => new URL(`http://${host}/`).hostname.replace(/^\[|\]$/g, "");
@@ -25,9 +25,9 @@ test("link-local addresses and metadata services are known in each way that they
     "100.100.100.200",
     "168.63.129.16",
   ]) {
-    assert.ok(isOfThisMachineOnly(hostOf(host)), host);
+    assert.ok(isLinkLocalOrMetadata(hostOf(host)), host);
   }
-  assert.ok(isOfThisMachineOnly("fe80::1%eth0"));
+  assert.ok(isLinkLocalOrMetadata("fe80::1%eth0"));
   for (const host of [
     "10.0.0.1",
     "192.168.1.1",
@@ -38,7 +38,7 @@ test("link-local addresses and metadata services are known in each way that they
     "[2001:db8::1]",
     "h",
   ]) {
-    assert.ok(!isOfThisMachineOnly(hostOf(host)), host);
+    assert.ok(!isLinkLocalOrMetadata(hostOf(host)), host);
   }
 });
 

@@ -32,7 +32,7 @@ closed.addAddress("fd20:ce::254", "ipv6");
 closed.addAddress("100.100.100.200", "ipv4");
 closed.addAddress("168.63.129.16", "ipv4");
 
-export function isOfThisMachineOnly(address: string): boolean {
+export function isLinkLocalOrMetadata(address: string): boolean {
   const [bare = ""] = address.split("%");
   const family = net.isIP(bare);
   return family !== 0 && closed.check(bare, family === 4 ? "ipv4" : "ipv6");
@@ -44,7 +44,7 @@ export class AddressGuard {
 
   /** Tests can replace the block list and the resolver. */
   constructor(options: { readonly isClosed?: (address: string) => boolean; readonly resolve?: Resolve } = {}) {
-    this.#isClosed = options.isClosed ?? isOfThisMachineOnly;
+    this.#isClosed = options.isClosed ?? isLinkLocalOrMetadata;
     this.#resolve = options.resolve ?? ((host, how, callback) => dns.lookup(host, how, callback));
   }
 

@@ -42,7 +42,7 @@ export type Services = {
   readonly sessions: SessionService;
   readonly hooks: HookService;
   readonly jobs: Jobs;
-  readonly upkeep: ReplicationManager;
+  readonly replication: ReplicationManager;
   readonly models: Models;
   readonly aliases: AliasService;
   readonly policies: PolicyService;
@@ -67,7 +67,8 @@ const modelsListedDefault = 1000;
 const watchIntervalMsDefault = 500;
 
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
-  const { leadership, namespace, data, mounts, sessions, jobs, upkeep, models, events, orders, workers } = services;
+  const { leadership, namespace, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
+    services;
   const { status, backups, members, lists, access, secrets, hooks } = services;
   /** Leader only. Other masters throw `not-leader`, or `overloaded` while they are taking over. */
   const leader =
@@ -141,9 +142,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     cancelJob: current((request) => jobs.cancel(request.id)),
     retryJob: leader((request, context) => jobs.retry(request.id, context.signal)),
     drain: settled((request) =>
-      request.cancel === true ? upkeep.undrain(request.worker) : upkeep.drain(request.worker),
+      request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),
-    drains: settled(() => ({ drains: upkeep.statuses() })),
+    drains: settled(() => ({ drains: replication.statuses() })),
     models: settled(async (request) => {
       const path = request.path === undefined ? rootPath : parsePath(request.path);
       const found = await models.list(path, request.limit ?? modelsListedDefault, request.readyOn);

@@ -1,6 +1,6 @@
 /** Limits of the master itself, and overrides of its components' defaults. */
 
-import type { StoreLookLimits } from "./hooks/store-refresh.ts";
+import type { StoreRefreshLimits } from "./hooks/store-refresh.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
@@ -28,12 +28,12 @@ export type MasterLimits = {
   readonly writes: Partial<StagedWriteLimits>;
   readonly jobs: Partial<JobLimits>;
   readonly jobRuns: Partial<JobRunLimits>;
-  readonly upkeep: Partial<ReplicationLimits>;
+  readonly replication: Partial<ReplicationLimits>;
   readonly publishing: Partial<PublishingLimits>;
   readonly housekeeping: Partial<HousekeepingLimits>;
   readonly deadVersions: Partial<DeadVersionLimits>;
   readonly events: Partial<EventLimits>;
-  readonly storeLooks: Partial<StoreLookLimits>;
+  readonly storeLooks: Partial<StoreRefreshLimits>;
 };
 
 export const masterLimits: MasterLimits = {
@@ -47,7 +47,7 @@ export const masterLimits: MasterLimits = {
   writes: {},
   jobs: {},
   jobRuns: {},
-  upkeep: {},
+  replication: {},
   publishing: {},
   housekeeping: {},
   deadVersions: {},

@@ -197,7 +197,7 @@ export class Master {
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
     leader.intents.start();
     jobs.start();
-    replication.upkeep.start();
+    replication.manager.start();
     housekeeping.start();
     hooks.start();
   }
@@ -255,7 +255,7 @@ export class Master {
     orders.unsettle();
     leader.sync.close();
     orders.pushRole();
-    const running = [replication.upkeep, jobs, housekeeping, leader.intents, hooks];
+    const running = [replication.manager, jobs, housekeeping, leader.intents, hooks];
     await Promise.all(running.map((part) => part.stop()));
   }
 

@@ -91,20 +91,19 @@ export function makeMaster(context: MasterContext) {
     demand: automation,
     spreadOf: (path) => governing(path, automation.policies.rules())?.rule.spread,
   });
-  const { upkeep } = replication;
   registry.listen({
     onLive: (worker) => {
       orders.pushListSoon();
       jobs.workerLive(worker);
-      upkeep.workerLive(worker);
+      replication.manager.workerLive(worker);
     },
     onLost: (worker) => {
       orders.pushListSoon();
       jobs.workerLost(worker);
-      upkeep.workerLost();
+      replication.manager.workerLost();
     },
   });
-  sync.onMoved(() => upkeep.tellPins());
+  sync.onMoved(() => replication.manager.resendPins());
   const self = { software: version, role: "master" as const, name: id, clusterId };
   const hooks = makeHooks({
     namespace,

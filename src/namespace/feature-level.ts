@@ -26,7 +26,7 @@ export const accessLevel = 3;
 /** From this level on the state has the egress ledger, and masters support aliases, policies, webhooks and budgets. */
 export const egressLevel = 4;
 /** From this level on masters support `workers://` files. Older masters would evict them. */
-export const keptLevel = 5;
+export const workerStorageLevel = 5;
 /** From this level on, writes are staged and committed (docs/internals/writes.md). */
 export const stagedWritesLevel = 6;
 
@@ -48,7 +48,7 @@ const newerSettings = /^(?:alias|policy|hook|budget)\//;
 /** The level that the state must have before `command` may be proposed. */
 export function featureLevelOf(command: Command): number {
   if (command.kind === "mount") {
-    if (isWorkerStorage(command)) return keptLevel;
+    if (isWorkerStorage(command)) return workerStorageLevel;
     // Older software takes it for an option of the under store, which has none of that name.
     if (command.options["place"] !== undefined) return egressLevel;
     if (command.secretOptions.some((name) => isSealed(command.options[name] ?? ""))) return sealedLevel;

@@ -34,7 +34,7 @@ import type { Policy } from "./policy.ts";
 import type { Intent, MountRow } from "./registry.ts";
 import type { StagedWrite } from "./staged-writes.ts";
 import { describeHeader, headerKey, State } from "./state.ts";
-import { type FileSum, rowsTable, type Store } from "./store/store.ts";
+import { type FileChecksum, rowsTable, type Store } from "./store/store.ts";
 import { Tree } from "./tree.ts";
 
 export type NamespaceLimits = {
@@ -146,7 +146,7 @@ export class Namespace {
     readonly index: number;
     readonly term: number;
     readonly digest: string;
-    readonly sum?: FileSum;
+    readonly sum?: FileChecksum;
   }> {
     await this.#flusher.flush();
     const sum = await this.#store.backup(path, signal);

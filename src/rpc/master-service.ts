@@ -47,7 +47,13 @@ import {
   withHeldPosition,
 } from "../base/schema.ts";
 import { StagedUploads } from "../base/staged-uploads.ts";
-import { AccessChange, AccessChangeOptions, AccessState, CredentialSchema, IdentificationSchema } from "./access-schemas.ts";
+import {
+  AccessChange,
+  AccessChangeOptions,
+  AccessState,
+  CredentialSchema,
+  IdentificationSchema,
+} from "./access-schemas.ts";
 import { AccessUpdates } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";

@@ -4,7 +4,7 @@ import { parseAzureUri } from "./azure/uri.ts";
 import { type HubRepository, parseHubUri } from "./hub/uri.ts";
 import { parseBucketUri } from "./open.ts";
 
-export type ToldPlace =
+export type ChangedObject =
   | { readonly store: "s3" | "gs"; readonly bucket: string; readonly key: string }
   | { readonly store: "az"; readonly account: string | undefined; readonly container: string; readonly key: string }
   | { readonly store: "hf"; readonly repository: HubRepository };
@@ -12,7 +12,7 @@ export type ToldPlace =
 type Mounted = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
 /** Returns the key relative to the mount (`""` for its root), or undefined if the object is outside the mount. */
-export function keyInMount({ uri, options }: Mounted, told: ToldPlace): string | undefined {
+export function keyInMount({ uri, options }: Mounted, told: ChangedObject): string | undefined {
   if (!uri.startsWith(`${told.store}://`)) return undefined;
   switch (told.store) {
     case "s3":

@@ -252,7 +252,7 @@ export const testLimits: WorkerLimits = {
     quietMs: 200 * slowness,
     cutOffMs: 600 * slowness,
     // Tests count the origin's bytes, and reads that are late here tell of this machine.
-    anewMax: 0,
+    restartsMax: 0,
   },
   masterLink: {
     ...workerLimits.masterLink,

@@ -21,7 +21,7 @@ export class WorkerMetrics {
   /** Reads of the under store were held back for so long. */
   readonly originWaited: (ms: number, mount: string) => void;
   /** A read of the under store was far slower than the others. */
-  readonly askedAnew: (mount: string) => void;
+  readonly readRestarted: (mount: string) => void;
   readonly peerBytesIn: (bytes: number) => void;
   readonly peerBytesOut: (bytes: number) => void;
   readonly readBytes: (bytes: number, hit: boolean) => void;
@@ -43,7 +43,7 @@ export class WorkerMetrics {
       "Time that reads of under stores waited for this worker's origin rate limit, summed over reads.",
       ["mount"],
     );
-    const askedAnew = metrics.counter(
+    const readRestarted = metrics.counter(
       name("origin_late_reads_total"),
       "Reads of under stores that were restarted because they were far slower than the others.",
       ["mount"],
@@ -67,7 +67,7 @@ export class WorkerMetrics {
       origin(bytes, { mount });
     };
     this.originWaited = (ms, mount) => originWaits(ms / 1000, { mount });
-    this.askedAnew = (mount) => askedAnew(1, { mount });
+    this.readRestarted = (mount) => readRestarted(1, { mount });
     this.peerBytesIn = (bytes) => {
       this.peerIn.add(bytes);
       peerIn(bytes);

@@ -27,7 +27,7 @@ import { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { CacheDirectoryOptions } from "./cache/cache-directory.ts";
 import type { CachedFile } from "./cache/cached-file.ts";
-import type { SharedRoom } from "./cache/shared-room.ts";
+import type { SharedSpace } from "./cache/shared-space.ts";
 import { Allowances } from "./egress/allowances.ts";
 import type { EgressStore } from "./egress/book.ts";
 import { KnownPrices } from "./egress/known-prices.ts";
@@ -80,7 +80,7 @@ export type WorkerOptions = {
   readonly place: Place;
   readonly directories: readonly CacheDirectoryOptions[];
   /** Shared by all caches in this process; absent if this is the only one. */
-  readonly room?: SharedRoom;
+  readonly room?: SharedSpace;
   /** Link operations, if `disk` is a real file system. */
   readonly links?: Links;
   /** Whether READY models are exported as ordinary files; needs `links`. */
@@ -188,7 +188,7 @@ export function makeWorker(given: Given) {
     handler: (request, response) => admin.serve(request, response),
   });
   listenToCache(cache, { links, stores: origin.stores, fetcher, digests, scrub, files, damage, metrics });
-  addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, tlsThreads });
+  addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, tlsThreads, access: given.access });
   return { masters, peering, origin, fetching, serving, status, http };
 }
 
@@ -359,7 +359,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       },
       hasMaster: () => links.attached().length > 0,
       nameOf: (mountId) => stores.path(mountId),
-      onAskedAnew: ({ file }) => metrics.askedAnew(stores.path(file.descriptor.mountId)),
+      onRestarted: ({ file }) => metrics.readRestarted(stores.path(file.descriptor.mountId)),
     },
     holdersOf: (ids) => links.holders(ids),
     events: {

@@ -29,7 +29,7 @@ const partlyDone = 5;
 const unavailable = 4;
 
 /** Prints the result of one or all clusters. Returns the exit code: 5 if some failed, 4 if all did. */
-export async function answerOfClusters<T, Row>(context: Context, question: Question<T, Row>): Promise<number> {
+export async function queryClusters<T, Row>(context: Context, question: Question<T, Row>): Promise<number> {
   const clusters = context.clusters();
   if (clusters === undefined) {
     const answer = await question.ask(context);

@@ -15,7 +15,7 @@ import { formatBytes } from "../../base/units.ts";
 import { egressLevel } from "../../namespace/feature-level.ts";
 import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { answerOfClusters } from "../core/many-clusters.ts";
+import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 
 type Row = EgressStatement["rows"][number];
@@ -47,7 +47,7 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
       if (isCsv && (output.json || context.clusters() !== undefined)) {
         throw new HeadpondError("invalid", "--csv is for one cluster (--cluster NAME), and not for --json");
       }
-      return answerOfClusters(context, {
+      return queryClusters(context, {
         ask: async (one) => {
           const statement = await one.client().egress.report(
             {

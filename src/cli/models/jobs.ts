@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
-import { answerOfClusters } from "../core/many-clusters.ts";
+import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 import { formatTime } from "../fs/list.ts";
 import { follow, jobExitCode, showJob } from "./load.ts";
@@ -14,7 +14,7 @@ export function addJobs({ program, signal }: Commands): void {
   const jobs = program.command("jobs").description("Inspect and control load jobs");
   leaf(jobs, "ls", "List jobs, newest first", "headpond jobs ls", { isDefault: true }).run(signal, (context) => {
     const columns = jobColumns(context.output);
-    return answerOfClusters(context, {
+    return queryClusters(context, {
       ask: (one) => one.client().jobs({ signal }),
       show: (list) => context.output.table(list, columns, "there are no jobs: headpond load starts one"),
       rows: (list) => list,

@@ -8,7 +8,7 @@ import { formatBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedModel } from "../core/hub-path.ts";
-import { answerOfClusters, type Question } from "../core/many-clusters.ts";
+import { type Question, queryClusters } from "../core/many-clusters.ts";
 import { theModel } from "../core/model-directory.ts";
 
 export function addModels({ program, signal }: Commands): void {
@@ -17,7 +17,7 @@ export function addModels({ program, signal }: Commands): void {
     .argument("[path]", "List only the models at or below this path or name")
     .run(signal, (context, _flags, word: string | undefined) => {
       const path = word === undefined ? {} : { path: namedModel(context, word) };
-      return answerOfClusters(context, {
+      return queryClusters(context, {
         ask: (one) => one.client().models({ ...path, signal }),
         show: (list) => showModels(context, list),
         ...picture(context),
@@ -27,7 +27,7 @@ export function addModels({ program, signal }: Commands): void {
     .argument("<path>", "Path or name of the model")
     .run(signal, (context, _flags, word: string) => {
       const path = namedModel(context, word);
-      return answerOfClusters(context, {
+      return queryClusters(context, {
         ask: async (one) => {
           const model = theModel(await one.client().models({ path, signal }), path);
           if (model !== undefined) return model;

@@ -31,7 +31,7 @@ import { type Acl, creatorAcl, openAcl } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
 import { version } from "../version.ts";
 import type { NewJournal } from "./master-directory.ts";
-import { MasterQuestions } from "./master-questions.ts";
+import { MasterStatusClient } from "./master-status-client.ts";
 import type { Runtime } from "./serve.ts";
 
 /** The next candidate suspects the leader after this fraction of the session timeout without a response. */
@@ -145,7 +145,7 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
       },
     },
   });
-  const others = new MasterQuestions(runtime);
+  const others = new MasterStatusClient(runtime);
   const journal = new SharedJournal<Result>({
     disk,
     clock,

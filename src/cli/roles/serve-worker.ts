@@ -18,7 +18,7 @@ import { HuggingFaceGateway } from "../../gateway/hub/hugging-face.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
-import { shownTokens } from "../../io/http/shown-tokens.ts";
+import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { MachineMeter } from "../../io/system/machine-load.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
@@ -48,7 +48,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   // The gateways' client reads through the worker, so the worker must start first.
   const known: { callers?: GatewayCallers } = {};
   const callerOf: WorkerOptions["callerOf"] = async ({ headers }) => {
-    const { own } = shownTokens(headers);
+    const { own } = parseAuthorization(headers);
     return known.callers?.find(own === undefined ? {} : { token: own });
   };
   const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, callerOf }).catch(

@@ -20,7 +20,7 @@ import { TcpNetwork } from "../../io/tcp-network.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import { SharedRoom } from "../../worker/cache/shared-room.ts";
+import { SharedSpace } from "../../worker/cache/shared-space.ts";
 import { tlsOf } from "../core/tls-settings.ts";
 import { version } from "../version.ts";
 
@@ -29,7 +29,7 @@ export type Runtime = {
   /** For files that users may read: under stores and the block cache. */
   readonly disk: Disk;
   /** Disk space shared by the caches of all workers in this process. */
-  readonly room: SharedRoom;
+  readonly room: SharedSpace;
   /** For a master's files, which contain the secrets of all mounts. */
   readonly privateDisk: Disk;
   readonly network: Network;
@@ -63,7 +63,7 @@ export function makeRuntime(config: Config): Runtime {
   return {
     clock,
     disk,
-    room: new SharedRoom(disk),
+    room: new SharedSpace(disk),
     privateDisk: new NodeDisk({ isPrivate: true }),
     network: new TcpNetwork({ tls: tls === undefined ? undefined : new MutualTls({ ...tls, clock, logger }) }),
     partToken: readPartToken(config["access.tokenFile"]),

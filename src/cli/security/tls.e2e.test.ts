@@ -12,7 +12,7 @@ import { parseAddress } from "../../base/address.ts";
 import { type ConnectOptions, connect, type TlsOptions } from "../../client/connect.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type Issued, issue, makeAuthority } from "../../io/tls/authority.ts";
-import { shownCertificate } from "../../io/tls/expiry.ts";
+import { fetchPeerCertificate } from "../../io/tls/expiry.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { runCli, type TestCluster, withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";
 import {
@@ -160,7 +160,7 @@ async function refuseOthers(cluster: TestCluster, tls: TlsOptions): Promise<void
 async function takeRenewed(masters: string, machine: TlsOptions): Promise<void> {
   const parts = new MutualTls({ ...machine, clock });
   const shown = async (): Promise<string | undefined> =>
-    (await shownCertificate(parts, parseAddress(masters), 10_000))?.fingerprint256;
+    (await fetchPeerCertificate(parts, parseAddress(masters), 10_000))?.fingerprint256;
   const before = await shown();
   await issueFor("node.internal");
   while ((await shown()) === before) await clock.sleep(200);

@@ -12,12 +12,12 @@ import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
-import { shownTokens } from "../../io/http/shown-tokens.ts";
+import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import { AbortedDownloads } from "../aborted-downloads.ts";
 import type { GatewayCallers } from "../gateway-callers.ts";
 import { publicAddress } from "../public-address.ts";
-import { RefusedEnds } from "../refused-ends.ts";
 import { encodePath } from "../request-path.ts";
 import { HubCallers } from "./callers.ts";
 import type { HubEntry } from "./commit.ts";
@@ -88,14 +88,14 @@ export class HuggingFaceGateway {
   readonly #client: HeadpondClient;
   readonly #deps: HuggingFaceGatewayDependencies;
   readonly #repositories: HubRepositories;
-  readonly #refused: RefusedEnds;
+  readonly #refused: AbortedDownloads;
   readonly #limits: Pick<HuggingFaceLimits, "firstBytesMs" | "pageEntriesMax" | "pathsMax">;
 
   constructor(parts: HuggingFaceGatewayDependencies) {
     const { client, roots, limits } = parts;
     this.#client = client;
     this.#deps = parts;
-    this.#refused = new RefusedEnds(parts.clock);
+    this.#refused = new AbortedDownloads(parts.clock);
     const timeoutMs = limits?.originTimeoutMs ?? originTimeoutDefault;
     const { clock, origin: settings } = parts;
     const origin = settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs });
@@ -192,7 +192,7 @@ export class HuggingFaceGateway {
 
   /** Identifies the caller for metadata access. Downloads are authorized separately (resolve.ts). */
   async #callerOf(request: HttpRequest): Promise<MirrorCaller> {
-    const { own, hub } = shownTokens(request.headers);
+    const { own, hub } = parseAuthorization(request.headers);
     const identity = await this.#deps.callers.find(own === undefined ? {} : { token: own });
     identity.enter(request);
     return { identity, token: hub, to: "names" };

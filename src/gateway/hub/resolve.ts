@@ -12,8 +12,8 @@ import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import type { AbortedDownloads } from "../aborted-downloads.ts";
 import { contentType } from "../content-type.ts";
-import type { RefusedEnds } from "../refused-ends.ts";
 import { sendFile } from "../send-file.ts";
 import type { HubCommit, HubFile } from "./commit.ts";
 import { entryNotFound, fileReplaced, HubError } from "./error.ts";
@@ -24,7 +24,7 @@ import type { HubRoute } from "./routes.ts";
 type ResolveRoute = Extract<HubRoute, { kind: "resolve" }>;
 
 /** Clients refuse plain HTTP downloads above this size, if HEAD reports it. */
-export const toldSizeBytesMax = 50_000_000_000;
+export const reportedSizeBytesMax = 50_000_000_000;
 
 export type HubResolveParts = {
   readonly client: HeadpondClient;
@@ -33,7 +33,7 @@ export type HubResolveParts = {
   readonly clock: Clock;
   /** Clients time out after ten seconds without a byte. */
   readonly firstBytesMs: number;
-  readonly refused: RefusedEnds;
+  readonly refused: AbortedDownloads;
   readonly sender?: FileSender | undefined;
 };
 
@@ -92,7 +92,7 @@ async function serveFile(
   const status = verdict.kind === "part" ? 206 : 200;
   const responseHeaders = { ...headers, "content-type": contentType(path), ...range };
   if (isHead) {
-    const reportsSize = sizeBytes <= toldSizeBytesMax || verdict.kind === "part";
+    const reportsSize = sizeBytes <= reportedSizeBytesMax || verdict.kind === "part";
     const length = reportsSize ? { "content-length": part.length, "x-linked-size": sizeBytes } : {};
     const resumable = refused.isRefused(entry.file) ? { "accept-ranges": "none" } : {};
     response.head(status, { ...responseHeaders, ...length, ...resumable });

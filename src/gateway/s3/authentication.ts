@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
-import { refuseForeignPage } from "../../io/http/foreign-pages.ts";
+import { refuseCrossSiteRequest } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { S3Caller, S3Key, S3Keys } from "./keys.ts";
 import type { S3Target } from "./object-names.ts";
@@ -82,7 +82,7 @@ export class Authentication {
       if (anonymous === undefined)
         throw new S3Error("AccessDenied", "Anonymous access is forbidden: sign the request.");
       // Only anonymous writes need this check: a cross-site page cannot make a browser sign a request.
-      if (request.method !== "GET" && request.method !== "HEAD") refuseForeignPage(request);
+      if (request.method !== "GET" && request.method !== "HEAD") refuseCrossSiteRequest(request);
       return { caller: anonymous, payload: request.headers["x-amz-content-sha256"] ?? unsignedPayload };
     }
     // Most keys are cached, and an unneeded `await` costs a tick.

@@ -11,8 +11,8 @@ import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import type { AbortedDownloads } from "../aborted-downloads.ts";
 import { contentType } from "../content-type.ts";
-import type { RefusedEnds } from "../refused-ends.ts";
 import { sendFile } from "../send-file.ts";
 import type { Checksum } from "./checksums.ts";
 import { quoted } from "./conditions.ts";
@@ -33,7 +33,7 @@ export type ObjectReadingParts = {
   readonly opener: ObjectOpener;
   readonly downloads: Downloads;
   readonly clock: Clock;
-  readonly refused: RefusedEnds;
+  readonly refused: AbortedDownloads;
   /** Timeout while no worker delivers a byte. */
   readonly idleTimeoutMs: number;
   readonly sender?: FileSender | undefined;

@@ -16,8 +16,8 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import { AbortedDownloads } from "../aborted-downloads.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import { RefusedEnds } from "../refused-ends.ts";
 import { requireAccess } from "./access.ts";
 import { joinRepeated, queryHeaders } from "./amz-headers.ts";
 import { Authentication } from "./authentication.ts";
@@ -107,7 +107,7 @@ export class S3Gateway {
     this.#locator = locator;
     this.#handover = handover;
     const downloads = new Downloads(clock);
-    const refused = new RefusedEnds(clock);
+    const refused = new AbortedDownloads(clock);
     const completed: CompletedUploads = new BoundedMap({ entriesMax: completedMax });
     this.#serversFor = (of) => {
       const writer = new ObjectWriter({ client: of });

@@ -39,7 +39,7 @@ export type PacedCopyRequest = {
   readonly signal?: AbortSignal;
 };
 
-export type FileSum = { readonly bytes: number; readonly xxh64: string };
+export type FileChecksum = { readonly bytes: number; readonly xxh64: string };
 
 export class RateLimitedCopier {
   readonly #disk: Disk;
@@ -54,7 +54,7 @@ export class RateLimitedCopier {
   }
 
   /** Returns the checksum once the contents are durable. The caller must sync the directory. */
-  async copy(request: PacedCopyRequest): Promise<FileSum> {
+  async copy(request: PacedCopyRequest): Promise<FileChecksum> {
     const { to, sizeBytes, head } = request;
     const { pieceBytes } = this.#limits;
     assert(head.length <= pieceBytes, `the head of a copy has at most ${pieceBytes} bytes`);
@@ -75,7 +75,7 @@ export class RateLimitedCopier {
   async #copyPieces(
     { from, sizeBytes, head, runs, amend, signal }: PacedCopyRequest,
     file: { write(buffer: Uint8Array, position: number): Promise<void>; datasync(): Promise<void> },
-  ): Promise<FileSum> {
+  ): Promise<FileChecksum> {
     const { pieceBytes, bytesPerSecond, unsyncedBytesMax } = this.#limits;
     const clock = this.#clock;
     const hash = new Xxh64();

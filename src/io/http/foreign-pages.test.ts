@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { refuseForeignPage } from "./foreign-pages.ts";
+import { refuseCrossSiteRequest } from "./foreign-pages.ts";
 
-const ask = (headers: Record<string, string>) => () => refuseForeignPage({ headers });
+const ask = (headers: Record<string, string>) => () => refuseCrossSiteRequest({ headers });
 
 test("programs, and pages of this server by an address or a local name, may change things", () => {
   ask({ host: "headpond.example.com:7071" })();

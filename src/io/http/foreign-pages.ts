@@ -10,7 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { HttpRequest } from "./request.ts";
 
 /** Throws `denied`. Clients other than browsers send no `Origin`. */
-export function refuseForeignPage({ headers }: Pick<HttpRequest, "headers">): void {
+export function refuseCrossSiteRequest({ headers }: Pick<HttpRequest, "headers">): void {
   const { origin, host, authorization } = headers;
   if (origin === undefined || host === undefined) return;
   if (origin !== `http://${host}` && origin !== `https://${host}`) {

@@ -8,7 +8,7 @@ import { MiB } from "../../base/units.ts";
 import { xxh64Hex } from "../hash/hash.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
-import { makeSharedBuffers, SharedBuffer, untilQuiet } from "../system/shared-buffers.ts";
+import { makeSharedBuffers, SharedBuffer, untilWriterStopped } from "../system/shared-buffers.ts";
 import { HttpClient, type HttpClientOptions } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { HttpLanes } from "./lanes.ts";
@@ -217,7 +217,7 @@ test("a read that was given up writes nothing once the buffer is quiet, and the 
       { into: buffer },
     );
     await assert.rejects(reading, way === "destroy" ? /aborted/ : /enough/);
-    await untilQuiet(buffer);
+    await untilWriterStopped(buffer);
     buffer.fill(2);
     await clock.sleep(30);
     assert.ok(

@@ -22,7 +22,7 @@ export type ByteSource = { read(buffer: Uint8Array, position: number): Promise<n
 type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
 
 /** `sendFile` and `sendShared` of one response. */
-export type ThreadOutlets = {
+export type ThreadSenders = {
   readonly sendFile: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
   readonly sendShared: (bytes: Uint8Array) => Promise<void>;
 };
@@ -177,7 +177,7 @@ export class HttpResponse {
   }
 
   /** The sender-thread paths for this response, if available. `begin` runs before each send and writes the head. */
-  pastThisThread(sender: FileSender | undefined, begin: () => void): ThreadOutlets | undefined {
+  pastThisThread(sender: FileSender | undefined, begin: () => void): ThreadSenders | undefined {
     if (sender?.isUsable !== true || !this.canSendFile) return undefined;
     return {
       sendFile: async (range, onSent) => {

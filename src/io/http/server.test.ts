@@ -7,11 +7,9 @@ import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../logger.ts";
-import { Metrics } from "../metrics.ts";
 import { NodeClock } from "../node-clock.ts";
 import { BufferPool } from "../system/aligned-buffer.ts";
 import type { HttpLimits } from "./limits.ts";
-import { processPages } from "./process-pages.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
 
 type Started = { readonly server: HttpServer; readonly url: string; readonly port: number };
@@ -276,24 +274,6 @@ test("close lets a running request finish, refuses new connections and cuts what
   while (stuck.server.connectionCount === 0) await new NodeClock().sleep(2);
   await stuck.server.close(10);
   await hanging;
-});
-
-test("every process says whether it lives, whether it can serve and why not, and its metrics", async (context) => {
-  const metrics = new Metrics();
-  metrics.counter("headpond_test_requests_total", "requests")(3);
-  let reason: string | undefined = "no leader yet";
-  const pages = processPages({ metrics, unready: () => reason });
-  const { url } = await start(context, async (request, response) => {
-    if (!(await pages(request, response))) response.empty(404);
-  });
-  assert.equal((await fetch(`${url}/healthz`)).status, 200);
-  const unready = await fetch(`${url}/readyz`);
-  assert.equal(unready.status, 503);
-  assert.equal(await unready.text(), "no leader yet\n");
-  reason = undefined;
-  assert.equal((await fetch(`${url}/readyz`)).status, 200);
-  assert.match(await (await fetch(`${url}/metrics`)).text(), /^headpond_test_requests_total 3$/m);
-  assert.equal((await fetch(`${url}/other`)).status, 404);
 });
 
 test("what a client has asked for ahead is not begun when it has left", async (context) => {

@@ -5,17 +5,17 @@
  * several formats. Each token is passed only to its own verifier.
  */
 
-export type ShownTokens = {
+export type PresentedTokens = {
   readonly own?: string;
   readonly hub?: string;
 };
 
-const nothing: ShownTokens = Object.freeze({});
+const nothing: PresentedTokens = Object.freeze({});
 const ownPattern = /^(?:hp_|eyJ[\w-]*\.[\w-]+\.[\w-]+$)/;
 /** The `WWW-Authenticate` challenges (RFC 9110, 11.6.1). */
 export const tokenChallenge: readonly string[] = ['Bearer realm="headpond"', 'Basic realm="headpond", charset="UTF-8"'];
 
-export function shownTokens(headers: Readonly<Record<string, string | undefined>>): ShownTokens {
+export function parseAuthorization(headers: Readonly<Record<string, string | undefined>>): PresentedTokens {
   const { authorization } = headers;
   if (authorization === undefined) return nothing;
   const [, scheme = "", value = ""] = /^(bearer|basic) +(\S+) *$/i.exec(authorization) ?? [];

@@ -3,7 +3,7 @@
  * thread. Each buffer has shared metadata with its fill level and running xxh64, so bytes are hashed while they are in
  * the CPU cache and no message is needed per chunk.
  *
- * A buffer has one writer at a time. A thread cannot be interrupted during a read, so `untilQuiet` reports when the
+ * A buffer has one writer at a time. A thread cannot be interrupted during a read, so `untilWriterStopped` reports when the
  * previous writer has stopped.
  */
 
@@ -130,7 +130,7 @@ export function noteWriter(bytes: Uint8Array, until: Promise<unknown>): void {
  * Resolves when no other thread writes to the buffer of `bytes`; undefined if none does. After aborting a read, wait
  * for this before reusing the buffer.
  */
-export function untilQuiet(bytes: Uint8Array): Promise<void> | undefined {
+export function untilWriterStopped(bytes: Uint8Array): Promise<void> | undefined {
   return writers.get(bytes.buffer)?.get(indexOf(bytes));
 }
 

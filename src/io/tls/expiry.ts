@@ -32,7 +32,7 @@ export function isOverdue(certificate: X509Certificate, nowMs: number): boolean 
 }
 
 /** A node's certificate; undefined if it uses plain text. Throws `unauthenticated` if untrusted, or a network error. */
-export async function shownCertificate(
+export async function fetchPeerCertificate(
   parts: Dialer,
   address: Address,
   timeoutMs: number,

@@ -16,7 +16,7 @@ import { NodeClock } from "../node-clock.ts";
 import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { type Issued, issue, makeAuthority } from "./authority.ts";
 import { certificatesIn } from "./certificates.ts";
-import { daysLeft, isOverdue, shownCertificate } from "./expiry.ts";
+import { daysLeft, fetchPeerCertificate, isOverdue } from "./expiry.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import type { TlsMode } from "./options.ts";
 import { type Admission, TlsListener } from "./tls-listener.ts";
@@ -255,11 +255,11 @@ test("a certificate is due for renewal in its last month, a short-lived one in i
     [false, true],
   );
   const port = await echo(context, part());
-  const shown = await shownCertificate(part(), { host: "localhost", port }, 5000);
+  const shown = await fetchPeerCertificate(part(), { host: "localhost", port }, 5000);
   assert.equal(shown?.fingerprint256, known.fingerprint256);
   const plain = await echo(context, undefined);
   const accept = part(local, { mode: "accept" });
-  assert.equal(await shownCertificate(accept, { host: "localhost", port: plain }, 5000), undefined);
+  assert.equal(await fetchPeerCertificate(accept, { host: "localhost", port: plain }, 5000), undefined);
 });
 
 test("files that are no pair, or no certificate, are refused by name", () => {

@@ -148,7 +148,7 @@ export class Bucket implements SharedStore {
         get: (range, rangeSignal) => this.#protocol.getRange(name, version, range, rangeSignal ?? signal),
         etagOf: (headers) => this.#protocol.versionOf(headers),
         error: (status, headers, body) => this.#protocol.error(status, headers, body, name),
-        isStoredSo: () => true,
+        hasStoredEncoding: () => true,
         count: this.#requests.countRead,
       },
     );

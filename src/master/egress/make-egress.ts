@@ -1,7 +1,7 @@
 /** Builds egress accounting: prices, budgets and the recorder of worker reports. */
 
-import type { Metrics } from "../../io/metrics.ts";
 import { type Path } from "../../base/path.ts";
+import type { Metrics } from "../../io/metrics.ts";
 import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";

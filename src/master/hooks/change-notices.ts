@@ -4,11 +4,11 @@ import { HeadpondError } from "../../base/errors.ts";
 import { isWithin, joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import { type StoreLook, storeLooksMax } from "../../rpc/hook-schemas.ts";
-import { keyInMount, type ToldPlace } from "../../under-store/change-notice.ts";
+import { type ChangedObject, keyInMount } from "../../under-store/change-notice.ts";
 
 /** `isTree`: everything below it may have changed. */
 export type Change =
-  | { readonly place: ToldPlace; readonly isTree?: boolean }
+  | { readonly place: ChangedObject; readonly isTree?: boolean }
   /** From a sender that knows this cluster: an absolute path, or one relative to the webhook's path. */
   | { readonly path: string };
 
@@ -60,7 +60,7 @@ export function pathsToRefresh(changes: readonly Change[], within: Path, known: 
 }
 
 /** Undefined if the mount does not expose the key, or the key is not a valid path. */
-function pathIn(mount: MountRow, place: ToldPlace): Path | undefined {
+function pathIn(mount: MountRow, place: ChangedObject): Path | undefined {
   const key = keyInMount(mount, place);
   if (key === undefined) return undefined;
   if (key === "") return mount.path;

@@ -21,7 +21,7 @@ import { LeaderRefresh } from "./leader-refresh.ts";
 import type { Outside } from "./outbound-client.ts";
 import { Outbox } from "./outbox.ts";
 import { OutgoingHooks } from "./outgoing.ts";
-import { type StoreLookLimits, StoreRefresh } from "./store-refresh.ts";
+import { StoreRefresh, type StoreRefreshLimits } from "./store-refresh.ts";
 
 export type HooksDependencies = {
   readonly namespace: Namespace;
@@ -40,7 +40,7 @@ export type HooksDependencies = {
   readonly logger: Logger;
   /** Called before a webhook for `ready` is stored. */
   readonly beforeReadySubscription: () => Promise<void>;
-  readonly limits: Partial<StoreLookLimits>;
+  readonly limits: Partial<StoreRefreshLimits>;
 };
 
 export type Hooks = ReturnType<typeof makeHooks>;

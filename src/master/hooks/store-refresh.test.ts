@@ -15,7 +15,7 @@ function looksOver(answer: () => Promise<void>) {
     proposer: { nowMs: () => clock.wallMs() },
     namespace: { find: () => ({ kind: "file" }) },
     sync: {
-      lookAgain: async (path: string) => {
+      refreshPath: async (path: string) => {
         asked.push(path);
         await answer();
       },

@@ -15,7 +15,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { StoreLook } from "../../rpc/hook-schemas.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
-export type StoreLookLimits = {
+export type StoreRefreshLimits = {
   /** Directories and trees queued for a refresh. */
   readonly waitingMax: number;
   /** A directory with more changed names than this is listed instead. */
@@ -25,7 +25,7 @@ export type StoreLookLimits = {
   readonly retryMs: number;
 };
 
-const defaultLimits: StoreLookLimits = { waitingMax: 10_000, singlesMax: 8, attemptsMax: 6, retryMs: 5000 };
+const defaultLimits: StoreRefreshLimits = { waitingMax: 10_000, singlesMax: 8, attemptsMax: 6, retryMs: 5000 };
 /** After a listing, the next one waits as long as that listing took, up to this limit. */
 const restMsMax = 10_000;
 /** Immediate refreshes per path and second. Further events are batched for `batchWindowMs`. */
@@ -44,12 +44,12 @@ export type StoreRefreshDependencies = {
   readonly leadership: Pick<Leadership, "sync" | "namespace" | "mountOf" | "proposer">;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly limits?: Partial<StoreLookLimits>;
+  readonly limits?: Partial<StoreRefreshLimits>;
 };
 
 export class StoreRefresh {
   readonly #deps: StoreRefreshDependencies;
-  readonly #limits: StoreLookLimits;
+  readonly #limits: StoreRefreshLimits;
   /** Keyed by kind and path. */
   readonly #waiting = new Map<string, Round>();
   readonly #running = new Set<string>();
@@ -174,7 +174,7 @@ export class StoreRefresh {
     const mount = leadership.mountOf(path);
     if (mount === undefined) return;
     this.#count++;
-    await leadership.sync.lookAgain(path, mount);
+    await leadership.sync.refreshPath(path, mount);
     if (leadership.namespace.find(path) === undefined) await this.#refreshParents(path);
   }
 
@@ -202,7 +202,7 @@ export class StoreRefresh {
       if (mount === undefined || at === mount.path) return;
       if (status !== undefined) {
         if (status.kind !== "directory" || namespace.list(at, { limit: 1 }).length > 0) return;
-        await sync.lookAgain(at, mount);
+        await sync.refreshPath(at, mount);
         if (namespace.find(at) !== undefined) return;
       }
     }

@@ -18,10 +18,10 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
-import { refuseForeignPage } from "../../io/http/foreign-pages.ts";
+import { refuseCrossSiteRequest } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import { shownTokens } from "../../io/http/shown-tokens.ts";
+import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { AnyMethod, RequestOf } from "../../rpc/method.ts";
@@ -84,7 +84,7 @@ export class Admin {
     }
     if (request.method === "POST" && request.path === "/sign-in") return this.#signIn(request, response);
     if (request.method === "POST" && request.path === "/sign-out") {
-      refuseForeignPage(request);
+      refuseCrossSiteRequest(request);
       return response.empty(303, { location: "./", "set-cookie": this.#sessions.end(request.headers["cookie"]) });
     }
     if (request.method !== "GET" && request.method !== "HEAD") {
@@ -164,7 +164,7 @@ export class Admin {
   }
 
   async #signIn(request: HttpRequest, response: HttpResponse): Promise<void> {
-    refuseForeignPage(request);
+    refuseCrossSiteRequest(request);
     const token = new URLSearchParams(await request.text(requestBytesMax)).get("token")?.trim() ?? "";
     try {
       await this.#deps.handlers.identify({ token }, contextOf(request));
@@ -350,7 +350,7 @@ async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promis
 
 /** A token in the request takes precedence over a browser session. */
 function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
-  const token = shownTokens(request.headers).own ?? session?.token;
+  const token = parseAuthorization(request.headers).own ?? session?.token;
   return {
     get signal() {
       return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
@@ -380,7 +380,7 @@ function refuseForeign(request: HttpRequest): void {
       `the content type is ${JSON.stringify(type.slice(0, 64))}, not application/json`,
     );
   }
-  refuseForeignPage(request);
+  refuseCrossSiteRequest(request);
 }
 
 function query(request: HttpRequest, name: string): string | undefined {

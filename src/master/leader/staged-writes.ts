@@ -49,7 +49,7 @@ export type StagedWritesDependencies = {
   readonly leadership: Leadership;
   readonly stores: Pick<UnderStores, "of">;
   readonly blockMap: Pick<BlockMap, "holders">;
-  readonly orders: Pick<WorkerOrders, "letGo" | "free">;
+  readonly orders: Pick<WorkerOrders, "unpinStoredReplicas" | "free">;
   /** The workers that have space for a file, if others do not. */
   readonly workersWithSpace: (sizeBytes: number) => Reply<"beginWrite">["workersWithSpace"];
   readonly clock: Clock;
@@ -178,7 +178,7 @@ export class StagedWriteService {
     const mount = leadership.mountOf(path);
     await intents.idle(path, context.remainingMs());
     // Conditions also hold against programs that write to the store directly, and not every store checks them.
-    if (mount !== undefined && (exclusive === true || ifEtag !== undefined)) await sync.lookAgain(path, mount);
+    if (mount !== undefined && (exclusive === true || ifEtag !== undefined)) await sync.refreshPath(path, mount);
     const done = await proposer.propose({ ...command, timeMs: proposer.nowMs() });
     if ("file" in done) return done.file;
     const published = await intents.settle(done.intentId, context.remainingMs());
@@ -202,7 +202,7 @@ export class StagedWriteService {
     // Copies that are reported later are found as dead versions.
     const { inodeId, contentVersion } = parseFileVersionId(id);
     const holders = new Map(blockMap.holders(inodeId, contentVersion).map((worker) => [worker, [id]]));
-    orders.letGo(holders);
+    orders.unpinStoredReplicas(holders);
     orders.free(holders);
     void this.#discard(write);
   }

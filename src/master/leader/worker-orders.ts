@@ -94,7 +94,7 @@ export class WorkerOrders {
   }
 
   /** Version of the last published worker list; 0 if none was published in this term. */
-  get toldVersion(): number {
+  get publishedVersion(): number {
     return this.#deps.leadership.leads ? (this.#published.list?.version ?? 0) : 0;
   }
 
@@ -237,7 +237,7 @@ export class WorkerOrders {
     this.#pushVersions(byWorker, (versions) => ({ kind: "free", versions }));
   }
 
-  /** Unpinning removes only user and policy pins. Replicas of `workers://` files stay pinned until `letGo`. */
+  /** Unpinning removes only user and policy pins. Replicas of `workers://` files stay pinned until `unpinStoredReplicas`. */
   pin(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>, pinned: boolean): void {
     const { leadership, blockMap } = this.#deps;
     if (pinned || !leadership.mounts().some(isWorkerStorage)) return this.#pushPins(byWorker, pinned);
@@ -255,7 +255,7 @@ export class WorkerOrders {
   }
 
   /** Unpins replicas of `workers://` files that have enough replicas elsewhere. */
-  letGo(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>): void {
+  unpinStoredReplicas(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>): void {
     this.#pushPins(byWorker, false);
   }
 

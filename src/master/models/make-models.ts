@@ -28,7 +28,7 @@ export function makeModels(
     proposer,
     mountOf: (mountId) => leadership.mountById(mountId),
     storeOf: (mount) => stores.of(mount),
-    patienceMs: limits.sync.digestPatienceMs ?? syncLimits.digestPatienceMs,
+    patienceMs: limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs,
     slices,
     clock,
     logger,

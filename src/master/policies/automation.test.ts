@@ -20,11 +20,11 @@ describe("policies", () => {
   });
 
   const begin = async ({ quietMs = 20, sync = "20ms", count = 2 } = {}): Promise<void> => {
-    const upkeep = { intervalMs: 10, healAfterMs: 100, retryAfterMs: 200 };
+    const replication = { intervalMs: 10, healAfterMs: 100, retryAfterMs: 200 };
     const jobs = { tickMs: 10 };
     const publishing = { quietMs, retryMs: 50 };
     test = await TestMaster.start({
-      limits: { jobs, jobRuns: { workerReturnMs: 100 }, upkeep, publishing, settleMaxMs: 50 },
+      limits: { jobs, jobRuns: { workerReturnMs: 100 }, replication, publishing, settleMaxMs: 50 },
     });
     await test.mount({ sync });
     for (let number = 1; number <= count; number++) await attach({ id: `w${number}` });

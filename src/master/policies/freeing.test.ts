@@ -16,7 +16,7 @@ async function withPolicies(
     limits: {
       settleMs,
       jobs: { tickMs: 10 },
-      upkeep: { intervalMs, healAfterMs: 20 },
+      replication: { intervalMs, healAfterMs: 20 },
       publishing: { quietMs: 10, retryMs: 20 },
     },
   });

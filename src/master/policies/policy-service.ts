@@ -32,7 +32,7 @@ const problemsMax = 50;
 export type PolicyServiceDependencies = {
   readonly aliases: AliasStore;
   readonly automation: Automation;
-  readonly upkeep: Pick<ReplicationManager, "plan">;
+  readonly replication: Pick<ReplicationManager, "plan">;
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
   readonly leadership: Leadership;
@@ -83,7 +83,7 @@ export class PolicyService {
     { policy: given, without }: Request<"planPolicies">,
     context: RequestContext,
   ): Promise<Reply<"planPolicies">> {
-    const { automation, upkeep, leadership } = this.#deps;
+    const { automation, replication, leadership } = this.#deps;
     const { policies } = automation;
     await leadership.barrier({});
     const { signal } = context;
@@ -101,7 +101,7 @@ export class PolicyService {
         });
     }
     const decisions = await automation.decide(rules, signal, { assumeSound: true });
-    const tasks = upkeep.plan(automation.demandsOf(decisions));
+    const tasks = replication.plan(automation.demandsOf(decisions));
     const tasksOf = Map.groupBy(tasks, ({ demand }) => demand.name ?? "");
     const steps: PlannedStep[] = [];
     let priced = 0;

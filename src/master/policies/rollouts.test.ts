@@ -27,8 +27,8 @@ for (const mount of ["/models", "/m"]) {
     });
 
     const begin = async (policy?: Partial<Policy>): Promise<void> => {
-      const upkeep = { intervalMs: 5, healAfterMs: 20, retryAfterMs: 200 };
-      const limits = { jobs: { tickMs: 5 }, upkeep, publishing: { quietMs: 10, retryMs: 20 }, settleMaxMs: 50 };
+      const replication = { intervalMs: 5, healAfterMs: 20, retryAfterMs: 200 };
+      const limits = { jobs: { tickMs: 5 }, replication, publishing: { quietMs: 10, retryMs: 20 }, settleMaxMs: 50 };
       ({ test, world } = await startHooked({ limits }));
       await test.client.call(methods.mount, { path: mount, uri: "memory://test", options: { sync: "20ms" } });
       worker = await FakeWorker.attach(test, { id: "w1" });

@@ -35,7 +35,7 @@ export function makeReplication(
 ) {
   const writeTargets = new WriteTargets({ namespace, registry, blockMap, jobs, clock, spreadOf });
   const kept = new WorkerStorageReplicas({ leadership, files, blockMap, registry, orders, lastHolders, clock });
-  const upkeep = new ReplicationManager({
+  const replication = new ReplicationManager({
     copiers: writeTargets,
     kept,
     wishes: demand,
@@ -51,7 +51,7 @@ export function makeReplication(
     clock,
     logger,
     hubRoot,
-    limits: limits.upkeep,
+    limits: limits.replication,
   });
-  return { writeTargets, kept, upkeep };
+  return { writeTargets, kept, manager: replication };
 }

@@ -18,9 +18,9 @@ describe("replication manager", () => {
   });
 
   const begin = async ({ healAfterMs = 150, endedKeptMax = 200, sync = "5m" } = {}): Promise<void> => {
-    const upkeep = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
+    const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
     const jobs = { tickMs: 10, endedKeptMax, endedKeptMs: 0 };
-    test = await TestMaster.start({ limits: { jobs, jobRuns: { workerReturnMs: 100 }, upkeep, settleMaxMs: 50 } });
+    test = await TestMaster.start({ limits: { jobs, jobRuns: { workerReturnMs: 100 }, replication, settleMaxMs: 50 } });
     for (const name of ["a.safetensors", "b"]) test.memory.put(`model/${name}`, new Uint8Array(100));
     await test.mount({ sync });
   };

@@ -138,7 +138,7 @@ export class ReplicationManager {
     this.#deps.kept.forget();
     this.#deps.wishes.begin();
     // The previous leader's last pin orders may not have arrived.
-    this.tellPins();
+    this.resendPins();
     const { signal } = this.#stopping;
     const roots = (): Path[] => [...this.#targetRoots, ...this.#deps.wishes.roots];
     this.#loops = Promise.all([this.#run(signal), pollStores(this.#deps, roots, this.#limits.intervalMs, signal)]);
@@ -157,7 +157,7 @@ export class ReplicationManager {
   }
 
   /** Resends all pins, after changes that produced no orders. */
-  tellPins(): void {
+  resendPins(): void {
     this.#pins.noteChange();
     for (const worker of this.#deps.registry.serving()) this.workerLive(worker);
   }
@@ -295,7 +295,7 @@ export class ReplicationManager {
     const wasKnown = held.isKnown;
     const { names, open, costMs } = await policies.evaluate(signal);
     // Workers that registered earlier have not received any unpin orders yet.
-    if (!wasKnown && held.isKnown) this.tellPins();
+    if (!wasKnown && held.isKnown) this.resendPins();
     this.#waitedMs += clock.monotonicMs() - beganMs - costMs;
     for (const { id, wish } of jobs.wished()) {
       if (names.has(wish)) continue;

@@ -20,8 +20,8 @@ describe("files that are nowhere but on workers", () => {
   });
 
   const begin = async (copies = 2, healAfterMs = 150): Promise<void> => {
-    const upkeep = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
-    const limits = { jobs: { tickMs: 10 }, upkeep, settleMaxMs: 50, deadVersions: { graceMs: 50 } };
+    const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
+    const limits = { jobs: { tickMs: 10 }, replication, settleMaxMs: 50, deadVersions: { graceMs: 50 } };
     test = await TestMaster.start({ limits: { ...limits, housekeeping: { intervalMs: 20 } } });
     const options = { copies: String(copies) };
     await test.client.call(methods.mount, { path: "/runs", uri: workersUri, options });

@@ -25,7 +25,7 @@ export type WorkerStorageReplicasDependencies = {
   readonly files: Pick<TreeFiles, "forEach" | "describe" | "isHeld">;
   readonly blockMap: Pick<BlockMap, "forEachHolder" | "isPinned">;
   readonly registry: Pick<WorkerRegistry, "get">;
-  readonly orders: Pick<WorkerOrders, "pin" | "letGo">;
+  readonly orders: Pick<WorkerOrders, "pin" | "unpinStoredReplicas">;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly clock: Pick<Clock, "monotonicMs">;
 };
@@ -49,7 +49,7 @@ type Scan = {
   readonly lacking: UnderReplicated[];
   readonly lost: LostFiles;
   readonly kept: Map<WorkerId, FileVersionId[]>;
-  readonly letGo: Map<WorkerId, FileVersionId[]>;
+  readonly unpinStoredReplicas: Map<WorkerId, FileVersionId[]>;
 };
 
 export class WorkerStorageReplicas {
@@ -105,14 +105,14 @@ export class WorkerStorageReplicas {
     const beganMs = clock.monotonicMs();
     this.#isWaiting = !isUrgent && beganMs < this.#restUntilMs;
     if (this.#isWaiting) return this.#lacking;
-    const scan: Scan = { lacking: [], lost: nothingLost(), kept: new Map(), letGo: new Map() };
+    const scan: Scan = { lacking: [], lost: nothingLost(), kept: new Map(), unpinStoredReplicas: new Map() };
     for (const mount of leadership.mounts()) {
       if (!isWorkerStorage(mount)) continue;
       const copies = copiesOf(mount);
       await files.forEach(mount.path, (status) => this.#checkFile(status, copies, isSteady, scan), signal);
     }
     orders.pin(scan.kept, true);
-    orders.letGo(scan.letGo);
+    orders.unpinStoredReplicas(scan.unpinStoredReplicas);
     this.#lost = scan.lost;
     this.#lacking = scan.lacking;
     const endedMs = clock.monotonicMs();
@@ -120,7 +120,12 @@ export class WorkerStorageReplicas {
     return scan.lacking;
   }
 
-  #checkFile(status: FileStatus, copies: number, isSteady: boolean, { lacking, lost, kept, letGo }: Scan): void {
+  #checkFile(
+    status: FileStatus,
+    copies: number,
+    isSteady: boolean,
+    { lacking, lost, kept, unpinStoredReplicas }: Scan,
+  ): void {
     const { files, blockMap, registry, lastHolders } = this.#deps;
     const file = status.kind === "file" && status.sizeBytes > 0 ? files.describe(status) : undefined;
     if (file === undefined) return;
@@ -153,7 +158,8 @@ export class WorkerStorageReplicas {
     }
     if (missing >= 0 || !isSteady || file.pinned || files.isHeld(id)) return;
     // Rendezvous order makes every leader release the same replicas.
-    for (const worker of ownerOrder(id, 0 as BlockIndex, keeping).slice(wanted)) appendTo(letGo, worker, id);
+    for (const worker of ownerOrder(id, 0 as BlockIndex, keeping).slice(wanted))
+      appendTo(unpinStoredReplicas, worker, id);
   }
 }
 

@@ -85,7 +85,9 @@ test("the policy of a model says where its weights are copied", async () => {
 
 test("what was to be copied and never came is loaded, though nothing else changes", async () => {
   await master.close();
-  master = await TestMaster.start({ limits: { upkeep: { intervalMs: 10, healAfterMs: 0 }, jobs: { tickMs: 10 } } });
+  master = await TestMaster.start({
+    limits: { replication: { intervalMs: 10, healAfterMs: 0 }, jobs: { tickMs: 10 } },
+  });
   await master.mount();
   await attach({ id: "w1" });
   const other = await attach({ id: "w2" });

@@ -37,7 +37,7 @@ export type DataServiceDependencies = {
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
   readonly jobs: Pick<Jobs, "brings">;
-  readonly orders: Pick<WorkerOrders, "free" | "pin" | "toldVersion" | "settled">;
+  readonly orders: Pick<WorkerOrders, "free" | "pin" | "publishedVersion" | "settled">;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;
 };
@@ -158,7 +158,7 @@ export class DataService {
     const { id, registry, orders } = this.#deps;
     const workersTag = `${id} ${this.#startedMs} ${registry.listVersion}`;
     // Readers pass this version to workers, which wait until they have received it. The list itself may be newer.
-    const version = orders.toldVersion;
+    const version = orders.publishedVersion;
     return { version, workers: request.workersTag === workersTag ? [] : [...registry.list.workers], workersTag };
   }
 

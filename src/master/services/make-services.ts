@@ -3,11 +3,11 @@
  * authorization, in that order.
  */
 
-import type { Metrics } from "../../io/metrics.ts";
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import { type InodeId, type JobId } from "../../base/ids.ts";
 import { type Path } from "../../base/path.ts";
+import type { Metrics } from "../../io/metrics.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
 import { Access } from "../auth/access.ts";
 import { AccessService } from "../auth/access-service.ts";
@@ -75,7 +75,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { blockMap, registry, lists, known, lastHolders } = parts.workers;
   const { files, revisions, models } = parts.models;
   const { prices, budgets, recorder } = parts.egress;
-  const { upkeep, writeTargets, kept } = parts.replication;
+  const { manager: replication, writeTargets, kept } = parts.replication;
   const data = new DataService({
     id,
     clock,
@@ -122,7 +122,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     addresses: life.addresses,
     trouble: life.trouble,
     tls: context.network.tls,
-    keptProblem: () => (leadership.leads ? kept.problem : undefined),
+    workerStorageProblem: () => (leadership.leads ? kept.problem : undefined),
   });
   const upgrade = new UpgradeService({ id, leadership, registry, known, logger });
   const namespaceService = new NamespaceService({
@@ -130,7 +130,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     blockMap,
     blockSizeBytes: blockSizeBytesDefault,
     onPinned: (path, pinned) => {
-      upkeep.pinsChanged();
+      replication.pinsChanged();
       data.pinned(path, pinned, life.closing).catch((error: unknown) => {
         if (!life.closing.aborted) logger.warn("failed to send a pin change to the workers", { path, error });
       });
@@ -162,7 +162,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   addAccessMetrics(context.metrics, access);
   const owners = new WorkerOwners({ registry, access });
-  const policies = new PolicyService({ aliases, automation, upkeep, jobs, files, leadership, access });
+  const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
   const handlers = masterHandlers({
     hooks: hooks.service,
     access: new AccessService({ access, leadership, owners, secrets: secretKeys }),
@@ -173,7 +173,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     mounts,
     sessions: new SessionService({ leadership, timeoutMs }),
     jobs,
-    upkeep,
+    replication,
     models,
     aliases: new AliasService({
       aliases,

@@ -60,7 +60,7 @@ function service(
     clocks,
     addresses,
     trouble: () => undefined,
-    keptProblem: () => undefined,
+    workerStorageProblem: () => undefined,
   };
   return { members: new MemberService(common), changes, transfers };
 }

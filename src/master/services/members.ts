@@ -29,7 +29,7 @@ export type MemberServiceDependencies = {
   /** The reason why this master is unhealthy, if any. */
   readonly trouble: () => string | undefined;
   /** The current problem with `workers://` files, if this master manages them. */
-  readonly keptProblem: () => string | undefined;
+  readonly workerStorageProblem: () => string | undefined;
   readonly tls?: Pick<MutualTls, "problem"> | undefined;
 };
 
@@ -52,14 +52,14 @@ export class MemberService {
 
   /** All masters; with the local journal, only this one. */
   statuses(): MasterStatus[] {
-    const { leadership, id, addresses, clocks, trouble, keptProblem, tls } = this.#deps;
+    const { leadership, id, addresses, clocks, trouble, workerStorageProblem, tls } = this.#deps;
     const { role, commitIndex } = leadership.journal.status();
     const { rpc, http } = addresses();
     const appliedIndex = leadership.namespace.applied.index;
     const lagEntries = Math.max(0, commitIndex - appliedIndex);
     const own = {
       ...{ id, address: rpc, http, role, appliedIndex, lagEntries, ...this.#digestNow(), reachable: true },
-      ...troubleOf(trouble(), [clocks.ownProblem, keptProblem(), tls?.problem()]),
+      ...troubleOf(trouble(), [clocks.ownProblem, workerStorageProblem(), tls?.problem()]),
     };
     const { cluster } = leadership.journal;
     if (cluster === undefined) return [{ ...own, voter: true }];

@@ -99,7 +99,7 @@ export class NamespaceService {
     const { namespace, sync } = this.#leadership;
     const path = namespace.get(inodeId)?.path as Path | undefined;
     const mount = path === undefined ? undefined : this.#leadership.mountOf(path);
-    if (path !== undefined && mount !== undefined) await sync.lookAgain(path, mount);
+    if (path !== undefined && mount !== undefined) await sync.refreshPath(path, mount);
     return namespace.get(inodeId);
   }
 

@@ -14,7 +14,7 @@ describe("digests that an under store does not list", () => {
   afterEach(() => test.close());
 
   const start = async (): Promise<void> => {
-    test = await TestMaster.start({ digestsByHead: true, limits: { sync: { digestPatienceMs: 100 } } });
+    test = await TestMaster.start({ digestsByHead: true, limits: { sync: { digestTimeoutMs: 100 } } });
     test.memory.put("org/tiny/model.safetensors", weights);
     test.memory.put("org/tiny/config.json", Buffer.from("{}"));
     await test.mount();

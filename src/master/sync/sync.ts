@@ -40,7 +40,7 @@ export type SyncLimits = {
   /** Time that a request waits for a refresh. Stale metadata is then served while the refresh continues. */
   readonly staleTimeoutMs: number;
   /** Time that a request waits for a digest before it continues without one. */
-  readonly digestPatienceMs: number;
+  readonly digestTimeoutMs: number;
 };
 
 export const syncLimits: SyncLimits = {
@@ -50,7 +50,7 @@ export const syncLimits: SyncLimits = {
   listingsAtOnce: 8,
   backgroundMax: 32,
   staleTimeoutMs: 2500,
-  digestPatienceMs: 3000,
+  digestTimeoutMs: 3000,
 };
 
 /** Maximum time to cache a directory's freshness check. Reads of its children are the hot path. */
@@ -110,7 +110,7 @@ export class MetadataSync {
     this.#fresh = new BoundedMap(size);
     this.#directories = new DirectorySync(dependencies);
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
-    this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestPatienceMs });
+    this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestTimeoutMs });
   }
 
   get rowCount(): number {
@@ -285,7 +285,7 @@ export class MetadataSync {
   }
 
   /** Looks up one path now, without joining a lookup that started earlier. */
-  async lookAgain(path: Path, mount: SyncedMount): Promise<void> {
+  async refreshPath(path: Path, mount: SyncedMount): Promise<void> {
     await this.#lookups.get(this.#lookupName(path, mount))?.catch(() => {});
     await this.#lookUp(path, mount);
   }

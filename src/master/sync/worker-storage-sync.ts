@@ -73,8 +73,8 @@ export class WorkerStorageSync extends RootedSync {
     return isWorkerStorage(mount) ? Number.POSITIVE_INFINITY : super.maxAgeMs(mount);
   }
 
-  override async lookAgain(path: Path, mount: SyncedMount): Promise<void> {
-    if (!isWorkerStorage(mount)) await super.lookAgain(path, mount);
+  override async refreshPath(path: Path, mount: SyncedMount): Promise<void> {
+    if (!isWorkerStorage(mount)) await super.refreshPath(path, mount);
   }
 
   override refreshLater(path: Path, mount: SyncedMount): void {

@@ -1,6 +1,6 @@
 /** Durable copies of state files. */
 
-import type { FileSum } from "./store.ts";
+import type { FileChecksum } from "./store.ts";
 
 /** The part of the `Disk` interface (io/disk/disk.ts) that state files need. */
 export interface StoreDisk {
@@ -36,7 +36,7 @@ export interface StoreCopier {
     /** Changes what was read before it is written. */
     readonly amend?: (bytes: Uint8Array, position: number) => void;
     readonly signal?: AbortSignal;
-  }): Promise<FileSum>;
+  }): Promise<FileChecksum>;
 }
 
 /** Copies at the copier's rate limit, because a new master may share its disk. Durable when it resolves. */

@@ -10,7 +10,7 @@ import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { copyWhole, type StoreCopier, type StoreDisk, type StoreFile, syncFile } from "./lmdb-copy.ts";
 import { eraser, type Meta, metaBytes, PageSet, readFreePages, readMeta } from "./lmdb-pages.ts";
-import { type Batch, type FileSum, rowsTable, type Store, type Table } from "./store.ts";
+import { type Batch, type FileChecksum, rowsTable, type Store, type Table } from "./store.ts";
 
 export type LmdbStoreOptions = {
   /** Holds `state.mdb` and its lock file. */
@@ -186,7 +186,7 @@ export class LmdbStore implements Store {
     return new HeadpondError("unavailable", message, { cause: error });
   }
 
-  async backup(path: string, signal?: AbortSignal): Promise<FileSum | undefined> {
+  async backup(path: string, signal?: AbortSignal): Promise<FileChecksum | undefined> {
     const { copier, disk } = this.#options;
     try {
       if (copier !== undefined) return await this.#backupBy(copier, path, signal);
@@ -203,7 +203,7 @@ export class LmdbStore implements Store {
    * LMDB never writes over a page that an open read transaction can reach. So its pages can be copied at leisure, and are
    * one commit's together with the meta pages as they were when the transaction began.
    */
-  async #backupBy(copier: StoreCopier, path: string, signal: AbortSignal | undefined): Promise<FileSum> {
+  async #backupBy(copier: StoreCopier, path: string, signal: AbortSignal | undefined): Promise<FileChecksum> {
     const from = await this.#options.disk.open(this.#path, "write");
     try {
       while (this.#committing !== undefined) await this.#committing.catch(ignore);

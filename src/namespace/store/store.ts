@@ -13,7 +13,7 @@ export const namesTable = 1;
 export const rowsTable = 2;
 export type Table = typeof inodesTable | typeof namesTable | typeof rowsTable;
 
-export type FileSum = { readonly bytes: number; readonly xxh64: string };
+export type FileChecksum = { readonly bytes: number; readonly xxh64: string };
 
 export interface Store {
   /** The value under a key as of the last commit. Valid only until the next call. */
@@ -25,7 +25,7 @@ export interface Store {
   /** Resolves when all that was committed survives a loss of power, as long as nothing else is committed. */
   sync(): Promise<void>;
   /** Writes a copy of some commit at or after the call into the new file `path`, durable when it resolves; with its sum, if that came by the way. */
-  backup(path: string, signal?: AbortSignal): Promise<FileSum | undefined>;
+  backup(path: string, signal?: AbortSignal): Promise<FileChecksum | undefined>;
   /** Replaces all rows by those of a copy; `undefined`: by none. Nothing else may run meanwhile. */
   replace(path: string | undefined): Promise<void>;
   /** Reads one row of the copy at `path`, without touching this store. */

@@ -8,10 +8,10 @@ import { Metrics } from "../../io/metrics.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
+import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
-import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
@@ -22,7 +22,12 @@ import { code, table } from "./markdown.ts";
 /** Components by section title. A metric appears in the first section that registers it. */
 const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   Worker: (metrics) => [new WorkerMetrics(metrics, inert()), addWorkerGauges(metrics, inert())],
-  Master: (metrics) => [addMasterMetrics(inert({ metrics }), inert()), addAccessMetrics(metrics, inert()), addRolloutMetrics(metrics, inert()), addBudgetMetrics(metrics, inert())],
+  Master: (metrics) => [
+    addMasterMetrics(inert({ metrics }), inert()),
+    addAccessMetrics(metrics, inert()),
+    addRolloutMetrics(metrics, inert()),
+    addBudgetMetrics(metrics, inert()),
+  ],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
   Journal: (metrics) => [journalMetrics(metrics, inert())],
   "Shared journal and ZooKeeper": (metrics) => [

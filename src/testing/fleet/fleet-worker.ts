@@ -14,11 +14,11 @@ import { silentLogger } from "../../io/logger.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";
 import { ClaimSession, type ClaimSessionLimits } from "../../worker/claims/session.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
-import { type ClaimedFill, type ClaimedReception, fetchClaimed } from "../../worker/fetch/claimed-fetch.ts";
+import { type ClaimedFill, type ClaimedResources, fetchClaimed } from "../../worker/fetch/claimed-fetch.ts";
 import { fetchFromOutside, type OutsideFill } from "../../worker/fetch/cross-region-fetch.ts";
 import { CrossRegionSources } from "../../worker/fetch/cross-region-sources.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
-import type { PeerQuestion } from "../../worker/fetch/peer-request.ts";
+import type { PeerRequest } from "../../worker/fetch/peer-request.ts";
 import { loadRunnerLimits } from "../../worker/loads/load-runner.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
@@ -73,7 +73,7 @@ export class FleetFill implements ClaimedFill {
   filledBytes = 0;
   /** The bytes that the process has seen, if it is paused. */
   seenBytes = 0;
-  awaitsRoom = false;
+  awaitsResources = false;
   readsOrigin = false;
   /** The block before it was read just now: the origin gives both by one answer. */
   goesOn = false;
@@ -105,7 +105,7 @@ export class FleetFill implements ClaimedFill {
   }
 }
 
-class FleetReception implements ClaimedReception {
+class FleetResources implements ClaimedResources {
   readonly fill: FleetFill;
   readonly #slots = new Map<Slots, () => void>();
   readonly #signal: AbortSignal;
@@ -148,8 +148,8 @@ export class FleetWorker {
   readonly #peerSlots = new Slots({ name: "peer reads", limit: peerReadsMax });
   readonly #originSlots = new Slots({ name: "origin reads", limit: originReadsMax });
   readonly #sources = {
-    fromPeer: (reception: FleetReception, question: PeerQuestion) => this.#fromPeer(reception, question),
-    fromOutside: (reception: FleetReception, signal?: AbortSignal) => this.#fromOutside(reception, signal),
+    fromPeer: (reception: FleetResources, question: PeerRequest) => this.#fromPeer(reception, question),
+    fromOutside: (reception: FleetResources, signal?: AbortSignal) => this.#fromOutside(reception, signal),
   };
   readonly #outside: CrossRegionSources;
   readonly #outsidePace = new SourcePace();
@@ -212,7 +212,7 @@ export class FleetWorker {
   async serve(
     block: BlockIndex,
     by: WorkerId,
-    { claimant, elsewhere, skipped }: PeerQuestion,
+    { claimant, elsewhere, skipped }: PeerRequest,
     from: number,
     signal: AbortSignal,
   ): Promise<void> {
@@ -374,7 +374,7 @@ export class FleetWorker {
   }
 
   async #run(fill: FleetFill): Promise<void> {
-    const reception = new FleetReception(fill, this.closing.signal);
+    const reception = new FleetResources(fill, this.closing.signal);
     try {
       for (;;) {
         const { session } = this;
@@ -403,7 +403,7 @@ export class FleetWorker {
     }
   }
 
-  async #fromPeer(reception: FleetReception, question: PeerQuestion): Promise<void> {
+  async #fromPeer(reception: FleetResources, question: PeerRequest): Promise<void> {
     const { fill } = reception;
     const { worker, claimant } = question;
     const attempt = new AbortController();
@@ -420,11 +420,11 @@ export class FleetWorker {
           ? Promise.reject(new HeadpondError("not-found", "not held"))
           : peer.serve(fill.block, this.id, question, fill.filledBytes, left),
       );
-      fill.awaitsRoom = true;
+      fill.awaitsResources = true;
       try {
         await reception.take(this.#peerSlots);
       } finally {
-        fill.awaitsRoom = false;
+        fill.awaitsResources = false;
       }
       await this.#network.flow(this, fill, worker, attempt.signal);
       this.#store(fill);
@@ -466,7 +466,7 @@ export class FleetWorker {
     };
   }
 
-  async #fromOutside(reception: FleetReception, signal = this.closing.signal): Promise<void> {
+  async #fromOutside(reception: FleetResources, signal = this.closing.signal): Promise<void> {
     const { fill } = reception;
     const network = this.#network;
     const sources = await this.#outside.of(fill.file, fill.block);
@@ -485,7 +485,7 @@ export class FleetWorker {
   }
 
   /** From another region than the origin's: that may be cut off, and a store that is silent is given up. */
-  async #fromSilentOrigin(reception: FleetReception, signal: AbortSignal): Promise<void> {
+  async #fromSilentOrigin(reception: FleetResources, signal: AbortSignal): Promise<void> {
     const { fill } = reception;
     const silent = new AbortController();
     let bytes = fill.filledBytes;
@@ -499,7 +499,7 @@ export class FleetWorker {
     await this.#fromOrigin(reception, AbortSignal.any([signal, silent.signal])).finally(() => timer.clear());
   }
 
-  async #fromOrigin(reception: FleetReception, signal: AbortSignal | undefined): Promise<void> {
+  async #fromOrigin(reception: FleetResources, signal: AbortSignal | undefined): Promise<void> {
     const { fill } = reception;
     await reception.take(this.#originSlots);
     const length = this.#network.lengthOf(fill.block);

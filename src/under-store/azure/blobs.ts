@@ -109,7 +109,7 @@ export class AzureBlobs implements ObjectProtocol {
   }
 
   /** Azure only echoes the uploader's `Content-Encoding`; it never compresses. */
-  isStoredSo(headers: HttpHeaders): boolean {
+  hasStoredEncoding(headers: HttpHeaders): boolean {
     return headers["etag"]?.startsWith("W/") !== true;
   }
 

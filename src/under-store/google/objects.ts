@@ -93,7 +93,7 @@ export class GoogleObjects implements ObjectProtocol {
     return headers["x-goog-generation"];
   }
 
-  isStoredSo(headers: HttpHeaders): boolean {
+  hasStoredEncoding(headers: HttpHeaders): boolean {
     const stored = headers["x-goog-stored-content-encoding"] ?? "identity";
     return contentCoding(headers) === contentCoding({ "content-encoding": stored });
   }

@@ -141,7 +141,7 @@ export class HubContents {
         if (place.sizeBytes === undefined || totalBytes === place.sizeBytes) return etag;
         throw new HeadpondError("under-store", `${name} has ${totalBytes} bytes there, not ${place.sizeBytes}`);
       },
-      isStoredSo: (headers) => contentCoding(headers) === "",
+      hasStoredEncoding: (headers) => contentCoding(headers) === "",
       error: (status, headers) => client.error({ status, headers }, call(undefined)),
       count,
     });

@@ -89,7 +89,7 @@ export interface ObjectProtocol {
   /** Conditional on `etag`. `range` is the value of the Range header. */
   get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse>;
   etagOf(headers: HttpHeaders, totalBytes: number | undefined): string | undefined;
-  isStoredSo(headers: HttpHeaders): boolean;
+  hasStoredEncoding(headers: HttpHeaders): boolean;
   write(objectKey: string, options: WriteOptions): Promise<StoredObject>;
   /** Copies exactly this version of the source, replacing the target. */
   copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined, condition?: CopyCondition): Promise<void>;
@@ -261,7 +261,7 @@ export class ObjectUnderStore implements UnderStore {
         return answer.response;
       },
       etagOf: (headers, totalBytes) => this.#protocol.etagOf(headers, totalBytes),
-      isStoredSo: (headers) => this.#protocol.isStoredSo(headers),
+      hasStoredEncoding: (headers) => this.#protocol.hasStoredEncoding(headers),
       error: (status, headers, body) => (answer as RangeResponse).refused({ status, headers, body }),
       count: (bytes) => this.#metrics.readBytes(bytes, { store: this.uri }),
     });

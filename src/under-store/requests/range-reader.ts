@@ -23,7 +23,7 @@ export type RangeSource = {
   /** The etag of the object in a response; undefined if the headers do not identify it. */
   readonly etagOf: (headers: HttpHeaders, totalBytes: number | undefined) => string | undefined;
   /** Whether the response has the stored encoding. On-the-fly compression would change the bytes. */
-  readonly isStoredSo: (headers: HttpHeaders) => boolean;
+  readonly hasStoredEncoding: (headers: HttpHeaders) => boolean;
   /** Converts a response other than 200 or 206 to an error. */
   readonly error: (status: number, headers: HttpHeaders, body: string) => HeadpondError;
   /** Counts all received bytes, including discarded ones. */
@@ -89,7 +89,7 @@ async function readOnce(options: ReadOptions, source: RangeSource, progress: { d
       const body = await requested(() => response.text(errorBodyBytesMax).catch(() => ""));
       throw source.error(response.status, response.headers, body);
     }
-    if (!source.isStoredSo(response.headers)) {
+    if (!source.hasStoredEncoding(response.headers)) {
       const coding = response.headers["content-encoding"];
       throw new HeadpondError("unsupported", `${source.name}: the server sends it as ${coding}, unasked`);
     }

@@ -159,7 +159,7 @@ class S3Objects implements ObjectProtocol {
   }
 
   /** S3 only echoes the uploader's header and never compresses. A proxy that compresses marks the ETag as weak. */
-  isStoredSo(headers: HttpHeaders): boolean {
+  hasStoredEncoding(headers: HttpHeaders): boolean {
     return contentCoding(headers) === "" || !headers["etag"]?.startsWith("W/");
   }
 

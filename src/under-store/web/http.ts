@@ -141,7 +141,7 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
             return (await this.#send("GET", this.#urlOf(key), { range, ...condition }, signal)).response;
           },
           etagOf: contentEtag,
-          isStoredSo: (headers) => options.etag.endsWith(codingSuffix(headers)),
+          hasStoredEncoding: (headers) => options.etag.endsWith(codingSuffix(headers)),
           error: (status, headers) => this.#error(key, status, headers),
           count: (bytes) => this.#deps.metrics.readBytes(bytes, { store: this.uri }),
         });

@@ -22,7 +22,7 @@ import type { IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
 import { PassingFile } from "./passing-file.ts";
 import { recoverDirectory } from "./recovery.ts";
-import { SharedRoom } from "./shared-room.ts";
+import { SharedSpace } from "./shared-space.ts";
 import { type CacheExports, CacheSpace } from "./space.ts";
 import { Staging, type StagingLimits } from "./staging.ts";
 import { UploadCacheSpace } from "./upload-space.ts";
@@ -59,7 +59,7 @@ export type BlockCacheOptions = {
   readonly logger: Logger;
   readonly directories: readonly CacheDirectoryOptions[];
   /** Shared by all caches in this process; absent if this is the only one. */
-  readonly room?: SharedRoom;
+  readonly room?: SharedSpace;
   /** Mount path of the Hub repositories, if not the default. */
   readonly hubRoot?: Path | undefined;
   /** Called after recovery and before any eviction; absent if cached files have no other hard links. */
@@ -136,7 +136,7 @@ export class BlockCache {
     this.limits = { ...blockCacheLimits, ...options.limits };
     this.#clock = options.clock;
     this.#logger = options.logger;
-    const room = options.room ?? new SharedRoom(options.disk);
+    const room = options.room ?? new SharedSpace(options.disk);
     this.#directories = options.directories.map((directory) => new CacheDirectory(directory, { ...options, room }));
     for (const directory of this.#directories) {
       directory.onFailed = () => this.#onDirectoryFailed(directory);

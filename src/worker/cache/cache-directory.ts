@@ -1,7 +1,7 @@
 /**
  * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error) its files are out
  * of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below the capacity) fills
- * stop until there is space again, and reads continue. The capacity follows the free space (shared-room.ts).
+ * stop until there is space again, and reads continue. The capacity follows the free space (shared-space.ts).
  *
  * Layout: `headpond-cache.json` (identity), `lock`, `versions/<fileVersionId>.data` and `.index`,
  * `packs/<number>.pack`.
@@ -14,7 +14,7 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Packs } from "./packs.ts";
-import { SharedRoom, type Tenant } from "./shared-room.ts";
+import { SharedSpace, type Tenant } from "./shared-space.ts";
 
 /** Interval at which a full file system is checked for free space. */
 const fullRetryMs = 5000;
@@ -42,7 +42,7 @@ export type CacheDirectoryOptions = { readonly path: string; readonly capacityBy
 export type CacheDirectoryDependencies = {
   readonly disk: Disk;
   /** Shared by all caches in the process; absent if this is the only one. */
-  readonly room?: SharedRoom;
+  readonly room?: SharedSpace;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -57,7 +57,7 @@ export class CacheDirectory implements Tenant {
   onFailed: (directory: CacheDirectory) => void = () => {};
   /** Called when a write found the file system full. */
   onFull: () => void = () => {};
-  readonly #room: SharedRoom;
+  readonly #room: SharedSpace;
   readonly #clock: Clock;
   readonly #logger: Logger;
   #lock: DiskLock | undefined;
@@ -81,7 +81,7 @@ export class CacheDirectory implements Tenant {
 
   constructor(
     options: CacheDirectoryOptions,
-    { disk, room = new SharedRoom(disk), clock, logger }: CacheDirectoryDependencies,
+    { disk, room = new SharedSpace(disk), clock, logger }: CacheDirectoryDependencies,
   ) {
     this.path = options.path;
     this.givenBytes = options.capacityBytes;

@@ -28,7 +28,7 @@ import type { Priority, Slots } from "../slots.ts";
 import { fetchFromOutside } from "./cross-region-fetch.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
-import type { PeerQuestion } from "./peer-request.ts";
+import type { PeerRequest } from "./peer-request.ts";
 
 /** How long a holder that failed to deliver a cached block is not asked for it again. */
 const stuckMs = 60_000;
@@ -92,7 +92,7 @@ export class BlockSources {
   }
 
   /** Takes the block, or what is missing of it, from a peer. */
-  async fromPeer(resources: FillResources, question: PeerQuestion): Promise<void> {
+  async fromPeer(resources: FillResources, question: PeerRequest): Promise<void> {
     const { members, events, peers } = this.#deps;
     const { fill } = resources;
     const { worker } = question;
@@ -124,7 +124,7 @@ export class BlockSources {
   /** Takes claimed blocks that follow each other from a peer. `onBlock` is told of each that is whole and right, and when it is stored. Rejects if not all came. */
   async runFromPeer(
     runResources: readonly FillResources[],
-    question: PeerQuestion,
+    question: PeerRequest,
     onBlock: (resources: FillResources, stored: Promise<void>) => void,
   ): Promise<void> {
     const { members, peers, events } = this.#deps;
@@ -152,12 +152,12 @@ export class BlockSources {
 
   async #makeRoom(resources: FillResources, slots: Slots): Promise<void> {
     const { fill } = resources;
-    fill.awaitsRoom = true;
+    fill.awaitsResources = true;
     try {
       await resources.takeSlot(slots);
       await resources.takeBuffer();
     } finally {
-      fill.awaitsRoom = false;
+      fill.awaitsResources = false;
     }
   }
 
@@ -277,11 +277,11 @@ export class BlockSources {
     const { file, filledBytes, length, aheadBytes } = fill;
     // What comes behind it by the same request may be on this machine before it is read.
     const bytes = length - filledBytes + (store ? Math.min(aheadBytes, receiveBytesMax) : 0);
-    fill.awaitsRoom = true;
+    fill.awaitsResources = true;
     try {
       return await this.#deps.egress.begin({ file: file.descriptor, from, store, bytes, read: fill });
     } finally {
-      fill.awaitsRoom = false;
+      fill.awaitsResources = false;
     }
   }
 
@@ -334,7 +334,7 @@ export class BlockSources {
   async #ask(
     fills: readonly Fill[],
     address: string,
-    question: PeerQuestion,
+    question: PeerRequest,
     read: (request: PeerBlockRequest, signal: AbortSignal) => Promise<void>,
   ): Promise<void> {
     const { members, peers, pace, room, egress } = this.#deps;

@@ -9,14 +9,14 @@ import { NodeClock } from "../../io/node-clock.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import { ClaimView } from "../claims/view.ts";
 import { Members } from "../peers/members.ts";
-import { type ClaimedReception, fetchRun } from "./claimed-fetch.ts";
+import { type ClaimedResources, fetchRun } from "./claimed-fetch.ts";
 
 const [self, neighbour] = ["w1", "w2"] as WorkerId[] as [WorkerId, WorkerId];
 const clock = new NodeClock();
 
-function receptionOf(block: number): ClaimedReception {
+function receptionOf(block: number): ClaimedResources {
   const file = { id: "1-1" as FileVersionId, isGone: false, goneError: () => assert.fail() };
-  const fill = { file, phase: "filling", filledBytes: 0, awaitsRoom: false, readsOrigin: false } as const;
+  const fill = { file, phase: "filling", filledBytes: 0, awaitsResources: false, readsOrigin: false } as const;
   return { fill: { ...fill, block: block as BlockIndex }, isCrowding: false, giveUp: () => {} };
 }
 
@@ -38,7 +38,7 @@ test("a neighbour is asked for blocks without a gap: its answer has each from th
     const sources = {
       fromPeer: () => assert.fail(),
       fromOutside: () => assert.fail(),
-      runFromPeer: async (runResources: readonly ClaimedReception[]) => {
+      runFromPeer: async (runResources: readonly ClaimedResources[]) => {
         questions.push(runResources.map(({ fill }) => fill.block));
       },
     };

@@ -14,7 +14,7 @@ import type { ClaimSession } from "../claims/session.ts";
 import type { Fill } from "../fill/fill.ts";
 import { isStoreSilent } from "../origin/source.ts";
 import type { Members } from "../peers/members.ts";
-import type { PeerQuestion } from "./peer-request.ts";
+import type { PeerRequest } from "./peer-request.ts";
 
 /** The fetch fails after this long without a byte or a new claimant. Long, because of throttling and small quotas. */
 const timeoutMsMin = 120_000;
@@ -23,21 +23,21 @@ const stalled = new HeadpondError("timeout", "a neighbour gave nothing for too l
 const reroute = new HeadpondError("cancelled", "the order of the workers has changed");
 
 /** The parts of a fill and its resources that are needed here; simulators have their own implementations. */
-export type ClaimedFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "readsOrigin"> & {
+export type ClaimedFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsResources" | "readsOrigin"> & {
   readonly file: Pick<CachedFile, "id" | "isGone" | "goneError">;
 };
-export type ClaimedReception = {
+export type ClaimedResources = {
   readonly fill: ClaimedFill;
   /** Others wait for what it takes up. */
   readonly isCrowding: boolean;
   giveUp(): void;
 };
-export type ClaimedSources<R extends ClaimedReception> = {
-  fromPeer(resources: R, question: PeerQuestion): Promise<void>;
+export type ClaimedSources<R extends ClaimedResources> = {
+  fromPeer(resources: R, question: PeerRequest): Promise<void>;
   /** Blocks that follow each other, by one request; `onBlock` is told of each that is whole, and when it is stored. Rejects if not all came. */
   runFromPeer?(
     runResources: readonly R[],
-    question: PeerQuestion,
+    question: PeerRequest,
     onBlock: (resources: R, stored: Promise<void>) => void,
   ): Promise<void>;
   /** From the under store, or another domain. */
@@ -46,7 +46,7 @@ export type ClaimedSources<R extends ClaimedReception> = {
   silenceMs?(resources: R): Promise<number>;
 };
 
-export type ClaimedFetchDependencies<R extends ClaimedReception> = {
+export type ClaimedFetchDependencies<R extends ClaimedResources> = {
   readonly clock: Clock;
   readonly session: ClaimSession;
   readonly members: Members;
@@ -61,7 +61,7 @@ export type ClaimedFetchDependencies<R extends ClaimedReception> = {
  * Fetches ascending blocks of one claimant in one request to the upstream neighbour. Blocks that do not arrive keep
  * their bytes and continue individually. Resolves with the neighbour if it should be skipped then. Never rejects.
  */
-export async function fetchRun<R extends ClaimedReception>(
+export async function fetchRun<R extends ClaimedResources>(
   run: readonly R[],
   dependencies: ClaimedFetchDependencies<R>,
   onBlock: (resources: R, stored: Promise<void>) => void,
@@ -92,7 +92,7 @@ export async function fetchRun<R extends ClaimedReception>(
   }
 }
 
-export async function fetchClaimed<R extends ClaimedReception>(
+export async function fetchClaimed<R extends ClaimedResources>(
   resources: R,
   dependencies: ClaimedFetchDependencies<R>,
 ): Promise<void> {
@@ -164,7 +164,7 @@ export async function fetchClaimed<R extends ClaimedReception>(
  * Releases slot and buffer while waiting, or workers that wait for each other's blocks could deadlock. Received bytes
  * stay unless another fill needs the resources: they may be all that is left of the block.
  */
-function makeRoom(resources: ClaimedReception): void {
+function makeRoom(resources: ClaimedResources): void {
   if (resources.isCrowding || resources.fill.filledBytes === 0) resources.giveUp();
 }
 
@@ -180,9 +180,9 @@ function watchAttempt(
   const { plan } = session.view;
   const look = (): void => {
     // Of a run the one that comes now.
-    const { block, awaitsRoom } = fills.find(({ phase }) => phase === "filling") ?? (fills[0] as ClaimedFill);
+    const { block, awaitsResources } = fills.find(({ phase }) => phase === "filling") ?? (fills[0] as ClaimedFill);
     // This worker is not ready, so the neighbour is not at fault.
-    if (awaitsRoom) attemptWatch = new AttemptWatch(bytesSoFar(), clock.monotonicMs());
+    if (awaitsResources) attemptWatch = new AttemptWatch(bytesSoFar(), clock.monotonicMs());
     const isSame = session.view.plan === plan && session.view.claimant(block) === claimant;
     const isBest = isSame || session.view.route(block)?.[0] === worker;
     const isClaimant = worker === session.view.claimant(block);
@@ -199,7 +199,7 @@ function watchAttempt(
 }
 
 /** A non-participant may have the block. False if the claim moved to another worker, which resumes from these bytes. */
-async function fromOriginOrOutside<R extends ClaimedReception>(
+async function fromOriginOrOutside<R extends ClaimedResources>(
   resources: R,
   { session, members, sources, signal, clock }: ClaimedFetchDependencies<R>,
 ): Promise<boolean> {

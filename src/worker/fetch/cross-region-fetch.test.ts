@@ -29,7 +29,7 @@ async function fetched(answer: (source: WorkerId | "origin", times: number) => H
     if (error !== undefined) throw error;
   };
   const fill = {
-    ...({ file, block: 0 as BlockIndex, phase: "filling", filledBytes: 0, awaitsRoom: false } as const),
+    ...({ file, block: 0 as BlockIndex, phase: "filling", filledBytes: 0, awaitsResources: false } as const),
     ...{ priority: loadPriority(5), waits: new DomainWaits() },
   };
   const fetching = fetchFromOutside(

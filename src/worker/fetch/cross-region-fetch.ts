@@ -19,7 +19,7 @@ import type { Members } from "../peers/members.ts";
 import type { SourcePace } from "../peers/source-pace.ts";
 import { readerPriority } from "../slots.ts";
 import type { OutsideFile, OutsideSource } from "./cross-region-sources.ts";
-import type { PeerQuestion } from "./peer-request.ts";
+import type { PeerRequest } from "./peer-request.ts";
 
 export const outsideFetchLimits = {
   /** Interval between progress checks. */
@@ -55,11 +55,11 @@ const askAgain = new HeadpondError("cancelled", "another domain gave nothing for
 const slow = new HeadpondError("cancelled", "others give blocks much faster than this domain");
 
 /** The parts of a fill and its resources that are needed here; simulators have their own implementations. */
-export type OutsideFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsRoom" | "priority"> & {
+export type OutsideFill = Pick<Fill, "block" | "phase" | "filledBytes" | "awaitsResources" | "priority"> & {
   readonly file: OutsideFile;
   readonly waits: DomainWaits;
 };
-export type OutsideReception = { readonly fill: OutsideFill; readonly isCrowding: boolean; giveUp(): void };
+export type CrossRegionResources = { readonly fill: OutsideFill; readonly isCrowding: boolean; giveUp(): void };
 
 export type OutsideFetchDependencies = {
   readonly clock: Clock;
@@ -69,13 +69,16 @@ export type OutsideFetchDependencies = {
   readonly sources: readonly OutsideSource[];
   /** Domains that load the file at the same time. */
   readonly together: readonly string[];
-  readonly fromPeer: (question: PeerQuestion) => Promise<void>;
+  readonly fromPeer: (question: PeerRequest) => Promise<void>;
   readonly fromOrigin: (signal: AbortSignal) => Promise<void>;
   readonly signal: AbortSignal;
 };
 
 /** Throws what the under store said if no source gives the block, or the signal's reason. */
-export async function fetchFromOutside(resources: OutsideReception, given: OutsideFetchDependencies): Promise<void> {
+export async function fetchFromOutside(
+  resources: CrossRegionResources,
+  given: OutsideFetchDependencies,
+): Promise<void> {
   const { clock, signal } = given;
   const { fill } = resources;
   const { loadPatienceMs, roundMs } = outsideFetchLimits;
@@ -95,7 +98,7 @@ export async function fetchFromOutside(resources: OutsideReception, given: Outsi
 
 /** Tries each source. If all fail, resolves with the under store's error: a miss in another region says nothing. */
 async function fromEach(
-  resources: OutsideReception,
+  resources: CrossRegionResources,
   given: OutsideFetchDependencies,
 ): Promise<HeadpondError | undefined> {
   const { clock, pace, sources, fromOrigin, signal, logger } = given;
@@ -136,7 +139,7 @@ async function fromEach(
 }
 
 /** Releases slot and buffer while waiting. Received bytes stay unless another fill needs the resources. */
-function makeRoom(resources: OutsideReception): void {
+function makeRoom(resources: CrossRegionResources): void {
   if (resources.isCrowding || resources.fill.filledBytes === 0) resources.giveUp();
 }
 
@@ -148,7 +151,7 @@ function isFinal(error: HeadpondError): boolean {
 type Domain = { readonly from: PriceLocation; readonly holders: readonly WorkerId[] };
 
 async function fromDomain(
-  resources: OutsideReception,
+  resources: CrossRegionResources,
   { from, holders }: Domain,
   { members, clock, pace, fromPeer, signal, together }: OutsideFetchDependencies,
 ): Promise<void> {
@@ -222,7 +225,7 @@ class SilenceWatch {
     let silentMs = 0;
     // Counted in checks, so that time in which this process was not scheduled does not count as silence.
     const look = (): void => {
-      silentMs = fill.filledBytes === bytes && !fill.awaitsRoom ? silentMs + lookMs : 0;
+      silentMs = fill.filledBytes === bytes && !fill.awaitsResources ? silentMs + lookMs : 0;
       bytes = fill.filledBytes;
       if (silentMs >= (bytes > first ? askAgainMidwayMs : askAgainMs)) onSilence();
       else this.#timer = this.#clock.timer(lookMs, look);

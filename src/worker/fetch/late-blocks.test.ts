@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 
-const limits = { ...testLimits, origin: { ...testLimits.origin, stallTimeoutMs: 3_600_000, anewMax: 2 } };
+const limits = { ...testLimits, origin: { ...testLimits.origin, stallTimeoutMs: 3_600_000, restartsMax: 2 } };
 
 for (const before of [0, testBlockBytes / 2]) {
   test(`a block of which ${before} bytes come, and then no more, is requested again: nothing comes twice`, async () => {

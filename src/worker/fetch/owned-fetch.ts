@@ -19,7 +19,7 @@ import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { chooseSource } from "../peers/source-choice.ts";
 import type { BlockSources } from "./block-sources.ts";
-import type { PeerQuestion } from "./peer-request.ts";
+import type { PeerRequest } from "./peer-request.ts";
 
 /** Redirects followed before the owner must serve the block itself. */
 const turnsMax = 3;
@@ -98,7 +98,7 @@ export class OwnedFetch {
    * An owner that is already sending the block redirects to a peer that forwards it. If that peer fails or is slow, the
    * owner serves the block itself. A slow owner redirects to this worker, which then takes over the fetch.
    */
-  async #fromOwnerOrUpstream(resources: FillResources, owner: PeerQuestion): Promise<void> {
+  async #fromOwnerOrUpstream(resources: FillResources, owner: PeerRequest): Promise<void> {
     const { sources, signal, members } = this.#deps;
     const { fill } = resources;
     // A pass-through file cannot be forwarded.
@@ -227,7 +227,7 @@ export class OwnedFetch {
     let { filledBytes } = fill;
     const look = (): void => {
       const isClaimed = !load.isClosed && load.view.claimant(fill.block) === claimant;
-      if (!isClaimed && fill.filledBytes === filledBytes && !fill.awaitsRoom) return over.abort(claimOver);
+      if (!isClaimed && fill.filledBytes === filledBytes && !fill.awaitsResources) return over.abort(claimOver);
       filledBytes = fill.filledBytes;
       timer = clock.timer(claimLookMs, look);
     };

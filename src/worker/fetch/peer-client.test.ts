@@ -37,9 +37,9 @@ test("a worker that gives what it holds is not blamed while there is no room for
       ...{ address: "w2:7080", worker: "w2" as WorkerId, by: "w1" as WorkerId, isSlow: false, skipped: [] },
       ...{ heldOnly: true, workersVersion: 1, waiting: ["aws/us-east-1"] },
       onHead: async () => {
-        fill.awaitsRoom = true;
+        fill.awaitsResources = true;
         await room.promise;
-        fill.awaitsRoom = false;
+        fill.awaitsResources = false;
         fill.begin(Buffer.alloc(bytes.length));
       },
     },

@@ -201,8 +201,8 @@ export class PeerClient {
   ): Promise<void> {
     const attempt = new AbortController();
     // A neighbour in a load may wait for a long time; the caller monitors its progress.
-    const awaitsRoom = (): boolean => fills.some((fill) => fill.awaitsRoom);
-    const watch = request.isWatched === true ? unwatched : this.#watch(request, attempt, awaitsRoom);
+    const awaitsResources = (): boolean => fills.some((fill) => fill.awaitsResources);
+    const watch = request.isWatched === true ? unwatched : this.#watch(request, attempt, awaitsResources);
     const [first] = fills as readonly [Fill];
     const { filledBytes } = first;
     const onLate = (): void => {
@@ -357,12 +357,12 @@ export class PeerClient {
   }
 
   /**
-   * Probes the peer after each silence, and aborts the attempt if that fails. `awaitsRoom`: this worker is not ready.
+   * Probes the peer after each silence, and aborts the attempt if that fails. `awaitsResources`: this worker is not ready.
    */
   #watch(
     request: Pick<PeerBlockRequest, "address" | "worker" | "heldOnly" | "isUpstream" | "waiting">,
     attempt: AbortController,
-    awaitsRoom: () => boolean = () => false,
+    awaitsResources: () => boolean = () => false,
   ): { heard(): void; end(): void } {
     const clock = this.#clock;
     const { quietMs } = this.#limits;
@@ -373,7 +373,7 @@ export class PeerClient {
     let signsMissed = signsMissedFirst;
     // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.
     const look = (): void => {
-      if (awaitsRoom()) heardMs = clock.monotonicMs();
+      if (awaitsResources()) heardMs = clock.monotonicMs();
       const leftMs = heardMs + quietMs - clock.monotonicMs();
       if (leftMs > 0) timer = clock.timer(leftMs, look);
       else onQuiet();

@@ -3,7 +3,7 @@
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { WorkerId } from "../../base/ids.ts";
 
-export type PeerQuestion = {
+export type PeerRequest = {
   readonly worker: WorkerId;
   /** Better owners that could not be asked. */
   readonly skipped: readonly WorkerId[];

@@ -8,7 +8,7 @@
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
+import { sharedMemoryOf, untilWriterStopped } from "../../io/system/shared-buffers.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import type { Fill } from "./fill.ts";
 
@@ -141,7 +141,7 @@ export class FillBuffers {
   /** An aborted read may still write to the buffer for a moment. */
   #toPool(buffer: Buffer): void {
     const pool = this.#poolOf(buffer);
-    const quiet = untilQuiet(buffer);
+    const quiet = untilWriterStopped(buffer);
     if (quiet === undefined) pool.give(buffer);
     else void quiet.then(() => this.#toPool(buffer));
   }

@@ -8,7 +8,7 @@
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { canHashInPlace, InPlaceHash } from "../../io/system/in-place-hash.ts";
-import { SharedBuffer, sharedMemoryOf, untilQuiet } from "../../io/system/shared-buffers.ts";
+import { SharedBuffer, sharedMemoryOf, untilWriterStopped } from "../../io/system/shared-buffers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
 import type { Priority } from "../slots.ts";
@@ -38,7 +38,7 @@ export class Fill {
   /** Set during an origin read for readers: hands the rest of the fetch over to another worker. */
   handOver: ((to: WorkerId) => void) | undefined;
   /** The source is ready, and the fill waits for a slot, a buffer or the egress meter. */
-  awaitsRoom = false;
+  awaitsResources = false;
   /** Bytes after this block that will be read next; the under store may be asked for them in one request. */
   aheadBytes = 0;
   /** Resolves when readers may use the bytes; rejects if the fetch fails. */
@@ -127,7 +127,7 @@ export class Fill {
    */
   async room(): Promise<Uint8Array | undefined> {
     while (this.#buffer !== undefined) {
-      const quiet = untilQuiet(this.#buffer);
+      const quiet = untilWriterStopped(this.#buffer);
       if (quiet === undefined) break;
       await quiet;
     }

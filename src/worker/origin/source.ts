@@ -31,7 +31,7 @@ export type OriginLimits = {
   /** After this long without a master or bytes from any under store, readers are told that the region is cut off. */
   readonly cutOffMs: number;
   /** How often a straggling read of one block is restarted (straggler-reads.ts). */
-  readonly anewMax: number;
+  readonly restartsMax: number;
 };
 
 export const originLimits: OriginLimits = {
@@ -41,7 +41,7 @@ export const originLimits: OriginLimits = {
   stallTimeoutMs: 30_000,
   quietMs: 1000,
   cutOffMs: 5000,
-  anewMax: 2,
+  restartsMax: 2,
 };
 
 export type OriginDependencies = {
@@ -58,7 +58,7 @@ export type OriginDependencies = {
   readonly onBytes: (fill: Pick<Fill, "file">, bytes: number) => void;
   /** Bytes that arrived in addition to the requested ones. */
   readonly onUnused?: (fill: Pick<Fill, "file">, bytes: number) => void;
-  readonly onAskedAnew: (fill: Fill) => void;
+  readonly onRestarted: (fill: Fill) => void;
   /** Whether any master can be reached. */
   readonly hasMaster: () => boolean;
   /** The mount's name, for messages. */
@@ -100,14 +100,14 @@ export async function readOrigin(
   let anew = 0;
   for (let attempt = 1; ; ) {
     try {
-      await readOnce(fill, dependencies, patience, anew < limits.anewMax, signal);
+      await readOnce(fill, dependencies, patience, anew < limits.restartsMax, signal);
       return;
     } catch (thrown) {
       if (signal.aborted) throw signal.reason;
       if (thrown instanceof StoodAside) throw thrown;
       if (thrown instanceof ReadRestarted) {
         anew++;
-        dependencies.onAskedAnew(fill);
+        dependencies.onRestarted(fill);
         continue;
       }
       const error = toHeadpondError(thrown);
@@ -217,7 +217,7 @@ class ReadWatch {
   #sinceMs: number;
   #timer: Timer;
   /** One function for all timers, because every chunk sets one. */
-  readonly #lookAgain = (): void => this.#look();
+  readonly #refreshPath = (): void => this.#look();
 
   constructor(
     fill: Fill,
@@ -237,7 +237,7 @@ class ReadWatch {
     this.#timed = patience.late.begin(clock.monotonicMs());
     this.#sinceMs = clock.monotonicMs();
     this.#lookMs = Math.min(limits.quietMs, store.traits.silenceMsMax ?? limits.stallTimeoutMs);
-    this.#timer = clock.timer(this.#lookMs, this.#lookAgain);
+    this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
   }
 
   get isLate(): boolean {
@@ -279,7 +279,7 @@ class ReadWatch {
     this.#silentMs = 0;
     this.#sinceMs = clock.monotonicMs();
     this.#lookMs = Math.min(limits.quietMs, this.#store.traits.silenceMsMax ?? limits.stallTimeoutMs);
-    if (!this.#attempt.signal.aborted) this.#timer = clock.timer(this.#lookMs, this.#lookAgain);
+    if (!this.#attempt.signal.aborted) this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
   }
 
   #look(): void {
@@ -298,7 +298,7 @@ class ReadWatch {
     else {
       // The last check must come before the store's own client would retry the request.
       this.#lookMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);
-      this.#timer = clock.timer(this.#lookMs, this.#lookAgain);
+      this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
     }
   }
 }

@@ -18,7 +18,7 @@ const wrongMax = 3;
 
 type Refusal = { readonly wrongCount: number };
 
-export class RefusedEnds {
+export class AbortedDownloads {
   readonly #refusals: BoundedMap<FileVersionId, Refusal>;
 
   constructor(clock: Clock) {

@@ -12,7 +12,7 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { BlockCache } from "./block-cache.ts";
-import { divideSpace, SharedRoom } from "./shared-room.ts";
+import { divideSpace, SharedSpace } from "./shared-space.ts";
 
 const blockBytes = 64 * KiB;
 /** A tenth of it stays free. */
@@ -21,7 +21,7 @@ const diskBytes = 10 * MiB;
 class Machine {
   readonly clock = new ManualClock();
   readonly disk = new MemoryDisk({ capacityBytes: diskBytes });
-  readonly room = new SharedRoom(this.disk);
+  readonly room = new SharedSpace(this.disk);
   #inode = 0;
 
   async cache(name: string, capacityBytes?: number): Promise<BlockCache> {

@@ -22,7 +22,7 @@ export type Tenant = {
   setCapacity(capacityBytes: number, excessBytes: number): void;
 };
 
-export class SharedRoom {
+export class SharedSpace {
   readonly #disk: Disk;
   readonly #tenants = new Map<Tenant, number | undefined>();
 

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import { ManualClock } from "../io/memory/manual-clock.ts";
-import { RefusedEnds } from "./refused-ends.ts";
+import { AbortedDownloads } from "./aborted-downloads.ts";
 
 const file = { id: "1-1", path: "/m/x", digest: { algorithm: "sha256", value: "00" } } as FileDescriptor;
 const other = { ...file, id: "2-1" } as FileDescriptor;
@@ -14,7 +14,7 @@ const wrong = refusal(new HeadpondError("corrupt", "not its digest"));
 
 test("who comes back for the rest of a refused content is given the whole, for an hour; others get their ranges", async () => {
   const clock = new ManualClock();
-  const refused = new RefusedEnds(clock);
+  const refused = new AbortedDownloads(clock);
   const rest = { range: "bytes=10485760-", host: "x" };
   refused.note(file, new HeadpondError("cancelled", "the client left"));
   assert.deepEqual(refused.followed(file, rest), rest);
@@ -27,7 +27,7 @@ test("who comes back for the rest of a refused content is given the whole, for a
 });
 
 test("a content that is wrong again and again is an error; workers that die are none", () => {
-  const refused = new RefusedEnds(new ManualClock());
+  const refused = new AbortedDownloads(new ManualClock());
   for (let time = 0; time < 10; time++) refused.note(file, died);
   for (let time = 0; time < 2; time++) refused.note(file, wrong);
   assert.deepEqual(refused.followed(file, {}), {});

@@ -8,7 +8,7 @@ const askTimeoutMs = 1000;
 /** Maximum cached connections. Beyond it, all are closed and reopened on demand. */
 const clientsMax = 32;
 
-export class MasterQuestions {
+export class MasterStatusClient {
   readonly #clients = new Map<string, HeadpondClient>();
   readonly #network: Network;
   readonly #partToken: string | undefined;
