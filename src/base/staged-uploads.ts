@@ -1,4 +1,4 @@
-/** What a worker reports about the multipart uploads that its S3 gateway stages. A drain waits for them. */
+/** A worker's report on the multipart uploads that its S3 gateway stages. A drain waits for them. */
 
 import type { Static } from "typebox";
 import { Count, Type } from "./schema.ts";

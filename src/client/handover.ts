@@ -1,6 +1,6 @@
 /**
- * Turns chunks that are pushed into chunks that are asked for. A chunk is given back to its pusher when the next one is
- * taken, so nothing is copied; how many are on the way at once is the pusher's choice.
+ * Adapts a producer that pushes chunks to a consumer that pulls them. A chunk is returned to the producer when the next
+ * one is taken, so nothing is copied. The producer decides how many are in flight.
  */
 
 type Given = { readonly chunk: Uint8Array; readonly release: () => void };
@@ -45,13 +45,13 @@ export class Handover {
     this.#serve();
   }
 
-  /** What was given before is still taken before the error. */
+  /** Chunks that were already pushed are delivered before the error. */
   fail(error: unknown): void {
     this.#failure ??= { error };
     this.end();
   }
 
-  /** The taker leaves: whoever pushes is let go. */
+  /** The consumer has stopped; releases the waiting producer. */
   close(): void {
     this.#ended = true;
     for (const { release } of this.#queue.splice(0)) release();

@@ -1,5 +1,5 @@
 /**
- * What a node remembers about TLS (docs/formats/tls.md). Each of its directories records that TLS is on and where the
+ * A node's stored TLS state (docs/formats/tls.md). Each of its directories records that TLS is on and where the
  * files are, so a start without the settings uses the same files or fails. Only `tls.mode: off` turns TLS off. Commands
  * on the machine find the certificate and the masters in the same way.
  */

@@ -24,6 +24,8 @@ import {
 import { withMasters } from "../processes/cluster.ts";
 import { findS3Server, startS3Server } from "../processes/s3-server.ts";
 import { signHead } from "../signed-s3-requests.ts";
+import { plantedEnvironment } from "../simulators/planted-process.ts";
+import { writeMutations } from "../simulators/write-simulator-mutations.ts";
 
 const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
 const rounds = Number(process.env["ROUNDS"] ?? 1);
@@ -78,10 +80,10 @@ class Clients {
     this.#endpoints = endpoints;
   }
 
-  async run(stop: AbortSignal): Promise<void> {
+  async run(stop: AbortSignal, among = keys): Promise<void> {
     const random = this.#random;
     while (!stop.aborted) {
-      const key = random.pick(keys);
+      const key = random.pick(among);
       const kind = random.pick(["put", "put", "put", "put", "get", "get", "get", "get", "delete"] as const);
       const ifValue = random.chance(0.4) ? this.#seen.get(key) : undefined;
       const condition = ifValue === undefined ? undefined : { ifValue };
@@ -208,3 +210,22 @@ test(
     );
   },
 );
+
+test("the check finds a master that evaluates conditions only when a write begins", { timeout: 300_000 }, async () => {
+  const { edits } = writeMutations.find(({ name }) => name.startsWith("conditions are evaluated")) ?? assert.fail();
+  await withMasters(
+    1,
+    async ({ masters, workers }) => {
+      await using client = connect({ masters: masters.addresses });
+      await client.mount("/runs", "workers://");
+      const clients = new Clients(workers.map(({ ready }) => ready.endpoints["s3"] ?? ""));
+      for (let round = 0; round < 40; round++) {
+        const stop = AbortSignal.timeout(2000);
+        await Promise.all(Array.from({ length: 4 }, () => clients.run(stop, ["/runs/a"])));
+        if (checkLinearizable(objectModel, clients.history.operations).kind === "violation") return;
+      }
+      assert.fail("the planted bug was not found");
+    },
+    { workers: 2, s3: true, environment: plantedEnvironment(edits) },
+  );
+});

@@ -42,7 +42,8 @@ registerHooks({
   },
 });
 
-export function plantCopy(name: string, edits: readonly Edit[]): PlantedCopy {
+/** The edited sources by URL. Throws if an edit no longer applies. */
+export function editedTexts(name: string, edits: readonly Edit[]): ReadonlyMap<string, string> {
   const texts = new Map<string, string>();
   for (const { file, find, replace } of edits) {
     const url = new URL(`${file}.ts`, sources);
@@ -53,6 +54,11 @@ export function plantCopy(name: string, edits: readonly Edit[]): PlantedCopy {
       text.replaceAll(find, () => replace),
     );
   }
+  return texts;
+}
+
+export function plantCopy(name: string, edits: readonly Edit[]): PlantedCopy {
+  const texts = editedTexts(name, edits);
   importers ??= findImporters();
   const touched = new Set(texts.keys());
   for (const url of touched) for (const importer of importers.get(url) ?? []) touched.add(importer);
