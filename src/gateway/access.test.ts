@@ -7,7 +7,7 @@ import { type FakeHub, startFakeHub } from "../testing/hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../testing/memory/gateways.ts";
 import { MemoryPolicy } from "../testing/memory/policy.ts";
 import { codeOf, type S3Answer, sendRaw, sendSigned } from "../testing/signed-s3-requests.ts";
-import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "./s3/signature.ts";
+import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "./s3/auth/signature.ts";
 import { canonicalQuery } from "./s3/uri-encoding.ts";
 
 const reader = "hp_reader_5ecret";

@@ -2,9 +2,9 @@
 
 import { GiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
-import { fixedS3Keys } from "../gateway/s3/keys.ts";
+import { fixedS3Keys } from "../gateway/s3/auth/keys.ts";
 import { S3Gateway } from "../gateway/s3/s3.ts";
-import { UploadStore } from "../gateway/s3/upload-store.ts";
+import { UploadStore } from "../gateway/s3/uploads/store.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
 import { silentLogger as logger } from "../io/logger.ts";

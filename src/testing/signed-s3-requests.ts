@@ -1,7 +1,7 @@
 /** Requests as no SDK would send them, byte for byte, with a right signature: for tests of the S3 gateway. */
 
 import http from "node:http";
-import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "../gateway/s3/signature.ts";
+import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "../gateway/s3/auth/signature.ts";
 import { canonicalQuery, decodeUri, encodeUriPath } from "../gateway/s3/uri-encoding.ts";
 import { digestHex } from "../io/hash/hash.ts";
 

@@ -7,7 +7,7 @@ import type { Right } from "../../base/auth/access.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
-import type { S3Caller } from "./keys.ts";
+import type { S3Caller } from "./auth/keys.ts";
 import { objectPath } from "./object-names.ts";
 import { S3Error } from "./s3-error.ts";
 

@@ -10,13 +10,13 @@ import type { GatewayClient } from "../gateway-client.ts";
 import { bucketConfiguration } from "./bucket-configuration.ts";
 import { refuseConditions } from "./conditions.ts";
 import { listObjects, listVersions } from "./listing.ts";
-import type { MultipartUploads } from "./multipart.ts";
 import { statOrNothing } from "./object-lookup.ts";
 import { removeObjects } from "./object-removal.ts";
 import { RequestBody } from "./request-body.ts";
 import { noSuchBucket, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
 import { serveTags } from "./tagging.ts";
+import type { MultipartUploads } from "./uploads/multipart.ts";
 
 /** The region that every bucket reports. Signatures may use any region. */
 const region = "us-east-1";

@@ -2,10 +2,10 @@
 // and of the page beside it for trailing headers.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { ChunkSigning } from "./authentication.ts";
+import type { ChunkSigning } from "./auth/authentication.ts";
+import { deriveSigningKey } from "./auth/signature.ts";
 import { decodeChunks } from "./chunked-body.ts";
 import { S3Error } from "./s3-error.ts";
-import { deriveSigningKey } from "./signature.ts";
 
 const scope = { date: "20130524", region: "us-east-1", service: "s3" };
 const signing = (seedSignature: string): ChunkSigning => ({

@@ -5,9 +5,9 @@
  */
 
 import { Digest, digestHex, equalSecrets } from "../../io/hash/hash.ts";
-import type { ChunkSigning } from "./authentication.ts";
+import type { ChunkSigning } from "./auth/authentication.ts";
+import { scopeText, sign } from "./auth/signature.ts";
 import { S3Error } from "./s3-error.ts";
-import { scopeText, sign } from "./signature.ts";
 
 const lineBytesMax = 1024;
 const trailerBytesMax = 8 * 1024;

@@ -7,7 +7,6 @@ import { accessControlDocument } from "./bucket-configuration.ts";
 import { requireBucket } from "./bucket-requests.ts";
 import { readConditions } from "./conditions.ts";
 import { openCopySource } from "./copy-source.ts";
-import type { MultipartUploads } from "./multipart.ts";
 import { answerAttributes } from "./object-attributes.ts";
 import { objectPath, writablePath } from "./object-names.ts";
 import { answerDirectory, type ObjectReadingParts, readObject } from "./object-reading.ts";
@@ -17,6 +16,7 @@ import { noSuchKey, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
 import { answerSlowly } from "./slow-answer.ts";
 import { serveTags } from "./tagging.ts";
+import type { MultipartUploads } from "./uploads/multipart.ts";
 
 /** Subresources of the S3 API that are not supported. */
 const unserved = ["legal-hold", "retention", "torrent", "select", "restore", "renameObject"];

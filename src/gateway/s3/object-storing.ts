@@ -5,7 +5,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import type { CheckedRequest } from "./authentication.ts";
+import type { CheckedRequest } from "./auth/authentication.ts";
 import { BodyChecks, type Checksum, checksumAlgorithmOf } from "./checksums.ts";
 import { readConditions, requireConditions } from "./conditions.ts";
 import type { CopySource } from "./copy-source.ts";

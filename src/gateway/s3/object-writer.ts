@@ -12,7 +12,7 @@ import { statOrNothing } from "./object-lookup.ts";
 import { notesAsMetadata, type ObjectNotes } from "./object-notes.ts";
 import { encodeParts, partsRecord } from "./object-parts.ts";
 import { S3Error } from "./s3-error.ts";
-import type { UploadPart } from "./upload-store.ts";
+import type { UploadPart } from "./uploads/store.ts";
 
 export type ObjectToWrite = {
   readonly path: Path;

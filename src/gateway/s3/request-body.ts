@@ -1,7 +1,7 @@
 /** Decodes an S3 request body, and verifies every checksum and signature before the stream ends. */
 
 import type { HttpRequest } from "../../io/http/request.ts";
-import type { CheckedRequest } from "./authentication.ts";
+import type { CheckedRequest } from "./auth/authentication.ts";
 import { BodyChecks, type Checksum, type ChecksumAlgorithm } from "./checksums.ts";
 import { decodeChunks } from "./chunked-body.ts";
 import { S3Error } from "./s3-error.ts";

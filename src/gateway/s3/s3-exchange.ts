@@ -3,7 +3,7 @@
 import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import type { CheckedRequest } from "./authentication.ts";
+import type { CheckedRequest } from "./auth/authentication.ts";
 
 export type S3Exchange = {
   readonly request: HttpRequest;

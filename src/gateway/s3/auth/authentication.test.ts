@@ -1,11 +1,11 @@
 // The requests and signatures of "Examples: Signature Calculations in AWS Signature Version 4" (Amazon S3 API Reference).
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { NodeClock } from "../../io/node-clock.ts";
+import { NodeClock } from "../../../io/node-clock.ts";
+import { readTarget } from "../object-names.ts";
+import { S3Error } from "../s3-error.ts";
 import { Authentication, type CheckedRequest, type RequestToCheck } from "./authentication.ts";
 import { fixedS3Keys, type S3AnonymousAccess } from "./keys.ts";
-import { readTarget } from "./object-names.ts";
-import { S3Error } from "./s3-error.ts";
 
 const accessKeyId = "AKIAIOSFODNN7EXAMPLE";
 const secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { BoundedMap } from "../../base/bounded-map.ts";
-import type { Path } from "../../base/path.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import type { HttpResponse } from "../../io/http/response.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import type { CopySource } from "./copy-source.ts";
+import { BoundedMap } from "../../../base/bounded-map.ts";
+import type { Path } from "../../../base/path.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { HttpResponse } from "../../../io/http/response.ts";
+import { ManualClock } from "../../../io/memory/manual-clock.ts";
+import type { CopySource } from "../copy-source.ts";
+import { xmlDocument, xmlElement, xmlText } from "../xml-writing.ts";
 import { type MultipartParts, MultipartUploads, type UploadRequest } from "./multipart.ts";
-import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 
 test("a list of uploads goes on if another worker has more of them than it told", async () => {
   const upload = xmlElement("Upload", xmlText("Key", "k"), xmlText("UploadId", "u"), xmlText("Initiated", "then"));

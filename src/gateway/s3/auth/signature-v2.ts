@@ -4,9 +4,9 @@
  * `Content-Type`, all `x-amz-…` values and the subresources, but not the host or other query parameters.
  */
 
-import { hmacSha1 } from "../../io/hash/hash.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import { S3Error } from "./s3-error.ts";
+import { hmacSha1 } from "../../../io/hash/hash.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import { S3Error } from "../s3-error.ts";
 
 /** Query parameters that are signed. A parameter that selects another operation on the same path must be among them. */
 const subresources = new Set([

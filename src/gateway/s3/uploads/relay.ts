@@ -3,12 +3,12 @@
  * request is forwarded unchanged, and its signature is checked again.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
-import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import type { HttpResponse } from "../../io/http/response.ts";
-import { queryHeaders } from "./amz-headers.ts";
-import { peerIdleTimeoutMs, type UploadPeer, type UploadPeers } from "./upload-peers.ts";
+import { HeadpondError } from "../../../base/errors.ts";
+import type { HttpClientResponse } from "../../../io/http/client-response.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { HttpResponse } from "../../../io/http/response.ts";
+import { queryHeaders } from "../amz-headers.ts";
+import { peerIdleTimeoutMs, type UploadPeer, type UploadPeers } from "./peers.ts";
 
 /** Marks a request that has already been relayed. */
 const relayedHeader = "x-headpond-relayed";

@@ -1,15 +1,15 @@
 /**
  * Finds the worker that stages a multipart upload. The upload id names the worker that created it. If the upload has
- * moved since (upload-handover.ts), that worker names the next one; if it cannot, all workers are asked.
+ * moved since (handover.ts), that worker names the next one; if it cannot, all workers are asked.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError } from "../../base/errors.ts";
-import type { Clock } from "../../io/clock.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import type { HttpResponse } from "../../io/http/response.ts";
-import type { UploadPeer, UploadPeers } from "./upload-peers.ts";
-import { type UploadStore, uploadRetentionMs } from "./upload-store.ts";
+import { BoundedMap } from "../../../base/bounded-map.ts";
+import { HeadpondError } from "../../../base/errors.ts";
+import type { Clock } from "../../../io/clock.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { HttpResponse } from "../../../io/http/response.ts";
+import type { UploadPeer, UploadPeers } from "./peers.ts";
+import { type UploadStore, uploadRetentionMs } from "./store.ts";
 
 /** The base64url of a worker id, or `-` for an unknown upload. */
 const holderHeader = "x-headpond-upload-holder";

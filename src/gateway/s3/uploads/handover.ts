@@ -6,18 +6,18 @@
  * so a forged offer can neither plant nor read an upload. Requests for the upload wait while it moves.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
-import type { Clock } from "../../io/clock.ts";
-import { equalSecrets } from "../../io/hash/hash.ts";
-import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import type { HttpResponse } from "../../io/http/response.ts";
-import type { Logger } from "../../io/logger.ts";
-import { answerSlowly } from "./slow-answer.ts";
-import { isUploadId, type UploadLocator } from "./upload-locator.ts";
-import { type PeerOperation, peerHeader, type UploadPeer, type UploadPeers } from "./upload-peers.ts";
-import { noSuchUpload, type UploadPart, type UploadStore } from "./upload-store.ts";
-import { xmlDocument } from "./xml-writing.ts";
+import { HeadpondError } from "../../../base/errors.ts";
+import type { Clock } from "../../../io/clock.ts";
+import { equalSecrets } from "../../../io/hash/hash.ts";
+import type { HttpClientResponse } from "../../../io/http/client-response.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { HttpResponse } from "../../../io/http/response.ts";
+import type { Logger } from "../../../io/logger.ts";
+import { answerSlowly } from "../slow-answer.ts";
+import { xmlDocument } from "../xml-writing.ts";
+import { isUploadId, type UploadLocator } from "./locator.ts";
+import { type PeerOperation, peerHeader, type UploadPeer, type UploadPeers } from "./peers.ts";
+import { noSuchUpload, type UploadPart, type UploadStore } from "./store.ts";
 
 const drainCheckMs = 500;
 /** Pause after a failed attempt during a drain, since each attempt delays the upload's requests. */

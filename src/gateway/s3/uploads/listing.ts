@@ -1,14 +1,14 @@
 /** ListMultipartUploads and ListParts. */
 
-import type { HttpRequest } from "../../io/http/request.ts";
-import { compareKeys } from "./key-order.ts";
-import { ownerElement } from "./listing.ts";
-import { checksumElement, xmlTime } from "./object-facts.ts";
-import { readCount } from "./query-numbers.ts";
-import type { UploadRelay } from "./upload-relay.ts";
-import type { UploadStore } from "./upload-store.ts";
-import { readXml } from "./xml-reading.ts";
-import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import { compareKeys } from "../key-order.ts";
+import { ownerElement } from "../listing.ts";
+import { checksumElement, xmlTime } from "../object-facts.ts";
+import { readCount } from "../query-numbers.ts";
+import { readXml } from "../xml-reading.ts";
+import { xmlDocument, xmlElement, xmlText } from "../xml-writing.ts";
+import type { UploadRelay } from "./relay.ts";
+import type { UploadStore } from "./store.ts";
 
 const pageMax = 1000;
 const replyBytesMax = 8 * 1024 * 1024;

@@ -4,15 +4,15 @@
  * to a limit. Uploads that are idle for a day are removed.
  */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { formatBytes } from "../../base/units.ts";
-import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
-import { Digest } from "../../io/hash/hash.ts";
-import type { Logger } from "../../io/logger.ts";
-import type { ChecksumAlgorithm, ChecksumType } from "./checksums.ts";
-import type { ObjectNotes } from "./object-notes.ts";
-import { S3Error } from "./s3-error.ts";
+import { HeadpondError, isHeadpondError } from "../../../base/errors.ts";
+import { formatBytes } from "../../../base/units.ts";
+import type { Clock, Timer } from "../../../io/clock.ts";
+import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../../io/disk/disk.ts";
+import { Digest } from "../../../io/hash/hash.ts";
+import type { Logger } from "../../../io/logger.ts";
+import type { ChecksumAlgorithm, ChecksumType } from "../checksums.ts";
+import type { ObjectNotes } from "../object-notes.ts";
+import { S3Error } from "../s3-error.ts";
 
 export const uploadRetentionMs = 24 * 3600_000;
 const sweepMs = 10 * 60_000;

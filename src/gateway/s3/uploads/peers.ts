@@ -3,11 +3,11 @@
  * (docs/formats/uploads.md). A gateway only ever dials addresses that the masters list.
  */
 
-import type { WorkerAddress } from "../../base/cluster.ts";
-import { egressDomain, nearness } from "../../base/place.ts";
-import type { HeadpondClient } from "../../client/connect.ts";
-import type { HttpClient } from "../../io/http/client.ts";
-import type { HttpClientResponse } from "../../io/http/client-response.ts";
+import type { WorkerAddress } from "../../../base/cluster.ts";
+import { egressDomain, nearness } from "../../../base/place.ts";
+import type { HeadpondClient } from "../../../client/connect.ts";
+import type { HttpClient } from "../../../io/http/client.ts";
+import type { HttpClientResponse } from "../../../io/http/client-response.ts";
 
 /** Names the operation of a request between gateways. */
 export const peerHeader = "x-headpond-upload";

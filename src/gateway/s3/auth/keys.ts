@@ -3,8 +3,8 @@
  * on, and from the configuration otherwise.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
-import type { GatewayCaller, GatewayCallers } from "../gateway-callers.ts";
+import { isHeadpondError } from "../../../base/errors.ts";
+import type { GatewayCaller, GatewayCallers } from "../../gateway-callers.ts";
 
 export type S3Caller = {
   /** For logs and messages; never a secret. */

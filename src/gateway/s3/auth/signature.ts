@@ -3,8 +3,8 @@
  * 4)"). `authentication.ts` applies them to requests.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
-import { digestHex, hmacSha256 } from "../../io/hash/hash.ts";
+import { BoundedMap } from "../../../base/bounded-map.ts";
+import { digestHex, hmacSha256 } from "../../../io/hash/hash.ts";
 
 export const signatureAlgorithm = "AWS4-HMAC-SHA256";
 

@@ -4,13 +4,14 @@
  * and SigV4A not at all.
  */
 
-import type { Clock } from "../../io/clock.ts";
-import { equalSecrets } from "../../io/hash/hash.ts";
-import { refuseCrossSiteRequest } from "../../io/http/foreign-pages.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
+import type { Clock } from "../../../io/clock.ts";
+import { equalSecrets } from "../../../io/hash/hash.ts";
+import { refuseCrossSiteRequest } from "../../../io/http/foreign-pages.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { S3Target } from "../object-names.ts";
+import { S3Error } from "../s3-error.ts";
+import { canonicalQuery, encodeUriPath } from "../uri-encoding.ts";
 import type { S3Caller, S3Key, S3Keys } from "./keys.ts";
-import type { S3Target } from "./object-names.ts";
-import { S3Error } from "./s3-error.ts";
 import {
   canonicalRequest,
   type SignatureScope,
@@ -21,7 +22,6 @@ import {
   stringToSign,
 } from "./signature.ts";
 import { signV2, stringToSignV2 } from "./signature-v2.ts";
-import { canonicalQuery, encodeUriPath } from "./uri-encoding.ts";
 
 /** Maximum clock skew, as at AWS. */
 const skewMsMax = 15 * 60_000;

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { MiB } from "../../base/units.ts";
-import { type S3Worker, type S3Workers, startS3Workers } from "../../testing/s3-workers.ts";
-import { codeOf, type S3Answer, sendRaw, sendSigned } from "../../testing/signed-s3-requests.ts";
+import { MiB } from "../../../base/units.ts";
+import { type S3Worker, type S3Workers, startS3Workers } from "../../../testing/s3-workers.ts";
+import { codeOf, type S3Answer, sendRaw, sendSigned } from "../../../testing/signed-s3-requests.ts";
 
 type Three = readonly [S3Worker, S3Worker, S3Worker];
 

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
-import { S3Error } from "./s3-error.ts";
-import { type UploadPart, type UploadSpace, UploadStore } from "./upload-store.ts";
+import { silentLogger } from "../../../io/logger.ts";
+import { ManualClock } from "../../../io/memory/manual-clock.ts";
+import { MemoryDisk } from "../../../io/memory/memory-disk.ts";
+import { S3Error } from "../s3-error.ts";
+import { type UploadPart, type UploadSpace, UploadStore } from "./store.ts";
 
 const about = { bucket: "b", key: "k", startedMs: 1, notes: {} };
 const [disk, clock] = [new MemoryDisk(), new ManualClock()];

@@ -1,35 +1,35 @@
 /**
- * Multipart uploads. Parts are staged on the disk of the worker that created the upload (upload-store.ts), and written
+ * Multipart uploads. Parts are staged on the disk of the worker that created the upload (store.ts), and written
  * to the under store as one object on completion. The object is therefore written once and atomically in any store.
- * Other workers relay requests (upload-relay.ts). An upload moves if its worker is draining or full
- * (upload-handover.ts). If the staging worker is lost, its uploads must be restarted.
+ * Other workers relay requests (relay.ts). An upload moves if its worker is draining or full
+ * (handover.ts). If the staging worker is lost, its uploads must be restarted.
  */
 
-import type { BoundedMap } from "../../base/bounded-map.ts";
-import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import type { Path } from "../../base/path.ts";
-import type { Clock } from "../../io/clock.ts";
-import type { HttpRequest } from "../../io/http/request.ts";
-import type { HttpResponse } from "../../io/http/response.ts";
-import type { CheckedRequest } from "./authentication.ts";
-import { BodyChecks, type Checksum, checksumAlgorithmOf, checksumTypeOf, compositeChecksum } from "./checksums.ts";
-import { readConditions, refuseConditions, requireTime } from "./conditions.ts";
-import type { CopySource } from "./copy-source.ts";
-import { checksumElement, checksumElements, xmlTime } from "./object-facts.ts";
-import type { ObjectNotes } from "./object-notes.ts";
-import type { ObjectWriter } from "./object-writer.ts";
-import { readPartNumber } from "./query-numbers.ts";
-import { RequestBody } from "./request-body.ts";
-import { S3Error } from "./s3-error.ts";
-import { sendXml } from "./s3-exchange.ts";
-import { answerSlowly } from "./slow-answer.ts";
-import type { UploadHandover } from "./upload-handover.ts";
-import { listParts, listUploads } from "./upload-listing.ts";
-import type { UploadLocator } from "./upload-locator.ts";
-import type { UploadRelay } from "./upload-relay.ts";
-import { noSuchUpload, totalBytes, type UploadAbout, type UploadPart, type UploadStore } from "./upload-store.ts";
-import { malformed, readXml, type XmlNode } from "./xml-reading.ts";
-import { xmlDocument, xmlText } from "./xml-writing.ts";
+import type { BoundedMap } from "../../../base/bounded-map.ts";
+import { isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import type { Path } from "../../../base/path.ts";
+import type { Clock } from "../../../io/clock.ts";
+import type { HttpRequest } from "../../../io/http/request.ts";
+import type { HttpResponse } from "../../../io/http/response.ts";
+import type { CheckedRequest } from "../auth/authentication.ts";
+import { BodyChecks, type Checksum, checksumAlgorithmOf, checksumTypeOf, compositeChecksum } from "../checksums.ts";
+import { readConditions, refuseConditions, requireTime } from "../conditions.ts";
+import type { CopySource } from "../copy-source.ts";
+import { checksumElement, checksumElements, xmlTime } from "../object-facts.ts";
+import type { ObjectNotes } from "../object-notes.ts";
+import type { ObjectWriter } from "../object-writer.ts";
+import { readPartNumber } from "../query-numbers.ts";
+import { RequestBody } from "../request-body.ts";
+import { S3Error } from "../s3-error.ts";
+import { sendXml } from "../s3-exchange.ts";
+import { answerSlowly } from "../slow-answer.ts";
+import { malformed, readXml, type XmlNode } from "../xml-reading.ts";
+import { xmlDocument, xmlText } from "../xml-writing.ts";
+import type { UploadHandover } from "./handover.ts";
+import { listParts, listUploads } from "./listing.ts";
+import type { UploadLocator } from "./locator.ts";
+import type { UploadRelay } from "./relay.ts";
+import { noSuchUpload, totalBytes, type UploadAbout, type UploadPart, type UploadStore } from "./store.ts";
 
 const partBytesMax = 5 * 1024 ** 3;
 const documentBytesMax = 8 * 1024 * 1024;
