@@ -35,7 +35,7 @@ export const Alias = Type.Object({
   version: Count,
   /** The pending target, which takes effect once it is READY, and its requester. */
   next: Type.Optional(Type.Object({ ...ModelVersion.properties, by: Type.String() })),
-  /** The newest version at the time of a manual switch. Policies leave the alias alone until a newer one appears. */
+  /** The newest version at the time of the last manual switch. Policies move the alias only to newer ones. */
   heldAt: Type.Optional(ModelVersion),
   /** The newest last. */
   history: Type.Array(AliasSwitch),

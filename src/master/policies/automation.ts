@@ -9,10 +9,9 @@ import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { type Alias, isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type Area, areasOf } from "../../base/models/placement.ts";
-import { isVersionName, versionOrder } from "../../base/models/version-names.ts";
-import { baseName, type Path } from "../../base/path.ts";
+import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -26,6 +25,7 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Decision, decide, type Version } from "./decisions.ts";
+import { heldTarget, isNewer } from "./holds.ts";
 import type { ModelLines } from "./model-lines.ts";
 import { type Obstacle, obstaclesOf, type Problem } from "./obstacles.ts";
 import type { PolicyStore, Rule } from "./policy-store.ts";
@@ -41,7 +41,7 @@ const remembersMax = 100_000;
 const decisionsPerSlice = 2000;
 
 export type AutomationDependencies = RetentionDependencies & {
-  readonly namespace: Pick<Namespace, "applied">;
+  readonly namespace: Pick<Namespace, "applied" | "list">;
   readonly events: Pick<EventLog, "isUnchanged">;
   readonly policies: PolicyStore;
   readonly aliases: AliasStore;
@@ -454,21 +454,30 @@ export class Automation implements PolicyDemands {
     this.#renewedAt.set(series, now.commit);
   }
 
-  /** Switches an alias to the newest version, unless a user has switched it away from that version. */
+  /** Switches an alias to the newest version, or to the operator's choice if that still holds. */
   async #follow(alias: Path, { path, commit, series }: Version, policy: string): Promise<boolean> {
     const { aliases, namespace, logger } = this.#deps;
     const now = aliases.get(alias);
     const newest: ModelVersion = { path, commit };
     this.#switchErrors.delete(alias);
-    if (isSameVersion(now?.target, newest, series) || (now !== undefined && this.#isHeld(now, newest, series)))
+    // A user has set a pending target, or there is nothing to do.
+    if (now?.next !== undefined || isSameVersion(now?.target, newest, series)) return false;
+    const exists = (directory: Path): boolean =>
+      namespace.find(directory)?.kind === "directory" && namespace.list(directory, { limit: 1 }).length > 0;
+    const chosen = now === undefined ? undefined : heldTarget(now, newest, series, exists);
+    if (chosen !== undefined && !exists(chosen.path)) {
+      this.#switchErrors.set(alias, `${chosen.path} was chosen by hand, and is no longer in the store: set the alias`);
       return false;
-    // A user has set a pending target.
-    if (now?.next !== undefined) return false;
+    }
+    const to = chosen ?? newest;
+    if (isSameVersion(now?.target, to, series)) return false;
+    const heldAt = now?.heldAt;
+    const hold = heldAt !== undefined && (chosen !== undefined || isNewer(to, heldAt, series)) ? { heldAt } : {};
     try {
       if (now === undefined && namespace.find(alias) !== undefined) {
         throw new HeadpondError("already-exists", `${alias} already exists: an alias would hide it`);
       }
-      await aliases.switch(alias, newest, { by: `policy ${policy}`, ifVersion: now?.version ?? 0 });
+      await aliases.switch(alias, to, { by: `policy ${policy}`, ifVersion: now?.version ?? 0, ...hold });
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (error.code === "not-leader") throw error;
@@ -481,18 +490,9 @@ export class Automation implements PolicyDemands {
       return false;
     }
     this.#unfollowed.delete(policy);
-    logger.info("switched an alias to the newest version", { alias, path, commit, policy });
+    const which = chosen === undefined ? "the newest version" : "the version that was chosen by hand";
+    logger.info(`switched an alias to ${which}`, { alias, ...to, policy });
     return true;
-  }
-
-  /** After a manual switch only a newer version moves the alias, also if the rejected one has been deleted since. */
-  #isHeld({ heldAt, target }: Alias, newest: ModelVersion, series: Path): boolean {
-    if (heldAt === undefined) return false;
-    if (isSameVersion(heldAt, newest, series)) return true;
-    const names = [newest, heldAt].map(({ path }) => (path === series ? "" : baseName(path)));
-    const [newestName = "", heldName = ""] = names;
-    const isOlder = names.every(isVersionName) && (versionOrder(newestName, heldName) ?? 0) < 0;
-    return isOlder && this.#deps.namespace.find(target.path) !== undefined;
   }
 
   /** Switches the aliases whose pending target has become READY. */

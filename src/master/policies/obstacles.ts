@@ -9,6 +9,7 @@ import type { Area } from "../../base/models/placement.ts";
 import { isTemporaryName } from "../../base/models/version-names.ts";
 import { baseName } from "../../base/path.ts";
 import type { Decision, Version } from "./decisions.ts";
+import { isManual, isNewer } from "./holds.ts";
 import { modifiedMsOf } from "./version-order.ts";
 
 /** The causes that need an operator, or at least a trainer. */
@@ -72,8 +73,9 @@ function problemOfNewest(newest: Version, to: string | undefined, facts: Rollout
   if (alias.next !== undefined) {
     return { cause: "held", reason: `${alias.next.by} has chosen another version, which is being loaded` };
   }
-  if (alias.heldAt === undefined || problem !== undefined) return problem;
-  const by = alias.history.at(-1)?.by ?? "a user";
+  if (alias.heldAt === undefined || isNewer(newest, alias.heldAt, newest.series) || problem !== undefined)
+    return problem;
+  const by = alias.history.findLast(isManual)?.by ?? "a user";
   return { cause: "held", reason: `${by} set the alias by hand, so it moves again only for a newer version` };
 }
 
@@ -82,5 +84,5 @@ function isOverlooked(version: Version, newest: Version | undefined, alias: Alia
   if (version.isAliased || isTemporaryName(baseName(version.path))) return false;
   const modifiedMs = modifiedMsOf(version);
   if (version.ignored === "stray" && newest !== undefined && modifiedMs < modifiedMsOf(newest)) return false;
-  return alias?.history.some(({ by, timeMs }) => timeMs > modifiedMs && !by.startsWith("policy ")) !== true;
+  return alias?.history.some((step) => step.timeMs > modifiedMs && isManual(step)) !== true;
 }

@@ -240,6 +240,39 @@ for (const mount of ["/models", "/m"]) {
       assert.deepEqual(await history(), ["v1", "v2", "v3", "v2", "v1", "v4"]);
     });
 
+    it("returns to the operator's choice, not to a rejected version, when later ones are damaged or deleted", async () => {
+      await begin({});
+      for (const name of ["v1", "v2"]) await publish(name);
+      await rollBack();
+      await publish("v3");
+      put("v3", { "model.safetensors": sound.subarray(0, 300) });
+      await reaches("v1");
+      await blocked("v2", /^(?!policy ).* set the alias by hand/);
+      for (const name of ["v3", "v4"]) await publish(name);
+      await failOver();
+      for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v4/${name}`);
+      await reaches("v3");
+      for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v3/${name}`);
+      await reaches("v1");
+      assert.deepEqual(await history(), ["v1", "v2", "v1", "v3", "v1", "v3", "v4", "v3", "v1"]);
+    });
+
+    it("reports that the version of a rollback was deleted, and does not undo the rollback", async () => {
+      await begin({});
+      for (const name of ["v1", "v2"]) await publish(name);
+      await rollBack();
+      for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v1/${name}`);
+      await blocked("v2", /v1 was chosen by hand, and is no longer in the store/);
+      const metrics = await (await fetch(`${test.http}/metrics`)).text();
+      assert.match(metrics, /headpond_master_rollouts_blocked\{cause="alias"\} 1/);
+      assert.deepEqual(await history(), ["v1", "v2", "v1"]);
+      put("v1");
+      await blocked("v2", /set the alias by hand/);
+      await setAlias("v2");
+      for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v2/${name}`);
+      await reaches("v1");
+    });
+
     it("sends model.ready once, whatever made the model READY", async () => {
       await begin();
       for (const name of ["v1", "v2", "v3", "v4"]) put(name);
