@@ -4,7 +4,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { HubCommit, HubEntry, HubFile } from "./commit.ts";
 import type { Repository } from "./routes.ts";
 
-/** The pointer that Git stores in place of an LFS file (git-lfs, docs/spec.md). */
+/** The pointer that Git stores in place of an LFS file (see the Git LFS specification). */
 function pointer(file: HubFile): string {
   return `version https://git-lfs.github.com/spec/v1\noid sha256:${file.sha256}\nsize ${file.file.sizeBytes}\n`;
 }
