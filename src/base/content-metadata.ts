@@ -5,6 +5,7 @@
 
 import { HeadpondError } from "./errors.ts";
 import type { Attributes, FileStatus } from "./file.ts";
+import type { Path } from "./path.ts";
 
 /** Records by name, e.g. `{ "s3.headers": { "content-type": "text/csv" } }`. Each has at most 4 KiB as JSON. */
 export type ContentMetadata = Readonly<Record<string, Readonly<Record<string, string>>>>;
@@ -14,12 +15,14 @@ type Described = Pick<FileStatus, "attributes" | "contentVersion">;
 /** The record whose `value` is the entity tag that the writer gave the content. */
 export const entityTagRecord = "content.etag";
 
-/** Conditions on the content that a write replaces. */
+/** Conditions of a write, which its commit evaluates. */
 export type WriteCondition = {
   /** No file exists. */
   readonly exclusive?: boolean;
   /** The file has this etag or entity tag; `*` matches any file. */
   readonly ifEtag?: string;
+  /** This ancestor of the path is an existing directory. */
+  readonly within?: Path;
 };
 
 export function metadataAttributes(metadata: ContentMetadata, contentVersion: number): Attributes {

@@ -40,6 +40,10 @@ export async function writeDirectly(
   options: WriteOptions,
 ): Promise<WrittenFile> {
   const write = { parts, path, options };
+  // From `create` on, the incomplete file keeps the directory from being removed as empty.
+  if (options.within !== undefined) {
+    await parts.masters.call(methods.stat, { path: options.within }, { ...callOptions(options), readOnly: true });
+  }
   if (options.ifEtag !== undefined) return withMetadata(write, await locked(write, () => writeOnce(write, source)));
   for (let attempt = 1; ; attempt++) {
     try {

@@ -30,6 +30,8 @@ export type WriteOptions = CallOptions & {
   readonly ifEtag?: string;
   /** Create missing parent directories. Default true. */
   readonly recursive?: boolean;
+  /** An ancestor directory that the write never creates. Fail with `not-found` if it is missing when the write commits. */
+  readonly within?: string;
   /**
    * Records that are committed together with the content, and apply until it is replaced (`metadataOf`). A function is
    * called after the body has ended.

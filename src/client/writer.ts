@@ -176,6 +176,12 @@ class StagedWrite {
   }
 }
 
-function targetOf(path: string, { recursive = true, exclusive, ifEtag }: WriteOptions) {
-  return { path, recursive, ...(exclusive === true ? { exclusive } : {}), ...(ifEtag === undefined ? {} : { ifEtag }) };
+function targetOf(path: string, { recursive = true, within, exclusive, ifEtag }: WriteOptions) {
+  return {
+    path,
+    recursive,
+    ...(within === undefined ? {} : { within }),
+    ...(exclusive === true ? { exclusive } : {}),
+    ...(ifEtag === undefined ? {} : { ifEtag }),
+  };
 }

@@ -119,6 +119,8 @@ const writeTarget = {
   exclusive: Type.Optional(Type.Boolean()),
   /** Fails with `version-mismatch` unless the file has this etag or entity tag; `*` matches any file. */
   ifEtag: Type.Optional(Type.String({ maxLength: 1024 })),
+  /** An ancestor that the write does not create. Fails with `not-found` if it is missing. */
+  within: Type.Optional(PathText),
 };
 const StagedWriteRef = Type.Object({ path: PathText, id: FileVersionIdSchema });
 

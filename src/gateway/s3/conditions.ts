@@ -68,6 +68,12 @@ export function preconditionFailed(cause?: unknown): S3Error {
   return new S3Error("PreconditionFailed", "At least one of the pre-conditions you specified did not hold.", { cause });
 }
 
+/** The object changed during the request, and the conditions may still hold: the client should try again. */
+export function conditionalConflict(cause: unknown): S3Error {
+  const message = "The conditional request cannot succeed due to a conflicting operation against this resource.";
+  return new S3Error("ConditionalRequestConflict", message, { cause });
+}
+
 function readTime(text: string | undefined): number | undefined {
   if (text === undefined) return undefined;
   const timeMs = Date.parse(text);

@@ -1,12 +1,14 @@
 /** Opens the source of a copy, given by the `x-amz-copy-source…` headers. */
 
+import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { judge } from "../../io/http/conditions.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { preconditionFailed, quoted } from "./conditions.ts";
+import { emptyEtag, objectEtag, type StoredObject } from "./object-facts.ts";
 import { type OpenObject, openObject } from "./object-lookup.ts";
 import { bucketPath, objectPath } from "./object-names.ts";
-import { S3Error } from "./s3-error.ts";
+import { noSuchKey, S3Error } from "./s3-error.ts";
 import { decodeUri } from "./uri-encoding.ts";
 
 type Headers = Readonly<Record<string, string | undefined>>;
@@ -20,6 +22,24 @@ export type CopySource = OpenObject & {
 
 /** Throws `NoSuchKey`, `PreconditionFailed`, `InvalidArgument`, `not-found`. */
 export async function openCopySource(client: GatewayClient, root: Path, headers: Headers): Promise<CopySource> {
+  const { path, key } = readSourceName(root, headers);
+  // A directory has no data to copy, and a file's key has no trailing slash.
+  if (key.endsWith("/")) throw noSuchKey(key);
+  const object = await openObject(client, path);
+  requireSourceConditions(headers, object.etag, object.stored);
+  return { ...object, path, ...rangeOf(headers["x-amz-copy-source-range"], object.stored.sizeBytes) };
+}
+
+/** For a copy that needs no data, whose source may be a directory. Throws like `openCopySource`. */
+export async function statCopySource(client: GatewayClient, root: Path, headers: Headers): Promise<FileStatus> {
+  const { path, key } = readSourceName(root, headers);
+  const status = await client.stat(path);
+  if (status.kind !== (key.endsWith("/") ? "directory" : "file")) throw noSuchKey(key);
+  requireSourceConditions(headers, status.kind === "file" ? objectEtag(status) : `"${emptyEtag}"`, status);
+  return status;
+}
+
+function readSourceName(root: Path, headers: Headers): { readonly path: Path; readonly key: string } {
   const [name = "", version] = (headers["x-amz-copy-source"] ?? "").split("?versionId=", 2);
   if (version !== undefined && version !== "null")
     throw new S3Error("NoSuchVersion", "Object versions are not supported.");
@@ -28,30 +48,23 @@ export async function openCopySource(client: GatewayClient, root: Path, headers:
   if (slash < 1 || slash === text.length - 1) {
     throw new S3Error("InvalidArgument", "Copy Source must mention the source bucket and key: sourcebucket/sourcekey.");
   }
-  const bucket = bucketPath(root, text.slice(0, slash));
-  const path = bucket === undefined ? undefined : objectPath(bucket, text.slice(slash + 1));
-  // A directory has no data to copy, and a file's key has no trailing slash.
-  if (path === undefined || text.endsWith("/")) {
-    throw new S3Error("NoSuchKey", "The specified key does not exist.", { details: { Key: text.slice(slash + 1) } });
-  }
-  const object = await openObject(client, path);
-  const { sizeBytes, modifiedMs } = object.stored;
-  const verdict = judge(
+  const [bucket, key] = [bucketPath(root, text.slice(0, slash)), text.slice(slash + 1)];
+  const path = bucket === undefined ? undefined : objectPath(bucket, key);
+  if (path === undefined) throw noSuchKey(key);
+  return { path, key };
+}
+
+function requireSourceConditions(headers: Headers, etag: string, { modifiedMs, sizeBytes }: StoredObject): void {
+  const { kind } = judge(
     {
       "if-match": quoted(headers["x-amz-copy-source-if-match"]),
       "if-none-match": quoted(headers["x-amz-copy-source-if-none-match"]),
       "if-modified-since": headers["x-amz-copy-source-if-modified-since"],
       "if-unmodified-since": headers["x-amz-copy-source-if-unmodified-since"],
     },
-    { etag: object.etag, modifiedMs, sizeBytes },
+    { etag, modifiedMs, sizeBytes },
   );
-  switch (verdict.kind) {
-    case "failed":
-    case "not-modified":
-      throw preconditionFailed();
-    default:
-      return { ...object, path, ...rangeOf(headers["x-amz-copy-source-range"], sizeBytes) };
-  }
+  if (kind === "failed" || kind === "not-modified") throw preconditionFailed();
 }
 
 /** Stricter than for reads, because clipping the range would silently create a short object. */

@@ -6,19 +6,35 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
 import type { GatewayClient } from "../gateway-client.ts";
+import { conditionalConflict, preconditionFailed, refuseConditions } from "./conditions.ts";
 
 const markerAttribute = "s3.marker";
-const attributes = { [markerAttribute]: "true" };
 
 export function hasMarker(status: FileStatus): boolean {
   return markerAttribute in status.attributes;
 }
 
-export async function putMarker(client: GatewayClient, path: Path): Promise<void> {
+/** Of the conditional headers, evaluates `If-None-Match: *` and refuses the others. Throws `PreconditionFailed`. */
+export async function putMarker(client: GatewayClient, path: Path, headers: HttpRequest["headers"]): Promise<void> {
+  const isExclusive = headers["if-none-match"]?.trim() === "*";
+  refuseConditions(isExclusive ? { ...headers, "if-none-match": undefined } : headers, "Writing a directory's key");
+  // A unique value tells which of several concurrent requests has created the marker.
+  const value = isExclusive ? crypto.randomUUID() : "true";
+  const attributes = { [markerAttribute]: value };
   await client.mkdir(path, { recursive: true, attributes });
+  const status = await client.stat(path);
+  // An empty directory is listed as a key, with or without a marker.
+  const isListed = hasMarker(status) || status.childCount === 0;
+  if (isExclusive && isListed && status.attributes[markerAttribute] !== value) throw preconditionFailed();
+  if (hasMarker(status)) return;
   // `mkdir` does not change an existing directory.
-  if (!hasMarker(await client.stat(path))) await client.setAttributes(path, { set: attributes });
+  try {
+    await client.setAttributes(path, { set: attributes }, isExclusive ? { ifVersion: status.version } : {});
+  } catch (error) {
+    throw isHeadpondError(error, "version-mismatch") ? conditionalConflict(error) : error;
+  }
 }
 
 /** Removes an empty directory and returns true. Any other only loses its marker. */

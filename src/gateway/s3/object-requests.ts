@@ -6,12 +6,12 @@ import type { GatewayClient } from "../gateway-client.ts";
 import { accessControlDocument } from "./bucket-configuration.ts";
 import { requireBucket } from "./bucket-requests.ts";
 import { readConditions } from "./conditions.ts";
-import { openCopySource } from "./copy-source.ts";
+import { openCopySource, statCopySource } from "./copy-source.ts";
 import { answerAttributes } from "./object-attributes.ts";
 import { objectPath, writablePath } from "./object-names.ts";
 import { answerDirectory, type ObjectReadingParts, readObject } from "./object-reading.ts";
 import { removeObject } from "./object-removal.ts";
-import { copyObject, notesToKeep, putObject, type StoringParts } from "./object-storing.ts";
+import { copyObject, copyToMarker, notesToKeep, putObject, type StoringParts } from "./object-storing.ts";
 import { noSuchKey, S3Error } from "./s3-error.ts";
 import { type S3Exchange, sendXml } from "./s3-exchange.ts";
 import { answerSlowly } from "./slow-answer.ts";
@@ -111,11 +111,14 @@ export class ObjectRequests {
 
   async #put({ request, response, checked, bucket, bucketPath, key }: S3Exchange): Promise<void> {
     const { client, clock, root, storing } = this.#parts;
-    const at = { path: writablePath(bucketPath, key), key };
+    const at = { path: writablePath(bucketPath, key), bucketPath, key };
     const { headers } = request;
     // A write creates parent directories, but not the bucket.
     await requireBucket(client, bucketPath, bucket);
     if (headers["x-amz-copy-source"] === undefined) return putObject(storing, at, request, response, checked);
+    if (key.endsWith("/")) {
+      return sendXml(response, await copyToMarker(storing, at, headers, await statCopySource(client, root, headers)));
+    }
     const source = await openCopySource(client, root, headers);
     await answerSlowly(response, clock, copyObject(storing, at, headers, source));
   }

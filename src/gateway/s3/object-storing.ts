@@ -1,5 +1,6 @@
 /** PutObject and CopyObject. */
 
+import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -20,11 +21,11 @@ import { xmlDocument, xmlText } from "./xml-writing.ts";
 const objectBytesMax = 5 * 1024 ** 4;
 
 export type StoringParts = { readonly client: GatewayClient; readonly clock: Clock; readonly writer: ObjectWriter };
-export type StoredAt = { readonly path: Path; readonly key: string };
+export type StoredAt = { readonly path: Path; readonly bucketPath: Path; readonly key: string };
 
 export async function putObject(
   { client, writer }: StoringParts,
-  { path, key }: StoredAt,
+  { path, bucketPath, key }: StoredAt,
   request: HttpRequest,
   response: HttpResponse,
   checked: CheckedRequest,
@@ -34,25 +35,22 @@ export async function putObject(
   const body = new RequestBody(request, checked);
   const stream = body.stream(objectBytesMax);
   if (key.endsWith("/")) {
-    for await (const bytes of stream) {
-      if (bytes.length > 0)
-        throw new S3Error("InvalidRequest", "A key that ends with a slash is a directory: it holds no bytes.");
-    }
-    await putMarker(client, path);
+    for await (const bytes of stream) if (bytes.length > 0) throw markerWithData();
+    await putMarker(client, path, headers);
     response.empty(200, { etag: `"${emptyEtag}"`, ...body.confirmed });
     return;
   }
   const { sizeBytes } = body;
   const conditions = readConditions(headers);
   const checksum = () => body.checksum;
-  const etag = await writer.write({ path, body: stream, sizeBytes, conditions, notes, checksum, signal });
+  const etag = await writer.write({ path, bucketPath, body: stream, sizeBytes, conditions, notes, checksum, signal });
   response.empty(200, { etag, ...body.confirmed });
 }
 
 /** Returns the result document. */
 export async function copyObject(
   { client, clock, writer }: StoringParts,
-  { path, key }: StoredAt,
+  { path, bucketPath, key }: StoredAt,
   headers: HttpRequest["headers"],
   source: CopySource,
 ): Promise<string> {
@@ -87,8 +85,24 @@ export async function copyObject(
   // Use owned chunks: the write may still hold one when it requests the next.
   const body = checks.through(file.stream());
   const checksum = () => checks.checksum;
-  const etag = await writer.write({ path, body, sizeBytes: file.sizeBytes, conditions, notes, checksum });
+  const etag = await writer.write({ path, bucketPath, body, sizeBytes: file.sizeBytes, conditions, notes, checksum });
   return copyResult(etag, clock.wallMs(), checks.checksum);
+}
+
+/** CopyObject to a key that ends with a slash. Returns the result document. */
+export async function copyToMarker(
+  { client, clock }: StoringParts,
+  { path }: StoredAt,
+  headers: HttpRequest["headers"],
+  source: FileStatus,
+): Promise<string> {
+  if (source.kind === "file" && source.sizeBytes > 0) throw markerWithData();
+  await putMarker(client, path, headers);
+  return copyResult(`"${emptyEtag}"`, clock.wallMs(), undefined);
+}
+
+function markerWithData(): S3Error {
+  return new S3Error("InvalidRequest", "A key that ends with a slash is a directory: it holds no bytes.");
 }
 
 function copyResult(etag: string, modifiedMs: number, checksum: Checksum | undefined): string {

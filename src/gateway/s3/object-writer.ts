@@ -6,7 +6,13 @@ import type { Path } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { Checksum } from "./checksums.ts";
-import { type Conditions, isConditional, preconditionFailed, requireConditions } from "./conditions.ts";
+import {
+  type Conditions,
+  conditionalConflict,
+  isConditional,
+  preconditionFailed,
+  requireConditions,
+} from "./conditions.ts";
 import { checksumRecord } from "./object-facts.ts";
 import { statOrNothing } from "./object-lookup.ts";
 import { notesAsMetadata, type ObjectNotes } from "./object-notes.ts";
@@ -16,6 +22,8 @@ import type { UploadPart } from "./uploads/store.ts";
 
 export type ObjectToWrite = {
   readonly path: Path;
+  /** The write fails with `not-found` if the bucket is deleted before the commit. */
+  readonly bucketPath: Path;
   /** Nothing is written if it fails, even at its very end. */
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
@@ -43,7 +51,7 @@ export class ObjectWriter {
    * the body or `write`.
    */
   async write(object: ObjectToWrite): Promise<string> {
-    const { path, sizeBytes, conditions, notes, parts, signal } = object;
+    const { path, bucketPath, sizeBytes, conditions, notes, parts, signal } = object;
     const condition = await this.#commitCondition(path, conditions);
     let etag = parts === undefined ? "" : multipartEtag(parts);
     let bodyError: unknown;
@@ -64,6 +72,7 @@ export class ObjectWriter {
     try {
       await this.#client.write(path, body, {
         ...condition,
+        within: bucketPath,
         entityTag: () => etag,
         metadata: () => ({
           ...notesAsMetadata(notes),
@@ -119,9 +128,7 @@ function writeError(error: unknown, conditions: Conditions): unknown {
   if ((ifMatch !== undefined || ifNoneMatch === "*") && details["isBeingReplaced"] !== true) {
     return preconditionFailed(error);
   }
-  // The object has changed, but the conditions may hold for the new content too.
-  const message = "The conditional request cannot succeed due to a conflicting operation against this resource.";
-  return new S3Error("ConditionalRequestConflict", message, { cause: error });
+  return conditionalConflict(error);
 }
 
 async function collect(body: AsyncIterable<Uint8Array>): Promise<Uint8Array> {

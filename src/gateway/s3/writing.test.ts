@@ -253,6 +253,32 @@ test("a copy has the bytes and what was kept beside them, or what it is given", 
   assert.equal(await refusal(unmatched), "PreconditionFailed");
 });
 
+test("a copy to a key that ends with a slash makes a folder marker, and never writes the key without it", async () => {
+  const copy = async (from: string, to: string, headers = {}): Promise<string | undefined> =>
+    codeOf(await send("PUT", `/models/folders/${to}`, { headers: { ...headers, "x-amz-copy-source": from } }));
+  await Promise.all([put("folders/old/", ""), put("folders/kept", "kept"), put("folders/empty", "")]);
+  assert.equal(await copy("models/folders/old/", "new/"), undefined);
+  assert.equal(await copy("models/folders/empty", "other/"), undefined);
+  assert.equal(await copy("models/folders/kept", "full/"), "InvalidRequest");
+  assert.notEqual(await copy("models/folders/empty", "kept/"), undefined);
+  assert.equal(await copy("models/folders/kept/", "no/"), "NoSuchKey");
+  assert.equal(await copy("models/folders/old/", "no/", { "x-amz-copy-source-if-match": '"x"' }), "PreconditionFailed");
+  const { Contents = [] } = await client.send(new ListObjectsV2Command({ Bucket, Prefix: "folders/" }));
+  const keys = Contents.map(({ Key }) => Key?.slice("folders/".length));
+  assert.deepEqual(keys, ["empty", "kept", "new/", "old/", "other/"]);
+  assert.equal(await get("folders/kept"), "kept");
+});
+
+test("one of many exclusive writes of a folder marker succeeds, and other conditions are refused", async () => {
+  await put("claims/used/file", "1");
+  for (const key of ["claims/new/", "claims/used/"]) {
+    const results = await Promise.all([1, 2, 3, 4].map(() => refusal(put(key, "", { IfNoneMatch: "*" }))));
+    assert.equal(results.filter((each) => each === undefined).length, 1, results.join());
+    assert.equal(await refusal(put(key, "", { IfNoneMatch: "*" })), "PreconditionFailed");
+  }
+  assert.equal(await refusal(put("claims/new/", "", { IfMatch: '"other"' })), "NotImplemented");
+});
+
 test("deleting what is not there is no error, and the last object takes its directories with it", async () => {
   await put("deep/er/one", "1");
   await client.send(new DeleteObjectCommand({ Bucket, Key: "deep" }));

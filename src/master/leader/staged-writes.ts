@@ -5,6 +5,7 @@
  * journal decides whether a write is committed or aborted.
  */
 
+import type { WriteCondition } from "../../base/content-metadata.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -77,6 +78,7 @@ export class StagedWriteService {
     const { leadership, workersWithSpace } = this.#deps;
     const { namespace, proposer } = leadership;
     const path = parsePath(request.path);
+    const condition = conditionOf(request);
     if (namespace.featureLevel < stagedWritesLevel) {
       throw new HeadpondError("unsupported", `staged writes need feature level ${stagedWritesLevel}`);
     }
@@ -97,7 +99,7 @@ export class StagedWriteService {
       throw new HeadpondError("unsupported", error.message, { cause: error });
     });
     const named = handle === undefined ? {} : { handle };
-    const command = { path, recursive, mountId: mount.id, ...named, ...conditionOf(request) };
+    const command = { path, recursive, mountId: mount.id, ...named, ...condition };
     const { id, key } = await proposer
       .propose({ kind: "begin-write", ...command, timeMs: proposer.nowMs() })
       .catch((error: unknown) => {
@@ -249,6 +251,10 @@ export class StagedWriteService {
   }
 }
 
-function conditionOf({ exclusive, ifEtag }: Pick<CommitWrite, "exclusive" | "ifEtag">) {
-  return { ...(exclusive === true ? { exclusive } : {}), ...(ifEtag === undefined ? {} : { ifEtag }) };
+function conditionOf({ exclusive, ifEtag, within }: Pick<Request<"beginWrite">, keyof WriteCondition>): WriteCondition {
+  return {
+    ...(exclusive === true ? { exclusive } : {}),
+    ...(ifEtag === undefined ? {} : { ifEtag }),
+    ...(within === undefined ? {} : { within: parsePath(within) }),
+  };
 }

@@ -6,7 +6,7 @@
 
 import { etagMismatch, metadataAttributes, type WriteCondition } from "../../base/content-metadata.ts";
 import { fileVersionId } from "../../base/ids.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import type { CommandOf, Failed, ResultOf, StoredContent, WrittenContent } from "../command.ts";
 import { attributesProblem, fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
 import type { Inode } from "../inode.ts";
@@ -95,12 +95,17 @@ function aborted(tree: Tree, { id }: StagedWrite, failure: Failed): Failed {
 }
 
 /** Checks that a file can be written at the path now. `begin-write` fails early by it; the commit decides by it. */
-function checkTarget(tree: Tree, { path, recursive, exclusive, ifEtag }: Target, mountId: number): MountRow | Failed {
+function checkTarget(tree: Tree, target: Target, mountId: number): MountRow | Failed {
+  const { path, recursive, within, exclusive, ifEtag } = target;
   const existing = tree.resolve(path);
   if (existing?.isDirectory === true) return directoryInTheWay(path, exclusive === true);
   const { parent, name } = splitPath(path);
   const problem = nameProblem(name) ?? pathProblem(path);
   if (problem !== undefined) return fail("invalid", problem);
+  if (within !== undefined) {
+    if (!isWithin(parent, within)) return fail("invalid", `${quote(path)} is not below ${quote(within)}`);
+    if (tree.directory(within) === undefined) return tree.missing(within);
+  }
   if (tree.directory(parent) === undefined) {
     const missing = tree.missing(parent);
     if (!recursive || missing.error.code !== "not-found") return missing;

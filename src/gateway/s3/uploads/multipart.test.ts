@@ -49,6 +49,7 @@ test("an upload is assembled once, even if the caller's permissions are refreshe
       response: response as unknown as HttpResponse,
       checked: { caller: { name: "x", mayWrite: true }, payload: "UNSIGNED-PAYLOAD" },
       bucket: "b",
+      bucketPath: "/b" as Path,
       key: "k",
     };
     const copy = (): Promise<CopySource> => Promise.reject(new Error("it is no copy"));

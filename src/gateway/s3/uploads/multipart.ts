@@ -41,6 +41,7 @@ export type UploadRequest = {
   readonly response: HttpResponse;
   readonly checked: CheckedRequest;
   readonly bucket: string;
+  readonly bucketPath: Path;
   readonly key: string;
 };
 
@@ -182,7 +183,7 @@ export class MultipartUploads {
   }
 
   async #assemble(
-    { request, bucket, key }: UploadRequest,
+    { request, bucket, bucketPath, key }: UploadRequest,
     uploadId: string,
     path: Path,
     parts: readonly UploadPart[],
@@ -204,7 +205,16 @@ export class MultipartUploads {
     const checksum = (): Checksum | undefined => composite ?? checks.checksum;
     const body = checks.through(this.#store.read(uploadId, parts));
     const conditions = readConditions(headers);
-    const etag = await this.#parts.writer.write({ path, body, sizeBytes, conditions, notes, checksum, parts });
+    const etag = await this.#parts.writer.write({
+      path,
+      bucketPath,
+      body,
+      sizeBytes,
+      conditions,
+      notes,
+      checksum,
+      parts,
+    });
     await this.#store.remove(uploadId);
     return xmlDocument(
       "CompleteMultipartUploadResult",
