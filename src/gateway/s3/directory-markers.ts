@@ -9,6 +9,7 @@ import type { Path } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { conditionalConflict, preconditionFailed, refuseConditions } from "./conditions.ts";
+import { nameConflict } from "./object-names.ts";
 
 const markerAttribute = "s3.marker";
 
@@ -23,7 +24,9 @@ export async function putMarker(client: GatewayClient, path: Path, headers: Http
   // A unique value tells which of several concurrent requests has created the marker.
   const value = isExclusive ? crypto.randomUUID() : "true";
   const attributes = { [markerAttribute]: value };
-  await client.mkdir(path, { recursive: true, attributes });
+  await client.mkdir(path, { recursive: true, attributes }).catch((error: unknown) => {
+    throw isHeadpondError(error, "already-exists", "not-a-directory") ? nameConflict(error) : error;
+  });
   const status = await client.stat(path);
   // An empty directory is listed as a key, with or without a marker.
   const isListed = hasMarker(status) || status.childCount === 0;

@@ -63,6 +63,11 @@ export function writablePath(bucket: Path, key: string): Path {
   );
 }
 
+export function nameConflict(cause: unknown): S3Error {
+  const message = "A file and a directory cannot have the same name here: x and x/y exclude each other.";
+  return new S3Error("InvalidRequest", message, { cause });
+}
+
 function pathOf(parent: Path, relative: string): Path | undefined {
   if (relative === "" || relative.startsWith("/") || relative.endsWith("/")) return undefined;
   if (/(^|\/)\.{0,2}(\/|$)/.test(relative)) return undefined;

@@ -15,6 +15,7 @@ import {
 } from "./conditions.ts";
 import { checksumRecord } from "./object-facts.ts";
 import { statOrNothing } from "./object-lookup.ts";
+import { nameConflict } from "./object-names.ts";
 import { notesAsMetadata, type ObjectNotes } from "./object-notes.ts";
 import { encodeParts, partsRecord } from "./object-parts.ts";
 import { S3Error } from "./s3-error.ts";
@@ -113,10 +114,7 @@ function multipartEtag(parts: readonly UploadPart[]): string {
 }
 
 function writeError(error: unknown, conditions: Conditions): unknown {
-  if (isHeadpondError(error, "is-a-directory", "not-a-directory")) {
-    const message = "A file and a directory cannot have the same name here: x and x/y exclude each other.";
-    return new S3Error("InvalidRequest", message, { cause: error });
-  }
+  if (isHeadpondError(error, "is-a-directory", "not-a-directory")) return nameConflict(error);
   if (!isHeadpondError(error, "version-mismatch", "already-exists")) return error;
   // Only without staged writes: below their feature level, and on `headpond://` mounts.
   if (!isConditional(conditions)) {

@@ -260,7 +260,7 @@ test("a copy to a key that ends with a slash makes a folder marker, and never wr
   assert.equal(await copy("models/folders/old/", "new/"), undefined);
   assert.equal(await copy("models/folders/empty", "other/"), undefined);
   assert.equal(await copy("models/folders/kept", "full/"), "InvalidRequest");
-  assert.notEqual(await copy("models/folders/empty", "kept/"), undefined);
+  assert.equal(await copy("models/folders/empty", "kept/"), "InvalidRequest");
   assert.equal(await copy("models/folders/kept/", "no/"), "NoSuchKey");
   assert.equal(await copy("models/folders/old/", "no/", { "x-amz-copy-source-if-match": '"x"' }), "PreconditionFailed");
   const { Contents = [] } = await client.send(new ListObjectsV2Command({ Bucket, Prefix: "folders/" }));
