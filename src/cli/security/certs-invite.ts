@@ -29,7 +29,10 @@ export function addInvite(certs: Command, signal: AbortSignal): void {
     .option("--days <count>", "Validity of the certificate in days", String(certificateDays))
     .option("--dir <directory>", "Directory of the CA", "certs")
     .option("--listen <address>", "Address on which to wait for the new machine", "0.0.0.0:7079")
-    .option("--advertise <host>", "Host name by which the new machine reaches this one")
+    .option(
+      "--advertise <host>",
+      "Host name by which the new machine reaches this one (default: master.advertise, or the host name)",
+    )
     .option("--for <duration>", "Lifetime of the token", "10m")
     .run(signal, async (context, flags, names: readonly string[]) => invite(context, flags, names));
 }
@@ -45,8 +48,6 @@ async function invite(
   const days = parseDays(flags["days"]);
   const goodForMs = parseDurationMs(String(flags["for"]));
   const listen = parseAddressSetting(flags["listen"]);
-  const isWildcard = listen.host === "0.0.0.0" || listen.host === "::";
-  const own = isWildcard ? namesOfThisMachine()[0] : listen.host;
   const [{ issueTo, makeAuthority }, { Invitation }] = await Promise.all([
     import("../../io/tls/authority.ts"),
     import("../../io/tls/invitation.ts"),
@@ -55,7 +56,9 @@ async function invite(
   const invitation = await Invitation.open({
     ...(await makeAuthority("an invitation", clock.wallMs(), 2)),
     listen,
-    advertisedHost: String(flags["advertise"] ?? own),
+    advertisedHost: String(
+      flags["advertise"] ?? inviterHost(listen.host, context.loadConfig().config["master.advertise"]),
+    ),
     masters: knownMasters(context),
     clock,
     admit: async ({ publicKey, names, role: asked }) => {
@@ -94,6 +97,12 @@ async function invite(
     late.catch(() => {});
     invitation.close();
   }
+}
+
+/** The host at which a new machine finds an invitation. Other machines often cannot resolve the bare host name. */
+export function inviterHost(listenHost: string, masterAdvertise: string | undefined): string | undefined {
+  const isWildcard = listenHost === "0.0.0.0" || listenHost === "::";
+  return isWildcard ? (masterAdvertise ?? namesOfThisMachine()[0]) : listenHost;
 }
 
 /** Returns no masters unless they were configured, because the default (localhost) is wrong for the new machine. */

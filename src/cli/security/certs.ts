@@ -116,6 +116,10 @@ async function issueFiles(
   const wanted = given.length > 0 ? given : namesOfThisMachine();
   const names = use === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
   const [first = ""] = names;
+  // File systems may ignore case.
+  if (first.toLowerCase() === "ca") {
+    throw new HeadpondError("invalid", `a certificate named ${first} would overwrite the CA's files: use another name`);
+  }
   const ca = join(directory, "ca.pem");
   const authority = readAuthority(directory);
   const { issue } = await import("../../io/tls/authority.ts");

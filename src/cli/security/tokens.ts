@@ -34,7 +34,7 @@ export function addTokens({ program, signal }: Commands): void {
       "The secret is shown only once. The new token ends when the token that you present is revoked or expires. Give its owner permissions with `headpond access grant`.",
   })
     .argument("<name>", "Name of the user or program that owns it")
-    .option("--group <group...>", "Groups that the owner belongs to")
+    .option("--group <group...>", "Groups of the token; it does not inherit those of yours")
     .option("--for <duration>", "Lifetime, e.g. 90d (default: until it is revoked)")
     .option("--only <right:path...>", "Limit the token to these permissions, whatever its owner has")
     .option("--s3", "Create an access key for the S3 gateway")
