@@ -1,7 +1,7 @@
 /** What a node does at each start with a token, its settings and its directories. */
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -97,6 +97,18 @@ test("a joined worker keeps TLS when its caches are erased, and can turn it off 
   const { config } = await start();
   assert.deepEqual([tlsOf(config), config["worker.masters"]], [undefined, ["h1:7070"]]);
   assert.deepEqual((await start({ "tls.mode": "require" })).tls, tls);
+});
+
+test("a join closes only the certificate's directory, so other users can reach a cache beside it", {
+  skip: process.platform === "win32",
+}, async (context) => {
+  const { root } = machine(context, "worker");
+  const [parent, ordinary] = [join(root, "headpond"), join(root, "ordinary")];
+  mkdirSync(ordinary);
+  const { config } = loadRoleConfig({ flags: { "worker.dirs": [{ path: join(parent, "cache") }] } }, "worker", true);
+  await joinByToken(config, "worker", (await invite(context)).token, nowMs);
+  assert.equal(statSync(parent).mode, statSync(ordinary).mode);
+  assert.equal(statSync(join(parent, "tls")).mode & 0o077, 0);
 });
 
 test("a new token replaces the certificate, a redeemed one is skipped, and a dead one is reported", async (context) => {

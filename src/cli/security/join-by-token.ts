@@ -48,7 +48,11 @@ export async function joinByToken(config: Config, role: Role, word: string, nowM
     existsSync(journalDirectory(config["master.dir"]));
   const advertised = [config[`${role}.advertise`] ?? [], role === "worker" ? config["worker.cards"] : []].flat();
   const names = [...new Set([...advertised, ...namesOfThisMachine()])];
-  for (const path of [ca, certificate, key]) mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  for (const directory of [ca, certificate, key].map((path) => dirname(path))) {
+    // The parent may also hold the cache, whose exported models other users must be able to reach.
+    mkdirSync(dirname(directory), { recursive: true });
+    mkdirSync(directory, { recursive: true, mode: 0o700 });
+  }
   let admitted: Awaited<ReturnType<typeof applyFor>>;
   try {
     admitted = await applyFor(token, names, { role: isShared ? "master" : role });
