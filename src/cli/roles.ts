@@ -142,6 +142,9 @@ export function announce(context: Context, served: Served): void {
       ...(masters.length === 0 ? [] : [["masters", masters.join(", ")] as const]),
       ...Object.entries(endpoints).filter(([name]) => name !== "rpc"),
       ...workers.map((worker) => ["worker", `${worker.id} at ${worker.place}, ${worker.http}`] as const),
+      ...(served.isTlsRequired === true
+        ? [["tls", "required: clients on other machines use https:// and must trust tls.ca"] as const]
+        : []),
       ["files in", directory],
       ...warnings.map((warning) => ["WARNING", warning] as const),
       // Other commands find only a local master on the default port without being told.

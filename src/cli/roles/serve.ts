@@ -48,6 +48,8 @@ export type Served = {
   readonly endpoints: Readonly<Record<string, string>>;
   readonly workers: readonly { readonly id: string; readonly place: string; readonly http: string }[];
   readonly directory: string;
+  /** Whether clients on other machines must use `https://`. The endpoints keep `http://`, which loopback accepts. */
+  readonly isTlsRequired?: boolean;
   /** Security warnings for the operator. */
   readonly warnings?: readonly string[];
   close(): Promise<void>;

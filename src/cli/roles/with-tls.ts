@@ -22,5 +22,5 @@ export async function withTls(served: Served, config: Config, role: Role, runtim
     await renewal.close();
     await served.close();
   };
-  return { ...served, close };
+  return { ...served, isTlsRequired: tls.options.mode !== "accept", close };
 }

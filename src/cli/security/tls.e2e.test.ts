@@ -238,6 +238,20 @@ test("`up` uses and remembers TLS settings, and refuses those that it cannot hon
   await assert.rejects(startRole("up", words, { environment }), /HEADPOND_WORKER_DATA: `headpond up` decides this/);
 });
 
+test("a node that requires TLS says at its start that other machines use https", async (context) => {
+  context.after(clearEnvironment);
+  environmentOf(await readyMade("banner"), "require");
+  const words = ["up", "--dir", join(directory, "banner"), "--port-base", String(await freePortBlock(20))];
+  const up = new ServerProcess("up", process.execPath, [headpondBin, ...words]);
+  context.after(() => up.stop());
+  let printed = "";
+  for await (const line of createInterface({ input: up.stdout })) {
+    printed += `${line}\n`;
+    if (line.startsWith("ready")) break;
+  }
+  assert.match(printed, /^tls +required: clients on other machines use https:/m, up.log);
+});
+
 /** Runs in each thread before the thread's own code. Only those that speak TLS count what they have `taken`. */
 const inTlsThreads = (code: string): string => {
   const module = `import { parentPort, workerData } from "node:worker_threads"; if (workerData?.taken) { ${code} }`;
