@@ -50,6 +50,13 @@ export function isStagedName(name: string): boolean {
   return stagedNamePattern.test(name);
 }
 
+/** Refuses to create a key that listings would hide, which would lose an acknowledged write at the next sync. */
+export function checkNotReserved(key: string, isHidden: (name: string) => boolean = isStagedName): void {
+  const name = key.split("/").find((each) => isHidden(each));
+  if (name === undefined) return;
+  throw new HeadpondError("invalid", `${key}: the name ${name} is reserved for writes in progress: choose another`);
+}
+
 /** A worker gets the handle from a client, so the handle must not be able to name any other file. */
 export function checkStagedName(handle: string): string {
   if (isStagedName(handle)) return handle;

@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import type { PublishOptions } from "../../under-store/staging.ts";
+import { type PublishOptions, stagedName } from "../../under-store/staging.ts";
 import {
   compareEntries,
   entryOrderKey,
@@ -419,6 +419,15 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
       assert.equal((await fileAt(store, `d${size}/a`)).etag, etag);
       assert.ok((await contentOf(store, `d${size}/a`)).equals(bytes));
     }
+  });
+
+  holds("a name that listings would hide cannot be created", async ({ store }) => {
+    const reserved = stagedName("abcdefgh");
+    await store.write("a", { body: bodyOf("x") });
+    await rejectsWith("invalid", stage(store, reserved, "x"));
+    await rejectsWith("invalid", store.write(`${reserved}/a`, { body: bodyOf("x") }));
+    await rejectsWith("invalid", store.makeDirectory(reserved));
+    await rejectsWith("invalid", store.rename("a", reserved));
   });
 
   holds("the last publish wins, and a repeated one never replaces a newer object", async ({ store }) => {

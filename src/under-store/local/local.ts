@@ -15,6 +15,7 @@ import { KiB, MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, type FileStat, type SmallRead, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import {
+  checkNotReserved,
   checkStagedName,
   isStagedName,
   maybePublished,
@@ -77,6 +78,7 @@ export class LocalUnderStore implements UnderStore {
   readonly staging: ObjectStaging = {
     begin: (key) =>
       this.#translated(key, async () => {
+        checkNotReserved(key, isTemporaryName);
         await this.#checkWritable(key);
         return stagedName(
           Array.from({ length: 3 }, () => this.#random.uint32().toString(36).padStart(7, "0")).join("-"),
@@ -269,6 +271,7 @@ export class LocalUnderStore implements UnderStore {
   async write(key: string, options: WriteOptions): Promise<ObjectInfo> {
     const { ifAbsent = false, signal } = options;
     checkFileKey(key);
+    checkNotReserved(key, isTemporaryName);
     throwIfCancelled(signal);
     try {
       const directory = await this.#resolveParent(key, true);
@@ -298,6 +301,7 @@ export class LocalUnderStore implements UnderStore {
 
   async makeDirectory(key: string, options: CallOptions = {}): Promise<void> {
     checkKey(key);
+    checkNotReserved(key, isTemporaryName);
     throwIfCancelled(options.signal);
     try {
       if (key !== "") await this.#resolveParent(`${key}/_`, true);
@@ -348,6 +352,7 @@ export class LocalUnderStore implements UnderStore {
   async rename(from: string, to: string, options: CallOptions = {}): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
+    checkNotReserved(to, isTemporaryName);
     throwIfCancelled(options.signal);
     if (to.startsWith(`${from}/`))
       throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}, below itself`);

@@ -14,6 +14,7 @@ import type { UnderStoreMetrics } from "../metrics.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, readRange } from "../requests/range-reader.ts";
 import {
+  checkNotReserved,
   isStagedName,
   type ObjectStaging,
   type PublishOptions,
@@ -181,6 +182,7 @@ export class ObjectUnderStore implements UnderStore {
 
   async write(key: string, options: WriteOptions): Promise<ObjectInfo> {
     checkFileKey(key);
+    checkNotReserved(key);
     try {
       return infoOf(key, await this.#protocol.write(this.#objectKey(key), options));
     } catch (error) {
@@ -190,6 +192,7 @@ export class ObjectUnderStore implements UnderStore {
 
   async makeDirectory(key: string, { signal }: CallOptions = {}): Promise<void> {
     checkKey(key);
+    checkNotReserved(key);
     if (key === "") return;
     const found = await this.#protocol.head(this.#objectKey(key), signal);
     if (found === "directory") return;
@@ -213,6 +216,7 @@ export class ObjectUnderStore implements UnderStore {
   async rename(from: string, to: string, { signal }: CallOptions = {}): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
+    checkNotReserved(to);
     if (to.startsWith(`${from}/`))
       throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}, below itself`);
     const source = await this.#protocol.head(this.#objectKey(from), signal);
@@ -233,7 +237,10 @@ export class ObjectUnderStore implements UnderStore {
       return this.#objectKey(key);
     };
     return {
-      begin: async (key, options) => staging.begin(objectKey(key), options?.signal),
+      begin: async (key, options) => {
+        checkNotReserved(key);
+        return staging.begin(objectKey(key), options?.signal);
+      },
       stage: async (key, handle, options) =>
         staging.stage(objectKey(key), handle, options).catch((error: unknown) => Promise.reject(unwrapCaller(error))),
       publish: async (key, handle, options) => staging.publish(objectKey(key), handle, options),
