@@ -82,7 +82,8 @@ async function invite(
       return { ca: authority.certificate, certificate };
     },
   });
-  const late = clock.sleep(goodForMs, signal).then(() => {
+  const finished = new AbortController();
+  const late = clock.sleep(goodForMs, AbortSignal.any([signal, finished.signal])).then(() => {
     throw new HeadpondError("timeout", `no machine joined within ${formatDuration(goodForMs)}: the token has expired`);
   });
   try {
@@ -95,6 +96,8 @@ async function invite(
     return 0;
   } finally {
     late.catch(() => {});
+    // The pending timer would keep the process alive until the token expires.
+    finished.abort();
     invitation.close();
   }
 }
