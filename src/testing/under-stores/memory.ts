@@ -6,7 +6,7 @@
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { type ObjectStaging, stagedObjectGone } from "../../under-store/staging.ts";
+import { checkNotReserved, type ObjectStaging, stagedObjectGone } from "../../under-store/staging.ts";
 import {
   type CallOptions,
   checkFileKey,
@@ -50,6 +50,7 @@ export class MemoryUnderStore implements UnderStore {
   readonly staging: ObjectStaging = {
     begin: async (key) => {
       checkFileKey(key);
+      checkNotReserved(key);
       const handle = `staged-${++this.#lastHandle}`;
       this.staged.set(handle, undefined);
       return handle;
@@ -179,6 +180,7 @@ export class MemoryUnderStore implements UnderStore {
   }
 
   async write(key: string, options: WriteOptions): Promise<ObjectInfo> {
+    checkNotReserved(key);
     const bytes = await collect(key, options);
     if (options.ifAbsent === true && this.#objects.has(key)) {
       throw new HeadpondError("already-exists", `${key} is already in ${this.uri}`);
@@ -188,6 +190,7 @@ export class MemoryUnderStore implements UnderStore {
 
   async makeDirectory(key: string): Promise<void> {
     checkKey(key);
+    checkNotReserved(key);
     this.#makeParents(`${key}/_`);
   }
 
@@ -212,6 +215,7 @@ export class MemoryUnderStore implements UnderStore {
   async rename(from: string, to: string): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
+    checkNotReserved(to);
     if (from === to || to.startsWith(`${from}/`)) {
       if (from === to && (await this.head(from)) !== undefined) return;
       throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}`);
