@@ -26,6 +26,6 @@ test("the marks of concatenated files are removed", () => {
 test("other bytes are refused by the file's name, without their content", () => {
   assert.throws(() => decodeTextFile(Buffer.from("sécret", "latin1"), "/etc/keys"), {
     code: "invalid",
-    message: "/etc/keys: it is no text in UTF-8: save it as UTF-8 in your editor",
+    message: "/etc/keys: it is not UTF-8 text: save it as UTF-8 in your editor",
   });
 });

@@ -14,7 +14,7 @@ export function decodeTextFile(bytes: Uint8Array, name: string): string {
   try {
     text = new TextDecoder(encodingOf(bytes), { fatal: true }).decode(bytes);
   } catch (error) {
-    throw new HeadpondError("invalid", `${name}: it is no text in UTF-8: save it as UTF-8 in your editor`, {
+    throw new HeadpondError("invalid", `${name}: it is not UTF-8 text: save it as UTF-8 in your editor`, {
       cause: error,
     });
   }

@@ -220,7 +220,7 @@ claim(
     const calls = [failure(store.read("log/1/1")), failure(store.read("log/1/2"))];
     await clock.advance(999);
     await clock.advance(1);
-    for (const call of calls) assert.match((await call).message, /nothing happened for 1000 ms/);
+    for (const call of calls) assert.match((await call).message, /no progress for 1000 ms/);
     assert.match((await failure(store.read("log/1/3"))).message, /2 earlier calls still hang/);
     faulty.heal();
     release();

@@ -102,6 +102,7 @@ describe("a master over HTTP", () => {
         "leaseOrigins",
         "copiers",
         "keepers",
+        "renewCertificate",
         "reportEgress",
         "signpost",
         "secretKeys",
