@@ -38,7 +38,7 @@ const programs = [
   },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the status page in a browser", gates: ["browser"] },
-  { package: "faketime", program: "faketime", purpose: "wall clocks that jump", gates: ["e2e"] },
+  { package: "faketime", program: "faketime", purpose: "wall clocks that jump", gates: ["e2e", "system", "soak"] },
   {
     package: "python3-venv",
     program: "python3",

@@ -4,7 +4,7 @@
  *
  *   npm run test:quick               static checks and unit tests
  *   npm test                         those, and the simulation, integration and end-to-end tests
- *   npm run test:system              third-party clients and servers, the browser, each benchmark at smoke size
+ *   npm run test:system              slow suites: faults, third-party clients, the browser, benchmarks at smoke size
  *   npm test -- --static             static checks only
  *   npm test -- --only unit,types    chosen gates, of any tier
  *   npm test -- --only unit src/io   tests below some paths
@@ -43,7 +43,7 @@ const testKinds = Object.keys(suffixes);
 /** Multi-process tests, which are idle for about half of their time. */
 const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
 /** Small files that run longest; for the others, file size predicts run time. */
-const longFiles = /\.sim\.test\.ts$|masters-faults\.e2e\.test\.ts$/;
+const longFiles = /\.sim\.test\.ts$|masters-faults\.system\.test\.ts$/;
 const staticNames = staticGates.map(({ name }) => name);
 const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
