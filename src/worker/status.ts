@@ -68,7 +68,7 @@ export type WorkerStatusDependencies = {
   readonly server: DataServer;
   readonly metrics: WorkerMetrics;
   readonly bottleneck: Bottleneck | undefined;
-  readonly tls?: MutualTls | undefined;
+  readonly tls: MutualTls | undefined;
 };
 
 /** Problems per heartbeat. */

@@ -178,6 +178,7 @@ export function makeWorker(given: Given) {
     server,
     metrics,
     bottleneck: makeBottleneck(given, metrics, fetcher),
+    tls,
   });
   const admin = new WorkerAdmin({ metrics: given.metrics, status, access: given.access, callerOf: given.callerOf });
   const http = new HttpServer({

@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { after, test } from "node:test";
 import { parseAddress } from "../../base/address.ts";
+import type { ClusterStatus } from "../../base/cluster.ts";
 import { type ConnectOptions, connect, type TlsOptions } from "../../client/connect.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type Issued, issue, makeAuthority } from "../../io/tls/authority.ts";
@@ -47,8 +48,8 @@ async function issueFor(
 }
 
 /** One for all parts, by an authority of its own. */
-async function readyMade(name: string): Promise<TlsOptions> {
-  const nowMs = clock.wallMs();
+async function readyMade(name: string, ageDays = 0): Promise<TlsOptions> {
+  const nowMs = clock.wallMs() - ageDays * 86_400_000;
   const authority = await makeAuthority(name, nowMs, 5);
   const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days: 5 });
   const at = (kind: string): string => join(directory, `${name}.${kind}`);
@@ -236,6 +237,21 @@ test("`up` uses and remembers TLS settings, and refuses those that it cannot hon
   }
   const environment = { ...process.env, HEADPOND_WORKER_DATA: "127.0.0.1:1" };
   await assert.rejects(startRole("up", words, { environment }), /HEADPOND_WORKER_DATA: `headpond up` decides this/);
+});
+
+test("status names a worker whose certificate is about to expire", async (context) => {
+  context.after(clearEnvironment);
+  const environment = environmentOf(await readyMade("old", 4.9), "require");
+  await withCluster(
+    1,
+    async ({ json }) => {
+      const problems = async () => (await json<ClusterStatus>("status")).workers[0]?.problems ?? [];
+      // The worker reports its problems with a heartbeat.
+      for (let tries = 0; tries < 30 && (await problems()).length === 0; tries++) await clock.sleep(500);
+      assert.match((await problems()).join(), /certificate.* expires at/);
+    },
+    { environment },
+  );
 });
 
 test("a node that requires TLS says at its start that other machines use https", async (context) => {
