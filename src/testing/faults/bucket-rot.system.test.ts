@@ -39,7 +39,7 @@ test("a bucket's checksums are known of what was only listed, and a byte that ch
       assert.equal((await cluster.run("fs", "ls", "-R", "/m")).code, 0);
       assert.equal((await cluster.json<JobStatus>("load", "/m/a")).state, "succeeded");
       const { digest } = await cluster.json<FileStatus>("fs", "stat", "/m/a/good.bin");
-      assert.equal(digest?.algorithm, "crc32");
+      assert.equal(digest?.algorithm, "crc64nvme");
       assert.equal(sha256((await cluster.run("fs", "cat", "/m/a/good.bin")).bytes), sha256(weights));
 
       const object = await open(join(server.directory, "models/b/rotten.bin"), "r+");
@@ -48,7 +48,7 @@ test("a bucket's checksums are known of what was only listed, and a byte that ch
       const job = await cluster.json<JobStatus>("load", "/m/b");
       assert.equal(job.state, "failed");
       assert.equal(job.failed[0]?.code, "corrupt");
-      assert.match(job.failed[0]?.message ?? "", /rotten\.bin.*crc32/);
+      assert.match(job.failed[0]?.message ?? "", /rotten\.bin.*crc64nvme/);
       const copied = await cluster.run("fs", "cp", "/m/b/rotten.bin", "./copy.bin");
       assert.notEqual(copied.code, 0);
       await assert.rejects(open(join(cluster.directory, "copy.bin")), { code: "ENOENT" });

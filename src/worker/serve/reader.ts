@@ -1,7 +1,7 @@
 /**
  * Streams verified bytes of a file in order, with backpressure. Cached blocks come from memory or disk, and missing
  * ones are prefetched. If the file's digest is not yet verified, a whole-file read withholds the last block until the
- * digest matches.
+ * digest matches, and fails if any check of the digest failed during the read.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -136,6 +136,7 @@ export class Reader {
     // A pass-through file is hashed as it streams, which is impossible from the middle.
     const passing = isWhole && file.isPassing ? digests.follow(file) : undefined;
     if (passing !== undefined && from > 0) throw noSpaceMidRead(file);
+    const throwIfMismatched = isWhole && passing === undefined ? digests.watch(file) : undefined;
     let passed = false;
     const first = Math.floor(from / blockSizeBytes);
     const last = Math.ceil(end / blockSizeBytes);
@@ -152,6 +153,7 @@ export class Reader {
         prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, ahead.atOnce, missed);
         const isLast = isWhole && blockEnd === end;
         if (isLast && passing === undefined && digests.isPending(file)) await digests.verify(file, signal);
+        throwIfMismatched?.();
         if (isLast && passing !== undefined && !passed) {
           await this.#sum(file, block, at, blockEnd, passing, spare, signal);
           passed = true;

@@ -136,6 +136,22 @@ test("a file without its digest is fetched once more, then called corrupt, and i
   });
 });
 
+test("a slow reader that got wrong bytes fails, even if the file is repaired before it reaches the end", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await oneWorker(cluster);
+    const { file, bytes } = cluster.addFile(5 * testBlockBytes, { digest: true });
+    cluster.origin.inject({ operation: "read", position: 0, times: 1, fault: { kind: "flip", atByte: 9 } });
+    const resumed = Promise.withResolvers<void>();
+    const request = { position: 0, length: file.sizeBytes };
+    const slow = worker.reader.read(file, request, { write: () => resumed.promise });
+    const failed = assert.rejects(slow, { code: "corrupt" });
+    await cluster.until("the mismatch is found", () => worker.status().damaged > 0);
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes), "another reader gets the repaired file");
+    resumed.resolve();
+    await failed;
+  });
+});
+
 test("origin bytes read before a file was freed do not count for its next load", async () => {
   await withCluster(async (cluster) => {
     let originBytes = 0;

@@ -54,6 +54,8 @@ export class FileDigests {
   readonly #threads: DigestThreads;
   readonly #tasks = new Map<CachedFile, Task>();
   readonly #mismatches = new Map<FileVersionId, { count: number; atMs: number }>();
+  /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
+  readonly #dropCounts = new WeakMap<CachedFile, number>();
   #closed = false;
 
   constructor(dependencies: FileDigestDependencies) {
@@ -64,6 +66,17 @@ export class FileDigests {
   /** Whether readers of the whole file must wait for the digest. */
   isPending(file: CachedFile): boolean {
     return file.descriptor.digest !== undefined && !file.digestVerified;
+  }
+
+  /**
+   * Returns a check that throws `corrupt` if the file has failed its digest since this call. The file may be fetched
+   * again and verified meanwhile, but bytes that were read before the mismatch can be wrong.
+   */
+  watch(file: CachedFile): () => void {
+    const dropCount = this.#dropCounts.get(file);
+    return () => {
+      if (this.#dropCounts.get(file) !== dropCount) throw mismatch(file);
+    };
   }
 
   /** A block was added or removed. */
@@ -164,6 +177,7 @@ export class FileDigests {
   #refuse(file: CachedFile, value: string): void {
     const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
     this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
+    this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);
     const { digest, path } = file.descriptor;
     this.#deps.logger.error("a file does not match the digest from its under store: dropping its blocks", {
       id: file.id,
