@@ -49,6 +49,8 @@ type Scenario = {
   readonly given: Omit<ShapedCase, "system">;
   /** From each run of a system, one value for each of the metrics that it has. */
   readonly figures: (given: ShapedCase, result: ShapedResult) => Readonly<Record<string, number>>;
+  /** The first of `systems` is a baseline, and the others are reported with their ratio to it. */
+  readonly hasBaseline?: boolean;
   /** Run only when it is asked for. */
   readonly isExtra?: boolean;
 };
@@ -57,6 +59,7 @@ const units: Readonly<Record<string, string>> = {
   cpu_s_per_gb: "s/GB",
   cpu_s_per_gb_fast_links: "s/GB",
   memory_bytes_fast_links: "B",
+  memory_bytes_fast_links_just_started: "B",
   publish_noticed_s: "s",
   publish_hook_noticed_s: "s",
   publish_written_noticed_s: "s",
@@ -76,7 +79,6 @@ async function run(given: BenchmarkContext): Promise<void> {
     results.push(result);
     given.emit(result);
   };
-  const context = { ...given, emit };
   const why = whyNoNamespaces();
   if (why !== false) throw new Error(why);
   const chosen = scenarios(size).filter(({ metrics, isExtra }) =>
@@ -98,7 +100,14 @@ async function run(given: BenchmarkContext): Promise<void> {
   for (const scenario of chosen) {
     for (const system of scenario.systems) {
       if (system === "bittorrent" && "missing" in python) continue;
-      await measure(context, scenario, { ...scenario.given, system }, runs);
+      const against = scenario.hasBaseline === true ? scenario.systems[0] : undefined;
+      const compare = (result: Result): void => {
+        const base = results.findLast((each) => each.system === against && each.metric === result.metric);
+        emit(
+          base === undefined ? result : { ...result, ratio: round(result.value / base.value), against: base.system },
+        );
+      };
+      await measure({ ...given, emit: compare }, scenario, { ...scenario.given, system }, runs);
     }
   }
   if (report !== undefined) await writeFile(report, distributionChart(results));
@@ -177,6 +186,17 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
       efficiency_fast_links: efficiency(given, result),
       cpu_s_per_gb_fast_links: cpuPerGb(given, result),
       memory_bytes_fast_links: Math.max(...(result.memoryBytes ?? [])),
+    }),
+  };
+  const { warmBytes: _warm, ...coldFast } = fastLinks.given;
+  const fastJustStarted: Scenario = {
+    metrics: ["efficiency_fast_links_just_started", "memory_bytes_fast_links_just_started"],
+    systems: ["chain", "headpond"],
+    hasBaseline: true,
+    given: coldFast,
+    figures: (given, result) => ({
+      efficiency_fast_links_just_started: efficiency(given, result),
+      memory_bytes_fast_links_just_started: Math.max(...(result.memoryBytes ?? [])),
     }),
   };
   const ownerKilled: Scenario = {
@@ -270,6 +290,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
       { ...coldOfEight, systems: ["direct"], given: { ...eight, fileBytes: 8 * MiB }, isExtra: true },
       { ...justStarted, given: { ...cold8, fileBytes: 100 * MiB }, isExtra: true },
       { ...fastLinks, isExtra: true },
+      { ...fastJustStarted, isExtra: true },
       { ...ownerKilled, given: { ...ownerKilled.given, fileBytes: 100 * MiB }, isExtra: true },
       { ...readers, given: { ...readers.given, fileBytes: 16 * MiB }, isExtra: true },
       ...regions.map((scenario) => ({
@@ -319,6 +340,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
     },
     justStarted,
     fastLinks,
+    fastJustStarted,
     ownerKilled,
     {
       metrics: ["efficiency_slow_node"],

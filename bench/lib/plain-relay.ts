@@ -3,129 +3,144 @@
  * and forwards them as they arrive. A client sends one GET for a range of whole blocks, which is passed upstream. With
  * the prefix `LAST ` nothing is forwarded, and the connection closes when all has arrived (`take-from-relay.ts`).
  *
- * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST]`. Prints its port.
+ * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST] [OPTIONS]`. Prints its port.
+ *
+ * - `--ca FILE`: connect upstream with TLS.
+ * - `--certificate FILE --key FILE`: listen with TLS.
+ * - `--digest ALGORITHM`: also compute this digest of each range.
  */
 
-import { close, constants, open, write } from "node:fs";
-import { connect, createServer, type Socket } from "node:net";
-import { promisify } from "node:util";
-import { MiB } from "../../src/base/units.ts";
+import { close, constants, open, readFileSync, write } from "node:fs";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
+import { connect as connectTls, createServer as createTlsServer } from "node:tls";
+import { parseArgs, promisify } from "node:util";
+import type { ContentDigest } from "../../src/base/file.ts";
+import { KiB, MiB } from "../../src/base/units.ts";
+import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
 import { alignedBuffer } from "../../src/io/system/aligned-buffer.ts";
 import { InPlaceHash } from "../../src/io/system/in-place-hash.ts";
 import { systemCalls } from "../../src/io/system/system-calls.ts";
 
 const blockBytes = 4 * MiB;
-/** One comes, one is written, one leaves. */
-const blocksOfConnection = 3;
-/** Small enough to be still in the processor's cache when it is summed. */
-const readBytesMax = 512 * 1024;
-const headBytesMax = 16 * 1024;
+/** One is received, one is written, one is sent. Beyond that, a connection pauses. */
+const blocksPerConnection = 3;
+/** Small enough to be still in the CPU cache when it is hashed. */
+const readBytesMax = 512 * KiB;
+const headBytesMax = 16 * KiB;
 const last = "LAST ";
 
-type Block = { readonly bytes: Buffer; position: number; users: number };
+type Block = { readonly bytes: Buffer; readonly position: number; readonly hash: InPlaceHash; users: number };
 
-const [upstreamHost = "127.0.0.1", upstreamPort, file = "", ownHost = "127.0.0.1"] = process.argv.slice(2);
+const text = { type: "string" } as const;
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { ca: text, certificate: text, key: text, digest: text },
+});
+const [upstreamHost = "127.0.0.1", upstreamPort, file = "", ownHost = "127.0.0.1"] = positionals;
+const ca = values.ca === undefined ? undefined : readFileSync(values.ca);
+/** TLS delivers 16 KiB at a time, which is too little to hash and forward efficiently. */
+const batchBytesMin = ca === undefined ? 1 : 256 * KiB;
 const calls = await systemCalls();
-const descriptor = await openPastCache(file);
+const descriptor = await openDirect(file);
+const freeBuffers: Buffer[] = [];
 
 /** File systems in memory refuse O_DIRECT. */
-async function openPastCache(path: string): Promise<number> {
+async function openDirect(path: string): Promise<number> {
   const flags = constants.O_CREAT | constants.O_WRONLY;
   const opened = promisify(open);
   return opened(path, flags | constants.O_DIRECT).catch(() => opened(path, flags));
 }
 
-function relay(requester: Socket, asked: string): void {
-  const isLast = asked.startsWith(last);
-  const [, from, to] = /bytes=([0-9]+)-([0-9]+)/.exec(asked) ?? [];
-  let position = Number(from);
-  const end = Number(to) + 1;
-  const memory = alignedBuffer(blocksOfConnection * blockBytes);
-  calls?.useHugePages(memory);
-  const free: Block[] = Array.from({ length: blocksOfConnection }, (_, i) => ({
-    bytes: memory.subarray(i * blockBytes, (i + 1) * blockBytes),
-    position: 0,
-    users: 0,
-  }));
-  const head = Buffer.allocUnsafeSlow(headBytesMax);
-  let headBytes = 0;
-  let block: Block | undefined;
-  let filled = 0;
-  let hash: InPlaceHash | undefined;
-  /** The next bytes come into `head`: its end is not known yet, or no block was free when the place was chosen. */
-  let isBeside = true;
+function newBlock(position: number): Block {
+  let bytes = freeBuffers.pop();
+  if (bytes === undefined) {
+    bytes = alignedBuffer(blockBytes);
+    calls?.useHugePages(bytes);
+  }
+  return { bytes, position, hash: new InPlaceHash(bytes), users: 1 };
+}
 
-  const next = (): void => {
-    block = position < end ? free.shift() : undefined;
-    if (block === undefined) return;
-    block.position = position;
-    block.users = 1;
-    filled = 0;
-    hash = new InPlaceHash(block.bytes);
-  };
+function relay(requester: Socket, request: string): void {
+  const isLast = request.startsWith(last);
+  const [, from, to] = /bytes=([0-9]+)-([0-9]+)/.exec(request) ?? [];
+  const end = Number(to) + 1;
+  const digest = values.digest === undefined ? undefined : streamingDigest(values.digest as ContentDigest["algorithm"]);
+  const head = Buffer.allocUnsafeSlow(headBytesMax);
+  /** Undefined once the body has begun. */
+  let headBytes: number | undefined = 0;
+  /** Undefined after the last byte. */
+  let block: Block | undefined = newBlock(Number(from));
+  let blocksInUse = 1;
+  let filled = 0;
+  let forwarded = 0;
+
   const release = (used: Block): void => {
     if (--used.users > 0) return;
-    free.push(used);
-    if (position >= end) {
-      if (free.length === blocksOfConnection) requester.end();
-    } else if (block === undefined) {
-      next();
-      upstream.resume();
-    }
+    freeBuffers.push(used.bytes);
+    if (--blocksInUse === 0) requester.end();
+    else if (blocksInUse === blocksPerConnection) upstream.resume();
   };
-  const use = (used: Block): (() => void) => {
+  const retain = (used: Block): (() => void) => {
     used.users++;
     return () => release(used);
   };
-  /** The next bytes lie in the block. Returns whether more may come. */
-  const take = (count: number): boolean => {
-    const current = block as Block;
-    if (!isLast) requester.write(current.bytes.subarray(filled, filled + count), use(current));
+  /** Accounts for `count` new bytes in the current block. */
+  const received = (current: Block, count: number): void => {
     filled += count;
-    hash?.update(filled);
-    if (filled < blockBytes) return true;
-    hash?.digest(filled);
-    const stored = use(current);
+    if (filled < blockBytes && filled - forwarded < batchBytesMin) return;
+    const batch = current.bytes.subarray(forwarded, filled);
+    forwarded = filled;
+    if (!isLast) requester.write(batch, retain(current));
+    current.hash.update(filled);
+    digest?.update(batch);
+    if (filled < blockBytes) return;
+    current.hash.digest(filled);
+    const stored = retain(current);
     write(descriptor, current.bytes, 0, blockBytes, current.position, (error) => {
       if (error !== null) throw error;
       stored();
     });
-    position += blockBytes;
-    block = undefined;
-    next();
+    const next = current.position + blockBytes;
+    block = next < end ? newBlock(next) : undefined;
+    if (block !== undefined) blocksInUse++;
+    filled = 0;
+    forwarded = 0;
     release(current);
-    return block !== undefined;
   };
-  const room = (): Buffer => {
-    isBeside = block === undefined || headBytes >= 0;
-    if (block === undefined || isBeside) return head.subarray(Math.max(0, headBytes));
-    return block.bytes.subarray(filled, Math.min(blockBytes, filled + readBytesMax));
-  };
-  const onBytes = (count: number): boolean => {
-    if (headBytes < 0) {
-      if (isBeside) block?.bytes.set(head.subarray(0, count), filled);
-      return take(count);
+  const buffer = (): Buffer =>
+    block === undefined || headBytes !== undefined
+      ? head.subarray(headBytes)
+      : block.bytes.subarray(filled, Math.min(blockBytes, filled + readBytesMax));
+  const callback = (count: number): boolean => {
+    if (block === undefined) return false;
+    if (headBytes === undefined) {
+      received(block, count);
+      return blocksInUse <= blocksPerConnection;
     }
     headBytes += count;
-    const bodyAt = head.indexOf("\r\n\r\n") + 4;
-    if (bodyAt < 4 || bodyAt > headBytes) return true;
+    const bodyAt = head.subarray(0, headBytes).indexOf("\r\n\r\n") + 4;
+    if (bodyAt < 4) return true;
     if (!isLast) requester.write(Buffer.from(head.subarray(0, bodyAt)));
-    const early = head.subarray(bodyAt, headBytes);
-    headBytes = -1;
-    block?.bytes.set(early);
-    return early.length === 0 || take(early.length);
+    const early = head.copy(block.bytes, 0, bodyAt, headBytes);
+    headBytes = undefined;
+    received(block, early);
+    return true;
   };
-  next();
-  const onread = { buffer: room, callback: onBytes };
-  const upstream = connect({ port: Number(upstreamPort), host: upstreamHost, onread });
+  const options = { port: Number(upstreamPort), host: upstreamHost, onread: { buffer, callback } };
+  const upstream = ca === undefined ? connect(options) : connectTls({ ...options, ca });
   upstream.on("error", (error) => requester.destroy(error));
   requester.on("error", () => upstream.destroy());
   requester.on("close", () => upstream.destroy());
-  upstream.write(isLast ? asked.slice(last.length) : asked);
+  upstream.write(isLast ? request.slice(last.length) : request);
 }
 
-const server = createServer((requester) =>
-  requester.once("data", (asked: Buffer) => relay(requester, asked.toString("latin1"))),
-);
-server.listen(0, ownHost, () => process.stdout.write(`${(server.address() as { port: number }).port}\n`));
+function accept(requester: Socket): void {
+  requester.once("data", (request: Buffer) => relay(requester, request.toString("latin1")));
+}
+
+const server =
+  values.certificate === undefined || values.key === undefined
+    ? createServer(accept)
+    : createTlsServer({ cert: readFileSync(values.certificate), key: readFileSync(values.key) }, accept);
+server.listen(0, ownHost, () => process.stdout.write(`${(server.address() as AddressInfo).port}\n`));
 process.once("SIGTERM", () => close(descriptor, () => process.exit(0)));
