@@ -11,6 +11,7 @@ import type { WorkerAddress } from "../base/cluster.ts";
 import { cancellation, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { WorkerId } from "../base/ids.ts";
+import { OriginFailures } from "../base/origin-failures.ts";
 import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import { smallReadBytesMax } from "../rpc/worker-service.ts";
@@ -224,6 +225,7 @@ class Attempts {
   #errors: HeadpondError[] = [];
   /** Every worker already reported the version gone in the previous round, before the locations were refreshed. */
   #goneBefore = false;
+  readonly #originFailures = new OriginFailures();
 
   constructor(parts: AttemptsParts) {
     this.#parts = parts;
@@ -249,6 +251,7 @@ class Attempts {
     this.#deadlineMs = this.#parts.clock.monotonicMs() + this.#parts.patienceMs;
     this.#pauseMs = roundPauseFirstMs;
     this.#goneBefore = false;
+    this.#originFailures.reset();
     this.#parts.health.succeeded(worker.id);
   }
 
@@ -266,6 +269,7 @@ class Attempts {
     // If the under store is unresponsive, every other worker would wait for it too.
     const isStoreSilent = failure.details?.["storeSilent"] === true;
     if (isStoreSilent || isHeadpondError(failure, "invalid", "denied", "unauthenticated", "cancelled")) throw failure;
+    this.#originFailures.note(failure);
     if (!isGone(failure)) this.#parts.health.failed(worker.id);
     this.#errors.push(failure);
   }

@@ -49,6 +49,8 @@ export type ListOptions = {
 
 /** Connects a read to the cluster-wide origin rate limit. */
 export type ReadBudget = {
+  /** Longest delay before the first retry after an error; doubles. Absent: the store's own. */
+  readonly backoffMs?: number;
   /** Awaited before each request, including retries. */
   readonly beforeRequest: (signal: AbortSignal | undefined) => void | Promise<void>;
   /** Reports that the store throttled the request and asked for this pause. */

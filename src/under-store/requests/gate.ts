@@ -2,8 +2,8 @@
  * Concurrency limit, backoff and retries for the requests to one store.
  *
  * A throttling response halves the allowed concurrency (each success restores a little) and pauses all requests for the
- * time that the store asks. Network errors are retried with exponential backoff and full jitter. Retries over minutes
- * are left to the caller.
+ * time that the store asks. Network errors are retried with exponential backoff and full jitter. The last error has the
+ * number of attempts in `details.attempts`, so that callers do not repeat them.
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
@@ -112,9 +112,10 @@ export class RequestGate {
     budget: ReadBudget | undefined,
   ): Promise<void> {
     const { attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs } = this.#limits;
-    const ceilingMs = Math.min(backoffMaxMs, backoffMinMs * 2 ** (attemptNumber - 1));
-    const asked = failure.details?.["retryAfterMs"];
     const isThrottled = failure.code === "overloaded";
+    const firstMs = isThrottled ? backoffMinMs : (budget?.backoffMs ?? backoffMinMs);
+    const ceilingMs = Math.min(backoffMaxMs, firstMs * 2 ** (attemptNumber - 1));
+    const asked = failure.details?.["retryAfterMs"];
     const waitMs = typeof asked === "number" ? asked : ceilingMs * (isThrottled ? 1 : this.#random.float());
     if (isThrottled) {
       if (this.#queue.pause(waitMs)) this.#metrics.throttled({ store: this.#store });
@@ -122,8 +123,9 @@ export class RequestGate {
     }
     if (attemptNumber >= attemptsMax || waitMs > pauseMaxMs) {
       const text = `${failure.message} (tried ${attemptNumber} times)`;
-      const details = isThrottled ? { ...failure.details, retryAfterMs: Math.ceil(waitMs) } : failure.details;
-      throw new HeadpondError(failure.code, text, { cause: failure, ...(details === undefined ? {} : { details }) });
+      const throttling = isThrottled ? { retryAfterMs: Math.ceil(waitMs) } : {};
+      const details = { ...failure.details, ...throttling, attempts: attemptNumber };
+      throw new HeadpondError(failure.code, text, { cause: failure, details });
     }
     // All requests wait out the pause; added jitter keeps them from resuming at the same instant.
     await this.#queue.sleep(isThrottled ? waitMs + this.#random.float() * ceilingMs : waitMs, signal);

@@ -1,12 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type AttemptVerdict, AttemptWatch, attemptLimits } from "./attempt.ts";
+import { type AttemptVerdict, attemptLimits, judgeAttempt } from "./attempt.ts";
 
 /** When an attempt of which no byte comes ends, and how. */
 function endOf(isClaimant: boolean): { readonly verdict: AttemptVerdict; readonly atMs: number } {
-  const watch = new AttemptWatch(0, 0);
   for (let atMs = attemptLimits.lookMs; ; atMs += attemptLimits.lookMs) {
-    const verdict = watch.look(0, atMs, { isBest: true, isClaimant, isApart: false, areApart: false });
+    const verdict = judgeAttempt(atMs, { isBest: true, isClaimant, isApart: false, areApart: false });
     if (verdict !== "go-on") return { verdict, atMs };
     assert.ok(atMs < 60_000, "it is waited for without end");
   }

@@ -12,13 +12,6 @@ export const attemptLimits = {
   claimantStallMs: 5000,
 } as const;
 
-/** Time until the next check. All attempts are checked together, because a wake-up costs as much as the checks. */
-export function untilLookMs(nowMs: number): number {
-  const { lookMs } = attemptLimits;
-  const restMs = lookMs - (nowMs % lookMs);
-  return restMs < lookMs / 2 ? restMs + lookMs : restMs;
-}
-
 export type AttemptVerdict = "go-on" | "stalled" | "reroute";
 
 export type AttemptPlace = {
@@ -32,30 +25,10 @@ export type AttemptPlace = {
   readonly areApart: boolean;
 };
 
-export class AttemptWatch {
-  #bytes: number;
-  #changedMs: number;
-  #lookedMs: number;
-
-  constructor(bytes: number, nowMs: number) {
-    this.#bytes = bytes;
-    this.#changedMs = nowMs;
-    this.#lookedMs = nowMs;
-  }
-
-  look(bytes: number, nowMs: number, { isBest, isClaimant, isApart, areApart }: AttemptPlace): AttemptVerdict {
-    const { lookMs, stallMs, claimantStallMs } = attemptLimits;
-    // A late check means that this process was starved: the bytes may be in the socket.
-    if (nowMs - this.#lookedMs > 2 * lookMs) this.#changedMs = nowMs;
-    this.#lookedMs = nowMs;
-    if (!isBest && (areApart || (isApart && !isClaimant))) return "reroute";
-    if (bytes !== this.#bytes) {
-      this.#bytes = bytes;
-      this.#changedMs = nowMs;
-      return "go-on";
-    }
-    const idleMs = nowMs - this.#changedMs;
-    if (idleMs > stallMs && !isClaimant) return "stalled";
-    return idleMs > (isBest ? claimantStallMs : lookMs) ? "reroute" : "go-on";
-  }
+/** `idleMs`: the time since the last byte. */
+export function judgeAttempt(idleMs: number, { isBest, isClaimant, isApart, areApart }: AttemptPlace): AttemptVerdict {
+  const { lookMs, stallMs, claimantStallMs } = attemptLimits;
+  if (!isBest && (areApart || (isApart && !isClaimant))) return "reroute";
+  if (idleMs > stallMs && !isClaimant) return "stalled";
+  return idleMs > (isBest ? claimantStallMs : lookMs) ? "reroute" : "go-on";
 }

@@ -4,29 +4,28 @@
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { MountId, WorkerId } from "../../base/ids.ts";
-import { MiB } from "../../base/units.ts";
-import { untilAborted } from "../../base/until-aborted.ts";
+import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
-import type { Allowances } from "../egress/allowances.ts";
-import type { EgressMeter } from "../egress/meter.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillCapacity, FillResources } from "../fill/resources.ts";
-import { AlternatePaths } from "../origin/alternate-paths.ts";
 import { absentBlock, type CutOffDependencies, type Whereabouts, watchCutOff } from "../origin/cut-off.ts";
-import type { OriginShare } from "../origin/share.ts";
-import { changedContent, type OriginDependencies, readOrigin, silentAttemptsMax } from "../origin/source.ts";
-import { StalledFiles, StoodAside } from "../origin/stalled-files.ts";
-import { StragglerReads } from "../origin/straggler-reads.ts";
+import {
+  askAgainForTheLastByte,
+  beginEgress,
+  enterBudget,
+  OriginReader,
+  type OriginReaderDependencies,
+} from "../origin/reader.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { SourcePace } from "../peers/source-pace.ts";
-import type { Priority, Slots } from "../slots.ts";
+import type { Slots } from "../slots.ts";
 import { fetchFromOutside } from "./cross-region-fetch.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
+import { fromHolders } from "./from-holders.ts";
 import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
 import type { PeerRequest } from "./peer-request.ts";
 
@@ -35,8 +34,6 @@ const stuckMs = 60_000;
 /** For a file without an under store: how long busy holders are retried, and the delay between rounds. */
 const busyTimeoutMs = 15_000;
 const busyPauseMs = 200;
-/** The kernel receive buffer of an unread connection: `net.ipv4.tcp_rmem` of most systems. */
-const receiveBytesMax = 6 * MiB;
 
 export type SourceEvents = {
   readonly onOriginBlock: (fill: Fill) => void;
@@ -46,49 +43,37 @@ export type SourceEvents = {
   readonly onLie: (fill: Fill, worker: WorkerId) => void;
 };
 
-export type SourceDependencies = {
+export type SourceDependencies = OriginReaderDependencies & {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly members: Members;
   readonly peers: PeerClient;
   readonly pace: Pace;
-  readonly origin: OriginDependencies;
   readonly outside: Pick<CrossRegionSources, "of" | "together">;
   readonly holders: Pick<Holders, "find" | "areSilent">;
   /** Whether the file has no store, so that only other workers can give it. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
-  readonly egress: Pick<EgressMeter, "begin" | "moved">;
-  readonly allowances: Pick<Allowances, "enter">;
-  /** Where the under store of a mount is. */
-  readonly placeOf: (mountId: MountId) => PriceLocation;
   readonly room: FillCapacity;
   readonly events: SourceEvents;
 };
 
 export class BlockSources {
   readonly #deps: SourceDependencies;
-  readonly #quiet = new StalledFiles();
-  readonly #lateReads = new Map<MountId, StragglerReads>();
+  readonly #origin: OriginReader;
   readonly #stuckUntilMs = new Map<WorkerId, number>();
-  readonly #otherPlaces: AlternatePaths;
   readonly #outsidePace = new SourcePace();
   readonly #cutOff: CutOffDependencies;
-  #heardMs = 0;
 
   constructor(dependencies: SourceDependencies) {
     const { clock, origin } = dependencies;
-    const onBytes = (fill: Pick<Fill, "file">, bytes: number): void => {
-      this.#heardMs = clock.monotonicMs();
-      origin.onBytes(fill, bytes);
-    };
-    this.#deps = { ...dependencies, origin: { ...origin, onBytes } };
+    this.#deps = dependencies;
+    this.#origin = new OriginReader(dependencies);
     this.#cutOff = {
       clock,
       hasMaster: origin.hasMaster,
-      heardMs: () => this.#heardMs,
+      heardMs: () => this.#origin.receivedMs,
       cutOffMs: origin.limits.cutOffMs,
     };
-    this.#otherPlaces = new AlternatePaths(dependencies.origin.places ?? (() => Promise.resolve([])));
   }
 
   /** Takes the block, or what is missing of it, from a peer. */
@@ -109,7 +94,7 @@ export class BlockSources {
     let end: (() => void) | undefined;
     // Until the head arrives, the peer may itself be waiting for a long time.
     const onHead = async (): Promise<void> => {
-      if (domain !== undefined) end = await this.#beginCount(fill, domain, false);
+      if (domain !== undefined) end = await beginEgress(this.#deps, fill, domain, false);
       await this.#makeRoom(resources, slots);
     };
     let checksum: Uint8Array = new Uint8Array(0);
@@ -169,7 +154,7 @@ export class BlockSources {
     const { fill } = resources;
     const { signal: end } = this.#deps.room;
     const attempt = new AbortController();
-    const endWatch = watchCutOff(fill, this.#cutOff, attempt);
+    const watchdog = watchCutOff(fill, this.#cutOff, attempt);
     try {
       await this.#fromSources(
         resources,
@@ -179,7 +164,7 @@ export class BlockSources {
       if (end.aborted || signal?.aborted === true || fill.phase !== "filling") throw error;
       throw absentBlock(fill, error, this.#whereabouts(fill));
     } finally {
-      endWatch();
+      watchdog.stop();
     }
   }
 
@@ -196,7 +181,7 @@ export class BlockSources {
       signal,
       fromPeer: async (question) => {
         const domain = question.elsewhere?.domain;
-        const leave = domain === undefined ? undefined : await this.#enter(fill, domain, signal);
+        const leave = domain === undefined ? undefined : await enterBudget(this.#deps, fill, domain, signal);
         await this.fromPeer(resources, question).finally(leave);
       },
       fromOrigin: (ending) => this.#fromOrigin(resources, ending),
@@ -213,14 +198,8 @@ export class BlockSources {
     for (const endMs = clock.monotonicMs() + busyTimeoutMs; clock.monotonicMs() < endMs; ) {
       const workers = await holders.find(fill.file, fill.block, true);
       if (workers.length === 0 && !(await holders.areSilent(fill.file))) return false;
-      for (const worker of workers) {
-        try {
-          await this.fromPeer(resources, { worker, skipped: [], heldOnly: true, isOwn: true, signal });
-          return true;
-        } catch (error) {
-          if (signal.aborted || fill.phase !== "filling") throw error;
-        }
-      }
+      if (await fromHolders(resources, workers, { sources: this, signal, request: { isOwn: true, signal } }))
+        return true;
       await clock.sleep(busyPauseMs, signal);
     }
     return false;
@@ -234,101 +213,13 @@ export class BlockSources {
   }
 
   async #fromOrigin(resources: FillResources, signal: AbortSignal): Promise<void> {
-    const { file } = resources.fill;
-    for (;;) {
-      const place = file.descriptor;
-      try {
-        return await this.#fromPlace(resources, signal);
-      } catch (error) {
-        if (signal.aborted || !(await this.#otherPlaces.move(file, place, error))) throw error;
-        // The received bytes are from the previous path.
-        resources.giveUp();
-      }
-    }
+    await this.#origin.read(resources, signal);
+    this.#deps.events.onOriginBlock(resources.fill);
   }
 
-  async #fromPlace(resources: FillResources, both: AbortSignal): Promise<void> {
-    const { fill } = resources;
-    // By mount: an under store that hangs keeps its own slots only.
-    const share = this.#deps.origin.shares.of(fill.file.descriptor.mountId);
-    for (;;) {
-      const leave = await this.#enter(fill, this.#deps.placeOf(fill.file.descriptor.mountId), both);
-      try {
-        if (await this.#fromStore(resources, share, both)) break;
-      } finally {
-        leave?.();
-      }
-      await untilAborted(this.#quiet.end(fill.file), both);
-    }
-    await resources.store(fill.digest());
-    this.#deps.events.onOriginBlock(fill);
-  }
-
-  /** Undefined, or what to call when the read is over. Rejects when a budget does not let it begin. */
-  #enter(fill: Fill, from: PriceLocation, signal: AbortSignal): Promise<() => void> | undefined {
-    const { file, filledBytes, length } = fill;
-    const bytes = length - filledBytes;
-    const priority = (): Priority => fill.priority;
-    return this.#deps.allowances.enter({ file: file.descriptor, from, bytes, read: fill, priority, signal });
-  }
-
-  /** Announces the rest of the block to the egress meter. Resolves with a function to call when the read ends. */
-  async #beginCount(fill: Fill, from: PriceLocation, store: boolean): Promise<() => void> {
-    const { file, filledBytes, length, aheadBytes } = fill;
-    // What comes behind it by the same request may be on this machine before it is read.
-    const bytes = length - filledBytes + (store ? Math.min(aheadBytes, receiveBytesMax) : 0);
-    fill.awaitsResources = true;
-    try {
-      return await this.#deps.egress.begin({ file: file.descriptor, from, store, bytes, read: fill });
-    } finally {
-      fill.awaitsResources = false;
-    }
-  }
-
-  /** False if the read received nothing and yielded its slot. */
-  async #fromStore(resources: FillResources, share: OriginShare, both: AbortSignal): Promise<boolean> {
-    const { fill } = resources;
-    share.want();
-    await resources.takeSlot(share.slots);
-    await resources.takeBuffer();
-    if (fill.file.isStale) throw changedContent(fill);
-    askAgainForTheLastByte(fill);
-    return this.#readOrigin(resources, both);
-  }
-
-  /** How long the file's under store may give nothing before it is given up, all attempts together. */
-  async silenceMs({ fill }: FillResources): Promise<number> {
-    const { underStore, limits } = this.#deps.origin;
-    // A failure to open the store surfaces in the read itself.
-    const store = await underStore(fill.file.descriptor.mountId).catch(() => undefined);
-    return silentAttemptsMax * (store?.traits.silenceMsMax ?? limits.stallTimeoutMs);
-  }
-
-  /** False if the read received nothing and yielded its slot. */
-  async #readOrigin(resources: FillResources, signal: AbortSignal): Promise<boolean> {
-    const { fill } = resources;
-    const { mountId } = fill.file.descriptor;
-    const late = this.#lateReads.get(mountId) ?? new StragglerReads();
-    this.#lateReads.set(mountId, late);
-    const patience = {
-      late,
-      standsAside: (silentMs: number) =>
-        this.#quiet.isSecond(fill, silentMs, this.#deps.origin.limits.quietMs) && resources.isCrowding,
-      onFirstBytes: (afterMs: number) => this.#quiet.firstBytes(fill, afterMs),
-    };
-    const end = await this.#beginCount(fill, this.#deps.placeOf(mountId), true);
-    try {
-      await readOrigin(fill, this.#deps.origin, patience, signal);
-      return true;
-    } catch (error) {
-      // An aborted attempt says nothing about the store.
-      this.#quiet.failed(fill, signal.aborted ? undefined : error);
-      if (!(error instanceof StoodAside)) throw error;
-      resources.giveUp();
-      return false;
-    } finally {
-      end();
-    }
+  /** How long the file's under store may send nothing before a read fails. */
+  silenceMs({ fill }: FillResources): Promise<number> {
+    return this.#origin.silenceMs(fill.file.descriptor.mountId);
   }
 
   async #ask(
@@ -387,9 +278,4 @@ export class BlockSources {
     events.onLie(fill, worker);
     throw new HeadpondError("corrupt", `block ${fill.block} of ${id} from ${worker} is damaged`);
   }
-}
-
-/** The stream broke after the last byte but before the checksum, and peers do not serve an empty range. */
-function askAgainForTheLastByte(fill: Fill): void {
-  if (fill.filledBytes > 0 && fill.filledBytes === fill.length) fill.rewind(fill.length - 1);
 }

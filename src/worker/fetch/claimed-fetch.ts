@@ -5,15 +5,18 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { OriginFailures } from "../../base/origin-failures.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { AttemptWatch, untilLookMs } from "../claims/attempt.ts";
+import { attemptLimits, judgeAttempt } from "../claims/attempt.ts";
 import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Fill } from "../fill/fill.ts";
 import { isStoreSilent } from "../origin/source.ts";
 import type { Members } from "../peers/members.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
+import { fromHolders } from "./from-holders.ts";
 import type { PeerRequest } from "./peer-request.ts";
 
 /** The fetch fails after this long without a byte or a new claimant. Long, because of throttling and small quotas. */
@@ -88,7 +91,7 @@ export async function fetchRun<R extends ClaimedResources>(
     logger.debug("a neighbour did not give all of a run of blocks", { id: file.id, block, worker, claimant, error });
     return attempt.signal.reason === stalled ? worker : undefined;
   } finally {
-    watch.end();
+    watch.stop();
   }
 }
 
@@ -100,6 +103,7 @@ export async function fetchClaimed<R extends ClaimedResources>(
   const { fill } = resources;
   const { file, block } = fill;
   let lastError: HeadpondError | undefined;
+  const originFailures = new OriginFailures();
   let lastClaimant: WorkerId | undefined;
   let { passOver } = dependencies;
   const patienceMs = Math.max(timeoutMsMin, 2 * ((await sources.silenceMs?.(resources)) ?? 0));
@@ -113,7 +117,11 @@ export async function fetchClaimed<R extends ClaimedResources>(
     if (!session.view.isPlaced) await session.placed(signal);
     const route = session.view.route(block) ?? [];
     if (claimant === members.self) {
-      if (await fromOriginOrOutside(resources, dependencies)) return;
+      const isDone = await fromOriginOrOutside(resources, dependencies).catch((error: unknown) => {
+        originFailures.note(toHeadpondError(error));
+        throw error;
+      });
+      if (isDone) return;
       continue;
     }
     let rerouted = false;
@@ -139,6 +147,7 @@ export async function fetchClaimed<R extends ClaimedResources>(
         const error = toHeadpondError(thrown);
         if (signal.aborted || fill.phase !== "filling") throw error;
         if (error.details?.["gone"] === true || isStoreSilent(error)) throw error;
+        originFailures.note(error);
         lastError = error;
         if (attempt.signal.reason === stalled) makeRoom(resources);
         dependencies.logger.debug("a neighbour did not give a block", {
@@ -149,7 +158,7 @@ export async function fetchClaimed<R extends ClaimedResources>(
           error: error.message,
         });
       } finally {
-        watch.end();
+        watch.stop();
       }
     }
     if (rerouted) continue;
@@ -174,28 +183,28 @@ function watchAttempt(
   worker: WorkerId,
   claimant: WorkerId,
   attempt: AbortController,
-): { end(): void } {
-  const bytesSoFar = (): number => fills.reduce((sum, { filledBytes }) => sum + filledBytes, 0);
-  let attemptWatch = new AttemptWatch(bytesSoFar(), clock.monotonicMs());
-  const { plan } = session.view;
-  const look = (): void => {
-    // Of a run the one that comes now.
-    const { block, awaitsResources } = fills.find(({ phase }) => phase === "filling") ?? (fills[0] as ClaimedFill);
-    // This worker is not ready, so the neighbour is not at fault.
-    if (awaitsResources) attemptWatch = new AttemptWatch(bytesSoFar(), clock.monotonicMs());
-    const isSame = session.view.plan === plan && session.view.claimant(block) === claimant;
-    const isBest = isSame || session.view.route(block)?.[0] === worker;
-    const isClaimant = worker === session.view.claimant(block);
-    const isApart = !isFeeding(session.view.plan, worker);
-    const areApart = !isFeeding(session.view.plan, session.view.self);
-    const place = { isBest, isClaimant, isApart, areApart };
-    const verdict = attemptWatch.look(bytesSoFar(), clock.monotonicMs(), place);
-    if (verdict === "reroute") attempt.abort(reroute);
-    if (verdict === "stalled") attempt.abort(stalled);
-    if (verdict === "go-on") timer = clock.timer(untilLookMs(clock.monotonicMs()), look);
-  };
-  let timer = clock.timer(untilLookMs(clock.monotonicMs()), look);
-  return { end: () => timer.clear() };
+): ProgressWatchdog {
+  const { view } = session;
+  const { plan } = view;
+  const arriving = (): ClaimedFill => fills.find(({ phase }) => phase === "filling") ?? (fills[0] as ClaimedFill);
+  return new ProgressWatchdog({
+    clock,
+    intervalMs: attemptLimits.lookMs,
+    progress: () => fills.reduce((sum, { filledBytes }) => sum + filledBytes, 0),
+    // The neighbour is not at fault if this worker is not ready, or was starved while bytes sat in the socket.
+    isExcused: (lateMs) => arriving().awaitsResources || lateMs > attemptLimits.lookMs,
+    check: (idleMs) => {
+      const { block } = arriving();
+      const isSame = view.plan === plan && view.claimant(block) === claimant;
+      const verdict = judgeAttempt(idleMs, {
+        isBest: isSame || view.route(block)?.[0] === worker,
+        isClaimant: worker === view.claimant(block),
+        isApart: !isFeeding(view.plan, worker),
+        areApart: !isFeeding(view.plan, view.self),
+      });
+      if (verdict !== "go-on") attempt.abort(verdict === "reroute" ? reroute : stalled);
+    },
+  });
 }
 
 /** A non-participant may have the block. False if the claim moved to another worker, which resumes from these bytes. */
@@ -209,24 +218,20 @@ async function fromOriginOrOutside<R extends ClaimedResources>(
     await session.changed(signal);
   }
   fill.readsOrigin = true;
-  const failed = new Set<WorkerId>();
-  for (const worker of await session.outsideHolders(fill.block)) {
-    if (failed.has(worker) || members.isSuspected(worker)) continue;
-    try {
-      await sources.fromPeer(resources, { worker, skipped: [], heldOnly: true });
-      session.brought(fill.block);
-      return true;
-    } catch (error) {
-      if (signal.aborted || fill.phase !== "filling") throw error;
-      failed.add(worker);
-    }
+  const skips = (worker: WorkerId): boolean => members.isSuspected(worker);
+  if (await fromHolders(resources, await session.outsideHolders(fill.block), { sources, signal, skips })) {
+    session.brought(fill.block);
+    return true;
   }
   const attempt = new AbortController();
-  const look = (): void => {
-    if (session.view.claimant(fill.block) === members.self) timer = clock.timer(untilLookMs(clock.monotonicMs()), look);
-    else attempt.abort(reroute);
-  };
-  let timer = clock.timer(untilLookMs(clock.monotonicMs()), look);
+  const watch = new ProgressWatchdog({
+    clock,
+    intervalMs: attemptLimits.lookMs,
+    progress: () => fill.filledBytes,
+    check: () => {
+      if (session.view.claimant(fill.block) !== members.self) attempt.abort(reroute);
+    },
+  });
   try {
     await sources.fromOutside(resources, attempt.signal);
     session.brought(fill.block);
@@ -236,7 +241,7 @@ async function fromOriginOrOutside<R extends ClaimedResources>(
     await session.failed(fill.block);
     throw error;
   } finally {
-    timer.clear();
+    watch.stop();
     fill.readsOrigin = false;
   }
 }

@@ -10,6 +10,7 @@
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { originFailuresOf } from "../../base/origin-failures.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -17,6 +18,7 @@ import { upstreamOf } from "../peers/block-chains.ts";
 import type { DomainWaits } from "../peers/domain-waits.ts";
 import type { Members } from "../peers/members.ts";
 import type { SourcePace } from "../peers/source-pace.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
 import { readerPriority } from "../slots.ts";
 import type { OutsideFile, OutsideSource } from "./cross-region-sources.ts";
 import type { PeerRequest } from "./peer-request.ts";
@@ -79,7 +81,7 @@ export async function fetchFromOutside(
   resources: CrossRegionResources,
   given: OutsideFetchDependencies,
 ): Promise<void> {
-  const { clock, signal } = given;
+  const { clock, pace, sources, signal } = given;
   const { fill } = resources;
   const { loadPatienceMs, roundMs } = outsideFetchLimits;
   let hopefulMs = clock.monotonicMs();
@@ -89,7 +91,10 @@ export async function fetchFromOutside(
     if (error === undefined) return;
     if (fill.filledBytes > filledBytes) hopefulMs = clock.monotonicMs();
     // This region may be the one that is cut off. A reader gets the error; a load keeps waiting.
-    const isHopeful = error.retryable && clock.monotonicMs() - hopefulMs < loadPatienceMs;
+    const nowMs = clock.monotonicMs();
+    const isRegionAway = sources.some(({ from }) => from !== "origin" && pace.isPassedOver(from, nowMs));
+    const mayPass = error.retryable && (isRegionAway || originFailuresOf(error) === 0);
+    const isHopeful = mayPass && nowMs - hopefulMs < loadPatienceMs;
     if (fill.priority === readerPriority || !isHopeful) throw error;
     makeRoom(resources);
     await clock.sleep(roundMs, signal);
@@ -113,11 +118,11 @@ async function fromEach(
     if (holders.length === 0 && fill.waits.domains.has(from)) continue;
     const attempt = new AbortController();
     const both = AbortSignal.any([signal, attempt.signal]);
-    const watch = new SourceWatch(fill, from, given, attempt);
+    const watch = watchThroughput(fill, from, given, attempt);
     try {
       if (from === "origin") await fromOrigin(both);
       else await fromDomain(resources, { from, holders }, { ...given, signal: both });
-      watch.succeeded();
+      pace.gave(from, watch.bytesPerMs());
       return undefined;
     } catch (thrown) {
       if (signal.aborted || fill.phase !== "filling") throw thrown;
@@ -130,7 +135,7 @@ async function fromEach(
       const { file, block } = fill;
       logger.debug("a block comes from the next source", { id: file.id, block, from, error: error.message });
     } finally {
-      watch.end();
+      watch.stop();
     }
   }
   return (
@@ -173,7 +178,7 @@ async function fromDomain(
     const { filledBytes } = fill;
     const attempt = new AbortController();
     const end = fill.waits.begin(from, () => attempt.abort(circle));
-    const watch = new SilenceWatch(fill, clock, () => attempt.abort(askAgain));
+    const watch = watchSilence(fill, clock, attempt);
     try {
       await fromPeer({
         worker,
@@ -203,7 +208,7 @@ async function fromDomain(
       else throw error;
       lastError = error;
     } finally {
-      watch.end();
+      watch.stop();
       end();
     }
   }
@@ -212,84 +217,46 @@ async function fromDomain(
   throw new HeadpondError("unavailable", `${from} does not give block ${block} of ${file.id}`, { cause: lastError });
 }
 
-/** Calls back after a period without bytes, unless this worker is the one that is not ready. */
-class SilenceWatch {
-  readonly #clock: Clock;
-  #timer: { clear(): void };
-
-  constructor(fill: OutsideFill, clock: Clock, onSilence: () => void) {
-    this.#clock = clock;
-    const { lookMs, askAgainMs, askAgainMidwayMs } = outsideFetchLimits;
-    const first = fill.filledBytes;
-    let bytes = first;
-    let silentMs = 0;
-    // Counted in checks, so that time in which this process was not scheduled does not count as silence.
-    const look = (): void => {
-      silentMs = fill.filledBytes === bytes && !fill.awaitsResources ? silentMs + lookMs : 0;
-      bytes = fill.filledBytes;
-      if (silentMs >= (bytes > first ? askAgainMidwayMs : askAgainMs)) onSilence();
-      else this.#timer = this.#clock.timer(lookMs, look);
-    };
-    this.#timer = clock.timer(lookMs, look);
-  }
-
-  end(): void {
-    this.#timer.clear();
-  }
+/** Aborts the attempt after a period without bytes, unless this worker is the one that is not ready. */
+function watchSilence(fill: OutsideFill, clock: Clock, attempt: AbortController): ProgressWatchdog {
+  const { lookMs, askAgainMs, askAgainMidwayMs } = outsideFetchLimits;
+  const firstBytes = fill.filledBytes;
+  return new ProgressWatchdog({
+    clock,
+    intervalMs: lookMs,
+    progress: () => fill.filledBytes,
+    isExcused: () => fill.awaitsResources,
+    check: (idleMs) => {
+      if (idleMs >= (fill.filledBytes > firstBytes ? askAgainMidwayMs : askAgainMs)) attempt.abort(askAgain);
+    },
+  });
 }
 
-/** Measures a source's throughput, and abandons it if others are much faster. */
-class SourceWatch {
-  readonly #fill: OutsideFill;
-  readonly #from: string;
-  readonly #given: Pick<OutsideFetchDependencies, "clock" | "pace">;
-  #firstBytes: number;
-  #firstMs: number;
-  #timer: { clear(): void };
-
-  constructor(fill: OutsideFill, from: string, given: OutsideFetchDependencies, attempt: AbortController) {
-    const { clock, sources } = given;
-    const { lookMs, paceMs } = outsideFetchLimits;
-    this.#fill = fill;
-    this.#from = from;
-    this.#given = given;
-    this.#firstBytes = fill.filledBytes;
-    this.#firstMs = clock.monotonicMs();
-    const others = sources.map((other) => other.from).filter((other) => other !== from);
-    const look = (): void => {
+/** Measures a source's throughput, and aborts the attempt if other sources are much faster. */
+function watchThroughput(
+  fill: OutsideFill,
+  from: string,
+  { clock, pace, sources }: OutsideFetchDependencies,
+  attempt: AbortController,
+): { bytesPerMs(): number; stop(): void } {
+  const { lookMs, paceMs, blockMs } = outsideFetchLimits;
+  const others = sources.map((other) => other.from).filter((other) => other !== from);
+  let first = { bytes: fill.filledBytes, atMs: clock.monotonicMs() };
+  const bytesPerMs = (): number =>
+    (fill.filledBytes - first.bytes) / Math.max(lookMs, clock.monotonicMs() - first.atMs);
+  const isSlow = (): boolean =>
+    fill.file.blockLength(fill.block) / bytesPerMs() > blockMs && pace.isSlow(from, bytesPerMs(), others);
+  const watchdog = new ProgressWatchdog({
+    clock,
+    intervalMs: lookMs,
+    progress: () => fill.filledBytes,
+    check: () => {
       const nowMs = clock.monotonicMs();
-      if (fill.filledBytes <= this.#firstBytes) {
-        // Before its first byte a source may itself be waiting, which says nothing about its throughput.
-        this.#firstBytes = fill.filledBytes;
-        this.#firstMs = nowMs;
-      } else if (from !== "origin" && nowMs - this.#firstMs >= paceMs && this.#isSlow(others)) {
-        // The origin is never left: it may be all that there is.
-        return attempt.abort(slow);
-      }
-      this.#timer = clock.timer(lookMs, look);
-    };
-    this.#timer = clock.timer(lookMs, look);
-  }
-
-  #isSlow(others: readonly string[]): boolean {
-    const { file, block } = this.#fill;
-    const bytesPerMs = this.#pace();
-    const takesMs = file.blockLength(block) / bytesPerMs;
-    return takesMs > outsideFetchLimits.blockMs && this.#given.pace.isSlow(this.#from, bytesPerMs, others);
-  }
-
-  succeeded(): void {
-    this.#given.pace.gave(this.#from, this.#pace());
-  }
-
-  end(): void {
-    this.#timer.clear();
-  }
-
-  #pace(): number {
-    const { lookMs } = outsideFetchLimits;
-    return (
-      (this.#fill.filledBytes - this.#firstBytes) / Math.max(lookMs, this.#given.clock.monotonicMs() - this.#firstMs)
-    );
-  }
+      // Before its first byte a source may itself be waiting, which says nothing about its throughput.
+      if (fill.filledBytes <= first.bytes) first = { bytes: fill.filledBytes, atMs: nowMs };
+      // The origin is never abandoned: it may be the only source.
+      else if (from !== "origin" && nowMs - first.atMs >= paceMs && isSlow()) attempt.abort(slow);
+    },
+  });
+  return { bytesPerMs, stop: () => watchdog.stop() };
 }

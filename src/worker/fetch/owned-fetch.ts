@@ -6,6 +6,7 @@
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { OriginFailures } from "../../base/origin-failures.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -18,7 +19,9 @@ import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { chooseSource } from "../peers/source-choice.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
 import type { BlockSources } from "./block-sources.ts";
+import { fromHolders } from "./from-holders.ts";
 import type { PeerRequest } from "./peer-request.ts";
 
 /** Redirects followed before the owner must serve the block itself. */
@@ -57,6 +60,7 @@ export class OwnedFetch {
     const { fill } = resources;
     const { file, block } = fill;
     const failed = new Set<WorkerId>();
+    const originFailures = new OriginFailures();
     let lastError: unknown;
     for (let tries = 0; tries < limits.sourcesMax; tries++) {
       if (file.isGone) throw file.goneError();
@@ -70,7 +74,10 @@ export class OwnedFetch {
       if (choice.kind === "origin") {
         const other = originOnly(file) ? undefined : chains.fetchedBy(file.id, block);
         if (other !== undefined && !failed.has(other) && (await this.#fromWhoTookOver(resources, other))) return;
-        return this.#bringIn(resources, failed, !choice.firstOwner || pace.isSlow);
+        return this.#bringIn(resources, failed, !choice.firstOwner || pace.isSlow).catch((error: unknown) => {
+          originFailures.note(toHeadpondError(error));
+          throw error;
+        });
       }
       const { worker, skipped } = choice;
       try {
@@ -78,6 +85,7 @@ export class OwnedFetch {
         return;
       } catch (error) {
         if (signal.aborted) throw error;
+        originFailures.note(toHeadpondError(error));
         lastError = await this.#afterPeerFailure(fill, worker, failed, error);
       }
     }
@@ -86,9 +94,12 @@ export class OwnedFetch {
 
   /** As the block's owner or its stand-in: reads the under store, unless a peer has or is about to get the block. */
   async #bringIn(resources: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<void> {
-    const { file } = resources.fill;
-    if (!this.#deps.originOnly(file)) {
-      if (await this.#fromHolder(resources, failed, urgent)) return;
+    const { originOnly, holders, members, sources, signal } = this.#deps;
+    const { file, block } = resources.fill;
+    if (!originOnly(file)) {
+      const workers = await holders.find(file, block, urgent);
+      const skips = (worker: WorkerId): boolean => failed.has(worker) || members.isSuspected(worker);
+      if (await fromHolders(resources, workers, { sources, signal, skips, request: { isOwn: true } })) return;
       if (await this.#fromLoad(resources)) return;
     }
     await this.#fromOrigin(resources);
@@ -201,11 +212,11 @@ export class OwnedFetch {
       const late = new AbortController();
       const timer = clock.timer(limits.claimWaitMs, () => late.abort(new HeadpondError("timeout", "nobody claims it")));
       const over = new AbortController();
-      let endWatch = (): void => {};
+      let watchdog: ProgressWatchdog | undefined;
       try {
         const claimant = await load.claimant(fill.block, AbortSignal.any([late.signal, this.#deps.signal]));
         timer.clear();
-        endWatch = this.#watchClaim(fill, load, claimant, over);
+        watchdog = this.#watchClaim(fill, load, claimant, over);
         const question = { worker: claimant, skipped: [], heldOnly: false, claimant, isOwn: true };
         await this.#deps.sources.fromPeer(resources, { ...question, signal: over.signal });
         return true;
@@ -214,7 +225,7 @@ export class OwnedFetch {
         if (!over.signal.aborted) return false;
       } finally {
         timer.clear();
-        endWatch();
+        watchdog?.stop();
       }
     }
   }
@@ -222,33 +233,15 @@ export class OwnedFetch {
   /**
    * A worker that lost its claim or ended its load may now wait for this one, so it is abandoned unless bytes arrive.
    */
-  #watchClaim(fill: Fill, load: ClaimSession, claimant: WorkerId, over: AbortController): () => void {
-    const { clock } = this.#deps;
-    let { filledBytes } = fill;
-    const look = (): void => {
-      const isClaimed = !load.isClosed && load.view.claimant(fill.block) === claimant;
-      if (!isClaimed && fill.filledBytes === filledBytes && !fill.awaitsResources) return over.abort(claimOver);
-      filledBytes = fill.filledBytes;
-      timer = clock.timer(claimLookMs, look);
-    };
-    let timer = clock.timer(claimLookMs, look);
-    return () => timer.clear();
-  }
-
-  /** Fetches from a worker of this region that has the block. False if there is none or all fail. */
-  async #fromHolder(resources: FillResources, failed: Set<WorkerId>, urgent: boolean): Promise<boolean> {
-    const { holders, members } = this.#deps;
-    const { fill } = resources;
-    for (const worker of await holders.find(fill.file, fill.block, urgent)) {
-      if (failed.has(worker) || members.isSuspected(worker)) continue;
-      try {
-        await this.#deps.sources.fromPeer(resources, { worker, skipped: [], heldOnly: true, isOwn: true });
-        return true;
-      } catch (error) {
-        if (this.#deps.signal.aborted || fill.phase !== "filling") throw error;
-        failed.add(worker);
-      }
-    }
-    return false;
+  #watchClaim(fill: Fill, load: ClaimSession, claimant: WorkerId, over: AbortController): ProgressWatchdog {
+    return new ProgressWatchdog({
+      clock: this.#deps.clock,
+      intervalMs: claimLookMs,
+      progress: () => fill.filledBytes,
+      isExcused: () => fill.awaitsResources,
+      check: (idleMs) => {
+        if (idleMs > 0 && (load.isClosed || load.view.claimant(fill.block) !== claimant)) over.abort(claimOver);
+      },
+    });
   }
 }

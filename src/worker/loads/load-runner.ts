@@ -9,6 +9,7 @@ import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
+import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -311,8 +312,8 @@ export class LoadRunner {
       } catch (thrown) {
         const error = toHeadpondError(thrown);
         const delayMs = limits.retryDelaysMs[attempt];
-        // After a first digest mismatch, this is the second fetch.
-        const again = error.retryable || (error.code === "corrupt" && attempt === 0);
+        // The origin has had its retries. After a first digest mismatch, this is the second fetch.
+        const again = (error.retryable && originFailuresOf(error) === 0) || (error.code === "corrupt" && attempt === 0);
         // Do not report a cancellation: a late report would count against the job's next run.
         if (signal.aborted || this.#closed) return;
         if (isOverBudget(error)) {

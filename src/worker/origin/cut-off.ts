@@ -7,6 +7,7 @@
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Fill } from "../fill/fill.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
 import { readerPriority } from "../slots.ts";
 
 export type CutOffDependencies = {
@@ -18,22 +19,19 @@ export type CutOffDependencies = {
   readonly cutOffMs: number;
 };
 
-/** Aborts the attempt when the region counts as cut off. Returns a function that stops watching. */
-export function watchCutOff(fill: Fill, given: CutOffDependencies, attempt: AbortController): () => void {
+/** Aborts the attempt when the region counts as cut off. */
+export function watchCutOff(fill: Fill, given: CutOffDependencies, attempt: AbortController): ProgressWatchdog {
   const { clock, hasMaster, heardMs, cutOffMs } = given;
-  let sinceMs = clock.monotonicMs();
-  let bytes = fill.filledBytes;
-  const look = (): void => {
-    const nowMs = clock.monotonicMs();
-    // What has come from another region counts, too.
-    if (hasMaster() || fill.priority !== readerPriority || fill.filledBytes !== bytes) sinceMs = nowMs;
-    bytes = fill.filledBytes;
-    if (nowMs - Math.max(sinceMs, heardMs()) >= cutOffMs)
-      attempt.abort(new HeadpondError("unavailable", "nothing came"));
-    else timer = clock.timer(cutOffMs / 4, look);
-  };
-  let timer = clock.timer(cutOffMs / 4, look);
-  return () => timer.clear();
+  return new ProgressWatchdog({
+    clock,
+    intervalMs: cutOffMs / 4,
+    // Bytes from another region count, too.
+    progress: () => fill.filledBytes + heardMs(),
+    isExcused: () => hasMaster() || fill.priority !== readerPriority,
+    check: (idleMs) => {
+      if (idleMs >= cutOffMs) attempt.abort(new HeadpondError("unavailable", "nothing came"));
+    },
+  });
 }
 
 export type Whereabouts = {
@@ -60,6 +58,8 @@ export function absentBlock(
   ];
   const message = `${path}: block ${fill.block} is not held in ${domain}, and cannot be had now (${reasons.join("; ")})`;
   // Another worker of this region would fail in the same way.
-  const details = { ...cause.details, ...(hasMaster ? {} : { storeSilent: true }) };
+  const silent = hasMaster ? {} : { storeSilent: true };
+  // The network may be at fault instead of the origin, so loads keep trying.
+  const details = { ...cause.details, ...silent, originFailures: 0 };
   return new HeadpondError(cause.code, message, { cause, details, retryable: cause.retryable });
 }

@@ -1,12 +1,13 @@
 /**
  * Reads a block from its under store, conditional on the etag, so the result is exactly that content or an error.
- * Retries transient faults (resuming at the last byte) and throttling, both within limits, and keeps to this worker's
- * quota (shares.ts).
+ * Keeps to this worker's quota (shares.ts) and waits out throttling. A block gets `attemptsMax` attempts in total, each
+ * resuming at the last byte: those that a store's own request gate has made are not made again here.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
+import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { RangeChecksum, UnderStore } from "../../under-store/under-store.ts";
 import { equalBytes } from "../cache/cached-file.ts";
@@ -18,7 +19,7 @@ import { StoodAside } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
 
 export type OriginLimits = {
-  /** Failed reads before the block counts as unavailable. */
+  /** Failed requests for one block, including those that the store's request gate retried. */
   readonly attemptsMax: number;
   /** Wait before the second attempt; doubles. */
   readonly backoffMs: number;
@@ -35,8 +36,8 @@ export type OriginLimits = {
 };
 
 export const originLimits: OriginLimits = {
-  attemptsMax: 4,
-  backoffMs: 200,
+  attemptsMax: 6,
+  backoffMs: 400,
   patienceMs: 30_000,
   stallTimeoutMs: 30_000,
   quietMs: 1000,
@@ -98,7 +99,7 @@ export async function readOrigin(
   const { clock, limits } = dependencies;
   const throttledSinceMs = clock.monotonicMs();
   let anew = 0;
-  for (let attempt = 1; ; ) {
+  for (let attempts = 0; ; ) {
     try {
       await readOnce(fill, dependencies, patience, anew < limits.restartsMax, signal);
       return;
@@ -123,10 +124,12 @@ export async function readOrigin(
         await clock.sleep(waitMs, signal);
         continue;
       }
-      const attemptsMax = isStoreSilent(error) ? silentAttemptsMax : limits.attemptsMax;
-      if (!error.retryable || attempt >= attemptsMax) throw error;
-      await clock.sleep(limits.backoffMs * 2 ** (attempt - 1), signal);
-      attempt++;
+      attempts += Number(error.details?.["attempts"] ?? 1);
+      if (!error.retryable || (isStoreSilent(error) && attempts >= silentAttemptsMax)) throw error;
+      // Any other code means that the store could not be opened, which says nothing about the origin.
+      const isOfOrigin = error.code === "under-store" || error.code === "timeout";
+      if (attempts >= limits.attemptsMax) throw isOfOrigin ? withOriginFailures(error, 1) : error;
+      await clock.sleep(limits.backoffMs * 2 ** Math.min(attempts - 1, 2), signal);
     }
   }
 }
@@ -138,7 +141,7 @@ async function readOnce(
   mayAskAnew: boolean,
   signal: AbortSignal,
 ): Promise<void> {
-  const { underStore, onBytes, onUnused, shares } = dependencies;
+  const { underStore, onBytes, onUnused, shares, limits } = dependencies;
   const { descriptor } = fill.file;
   const store = await underStore(descriptor.mountId);
   const room = await fill.room();
@@ -178,7 +181,7 @@ async function readOnce(
       },
       onUnused: (bytes) => onUnused?.(fill, bytes),
       signpost: () => dependencies.signpost(descriptor),
-      budget: { throttled, beforeRequest: (by) => watch.unhurried(beforeRequest(by)) },
+      budget: { throttled, beforeRequest: (by) => watch.unhurried(beforeRequest(by)), backoffMs: limits.backoffMs },
     });
     reading.catch(() => {});
     await Promise.race([reading, stopped]);
