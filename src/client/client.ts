@@ -50,6 +50,7 @@ import { listRows } from "./listing.ts";
 import type { CallOptions, MasterCallOptions, MasterCalls } from "./master-calls.ts";
 import { Membership } from "./membership.ts";
 import { MetadataCache } from "./metadata-cache.ts";
+import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./model-resolver.ts";
 import { Permissions } from "./permissions.ts";
 import { Policies } from "./policies.ts";
 import { PriceList } from "./prices.ts";
@@ -471,6 +472,19 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   // Jobs and models.
+
+  /**
+   * Resolves a path, `org/name[@revision]` or `hf://org/name[@revision]` to a path. A revision is an alias, a version
+   * directory, or a branch, tag or commit on the Hub. A name without a directory in the cluster is looked up on the
+   * Hub. Throws `not-found`, or `unauthenticated` or `denied` for a gated repository that no token may read.
+   *
+   * @example
+   * const { path, commit } = await client.resolveModel("acme/tiny@v1.0", { hubToken: "hf_..." });
+   * await (await client.load(path)).done();
+   */
+  resolveModel(model: string, options: ResolveModelOptions = {}): Promise<ResolvedModel> {
+    return resolveModel(this, model, options);
+  }
 
   /**
    * Returns the plan of a `load` without starting it. `boundSeconds` is the minimum load time.

@@ -57,6 +57,7 @@ export type {
 export type { ClusterId, FileVersionId, InodeId, JobId, MasterId, MountId, WorkerId } from "../base/ids.ts";
 export type { ReadFrom } from "../base/masters.ts";
 export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
+export type { HubSettings } from "../base/models/hub-settings.ts";
 export type {
   PlannedStep,
   Policy,
@@ -111,6 +112,7 @@ export type { LoadJob } from "./job.ts";
 export type { LocalReader } from "./local-data-port.ts";
 export type { CallOptions } from "./master-calls.ts";
 export type { Membership } from "./membership.ts";
+export type { ResolvedModel, ResolveModelOptions } from "./model-resolver.ts";
 export type { Permissions } from "./permissions.ts";
 export type { Policies } from "./policies.ts";
 export type { PriceList } from "./prices.ts";

@@ -3,6 +3,7 @@
 import { type Address } from "../base/address.ts";
 import { type CallerRates } from "../base/auth/caller-rates.ts";
 import { type ClusterId, type MasterId } from "../base/ids.ts";
+import type { HubSettings } from "../base/models/hub-settings.ts";
 import { type Path } from "../base/path.ts";
 import { type AuditLog } from "../io/audit-log.ts";
 import { type Clock } from "../io/clock.ts";
@@ -18,7 +19,6 @@ import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
 import { type RecoveryToken } from "./auth/access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
-import { type HubSettings } from "./auth/worker-certificates.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
 import { type MasterLimits } from "./limits.ts";
@@ -67,7 +67,7 @@ export type MasterOptions = {
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Renews a node's certificate (DER in base64), and returns PEM. Absent without TLS. */
   readonly signCertificate?: ((presented: string) => Promise<string>) | undefined;
-  /** Limits the Hub mount that a worker certificate may create. */
+  /** This master's `hub.*` settings. They also limit the Hub mount that a worker certificate may create. */
   readonly hub?: HubSettings | undefined;
   readonly openUnderStore: OpenUnderStore;
   /** HTTP client for outgoing webhooks. Without it none are delivered. */

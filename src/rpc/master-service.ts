@@ -28,6 +28,7 @@ import { EgressGrouping, EgressReport, EgressStatement } from "../base/egress/eg
 import { Attributes, ContentDigest, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
 import { MasterList } from "../base/masters.ts";
 import { Alias } from "../base/models/aliases.ts";
+import { HubSettings } from "../base/models/hub-settings.ts";
 import { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import { OriginDemand, OriginLease } from "../base/origin-lease.ts";
 import {
@@ -233,6 +234,8 @@ export const ServerInfo = Type.Object({
   freeBytes: Count,
   /** Cluster time, with which new entries are stamped. */
   clusterMs: Type.Optional(TimeMs),
+  /** This master's settings for model names. Since 0.3.0. */
+  hub: Type.Optional(HubSettings),
 });
 export type ServerInfo = Static<typeof ServerInfo>;
 

@@ -1,7 +1,7 @@
 /** Maps the object named in an under store's change notification to a key of a mount. */
 
+import { type HubRepository, parseHubUri } from "../base/models/hub-uri.ts";
 import { parseAzureUri } from "./azure/uri.ts";
-import { type HubRepository, parseHubUri } from "./hub/uri.ts";
 import { parseBucketUri } from "./open.ts";
 
 export type ChangedObject =

@@ -2,6 +2,7 @@
 
 import { nearestName } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
+import { formatHubUri, parseHubUri } from "../base/models/hub-uri.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
@@ -17,7 +18,6 @@ import { TcpNetwork } from "../io/tcp-network.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { azureOptions, azureSchemes, formatAzureUri, parseAzureUri } from "./azure/uri.ts";
 import { formatClusterUri, parseClusterUri } from "./cluster/uri.ts";
-import { formatHubUri, parseHubUri } from "./hub/uri.ts";
 import { LocalUnderStore } from "./local/local.ts";
 import { underStoreMetrics } from "./metrics.ts";
 import type { ObjectProtocol } from "./object/object-store.ts";

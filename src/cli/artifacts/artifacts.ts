@@ -11,7 +11,7 @@ import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../..
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { modelPath } from "../core/hub-path.ts";
+import { allVersionsPath } from "../core/hub-path.ts";
 import type { Column } from "../core/output.ts";
 import { formatTime } from "../fs/list.ts";
 import { type ArtifactKey, describeKey } from "./artifact-key.ts";
@@ -121,7 +121,7 @@ function addList(artifacts: Command, signal: AbortSignal): void {
   leaf(artifacts, "ls", "List saved artifact sets", "headpond artifacts ls /models/org/name", { isDefault: true })
     .argument("[model]", "List only the sets of this model")
     .run(signal, async (context, _flags, word: string | undefined) => {
-      const sets = await setsOf(context).list(word === undefined ? rootPath : await modelPath(context, word));
+      const sets = await setsOf(context).list(word === undefined ? rootPath : await allVersionsPath(context, word));
       context.output.list(sets, setColumns, "nothing is saved: see headpond artifacts run --help");
     });
   const show = leaf(

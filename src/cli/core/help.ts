@@ -5,7 +5,7 @@ import { Command, type Help, Option } from "commander";
 export const commonOptions = "Common options:";
 
 /** Help of an argument that `modelPath` resolves. */
-export const modelHelp = "Path, model name (org/name, org/name@alias) or hf://org/name[@revision]";
+export const modelHelp = "Path, org/name or hf://org/name, optionally with @alias, @tag or @commit";
 
 /** The top-level commands by heading. */
 export const commandGroups: Readonly<Record<string, readonly string[]>> = {

@@ -1,56 +1,76 @@
-/**
- * Resolves a model argument: a path, a model name, or `hf://org/name[@revision]`. For the last it mounts the Hub with
- * the mirror's settings and returns the directory of that commit.
- */
+/** Resolves model arguments with the SDK's resolver, this machine's settings and the user's Hugging Face token. */
 
+import { readFileSync } from "node:fs";
+import { homedir } from "node:os";
 import type { Config } from "../../base/config.ts";
-import { HeadpondError } from "../../base/errors.ts";
-import { parseModelPath } from "../../base/models/aliases.ts";
+import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { HubError } from "../../gateway/hub/error.ts";
-import { HubOrigin, type HubOriginSettings } from "../../gateway/hub/origin.ts";
-import { parseHubUri } from "../../under-store/hub/uri.ts";
+import type { ResolvedModel } from "../../client/connect.ts";
+import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Context } from "./context.ts";
 
-/** Returns undefined if fetching from the Hub is turned off. */
-export function hubOriginSettings(config: Config): HubOriginSettings | undefined {
-  const endpoint = config["hub.endpoint"];
+const settingKeys = {
+  root: "gateways.hubRoot",
+  path: "hub.path",
+  endpoint: "hub.endpoint",
+  tokenFile: "hub.tokenFile",
+  allow: "hub.allow",
+  deny: "hub.deny",
+} as const;
+
+export function hubSettingsOf(config: Config): HubSettings {
   const tokenFile = config["hub.tokenFile"];
-  if (endpoint === undefined) return undefined;
   return {
-    endpoint,
-    path: config["hub.path"],
-    allow: config["hub.allow"],
-    deny: config["hub.deny"],
+    root: config["gateways.hubRoot"],
+    path: parsePath(config["hub.path"]),
+    endpoint: config["hub.endpoint"] ?? "off",
+    allow: [...config["hub.allow"]],
+    deny: [...config["hub.deny"]],
     ...(tokenFile === undefined ? {} : { tokenFile }),
   };
 }
 
-/** Resolves a path or a model name such as `acme/chat@prod`. Throws `invalid`. */
-export function namedModel(context: Context, word: string): Path {
+/** The Hub settings that are set on this machine. The masters' apply otherwise. */
+export function localHubSettings(context: Context): Partial<HubSettings> {
+  const { config, sources } = context.loadConfig();
+  const entries = Object.entries(hubSettingsOf(config));
+  return Object.fromEntries(entries.filter(([name]) => sources[settingKeys[name as keyof HubSettings]] !== "default"));
+}
+
+/** Resolves a path, `org/name[@revision]` or `hf://org/name[@revision]`. See `HeadpondClient.resolveModel`. */
+export async function resolveModel(context: Context, word: string, { offline = false } = {}): Promise<ResolvedModel> {
   // A path needs no configuration.
-  return word.startsWith("/") ? parsePath(word) : parseModelPath(word, hubRootOf(context));
+  if (word.startsWith("/")) return { path: parsePath(word), source: "cluster" };
+  const hubToken = offline ? undefined : userHubToken(process.env);
+  const options = { offline, hub: localHubSettings(context), signal: context.signal };
+  return context.client().resolveModel(word, { ...options, ...(hubToken === undefined ? {} : { hubToken }) });
 }
 
-export function hubRootOf(context: Context): Path {
-  return parsePath(context.loadConfig().config["gateways.hubRoot"]);
-}
-
-/** Throws `invalid` for a malformed argument, and `not-found` for a repository that the Hub does not have. */
 export async function modelPath(context: Context, word: string): Promise<Path> {
-  if (!/^hf:\/\//i.test(word)) return namedModel(context, word);
-  const { repository, revision = "main" } = parseHubUri(word);
-  if (repository === undefined) throw new HeadpondError("invalid", `${word} names no model: write hf://org/name`);
-  const settings = hubOriginSettings(context.loadConfig().config);
-  if (settings === undefined) {
-    throw new HeadpondError("unsupported", `${word}: the setting hub.endpoint is off, nothing is taken from the Hub`);
-  }
-  const origin = new HubOrigin({ client: context.client(), settings, timeoutMs: context.timeoutMs });
+  return (await resolveModel(context, word)).path;
+}
+
+/** For commands that only inspect or free the cache: never contacts the Hub. */
+export async function knownModelPath(context: Context, word: string): Promise<Path> {
+  return (await resolveModel(context, word, { offline: true })).path;
+}
+
+/** Like `knownModelPath`, but a Hub model without `@revision` stands for all its commits. */
+export async function allVersionsPath(context: Context, word: string): Promise<Path> {
+  const { path, repository = path, revision } = await resolveModel(context, word, { offline: true });
+  return revision === undefined ? repository : path;
+}
+
+/** Finds the token as huggingface_hub does: `HF_TOKEN`, else the file of `hf auth login`. */
+export function userHubToken(environment: NodeJS.ProcessEnv): string | undefined {
+  const { HF_TOKEN, HUGGING_FACE_HUB_TOKEN, HF_TOKEN_PATH, HF_HOME, XDG_CACHE_HOME } = environment;
+  let text = (HF_TOKEN || HUGGING_FACE_HUB_TOKEN || "").trim();
   try {
-    return (await origin.snapshot(repository, revision)).directory;
-  } catch (error) {
-    if (!(error instanceof HubError)) throw error;
-    const codes = { 401: "unauthenticated", 403: "denied", 404: "not-found" } as const;
-    throw new HeadpondError(codes[error.status as 401] ?? "unavailable", error.message, { cause: error });
+    const home = HF_HOME || `${XDG_CACHE_HOME || `${homedir()}/.cache`}/huggingface`;
+    text ||= readFileSync(HF_TOKEN_PATH || `${home}/token`, "utf8").trim();
+  } catch {
+    return undefined;
   }
+  // `HF_TOKEN` may hold a token of this cluster as well, which must not reach the Hub.
+  return parseAuthorization({ authorization: `Bearer ${text}` }).hub;
 }

@@ -2,11 +2,12 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, splitAlias, versionBefore } from "../../base/models/aliases.ts";
-import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
+import type { ResolvedModel } from "../../client/connect.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { namedModel } from "../core/hub-path.ts";
+import { allVersionsPath, modelPath, resolveModel } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
 
 /** A parsed version argument. */
@@ -21,7 +22,7 @@ export function addAlias({ program, signal }: Commands): void {
   leaf(group, "ls", "List aliases and their versions", "headpond alias ls acme/chat", { isDefault: true })
     .argument("[model]", "List only the aliases of this model")
     .run(signal, async (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const path = word === undefined ? {} : { path: await allVersionsPath(context, word) };
       const aliases = await explained(context, await context.client().aliases.list({ ...path, signal }));
       context.output.result(aliases, () => showAliases(context, aliases));
     });
@@ -33,12 +34,14 @@ export function addAlias({ program, signal }: Commands): void {
     });
   leaf(group, "set", "Point an alias to a model version", "headpond alias set acme/chat@prod v12")
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
-    .argument("<version>", "v12, acme/chat/v12, @COMMIT, or another alias such as @staging")
+    .argument(
+      "<version>",
+      "v12, acme/chat/v12, @COMMIT, a Hub tag, hf://org/name@TAG, or another alias such as @staging",
+    )
     .option("--when-ready", "Switch only when the new version is READY wherever the current one is")
     .option("--if-version <n>", "Fail unless the alias has this version number (0: it must not exist)")
     .run(signal, async (context, flags, word: string, version: string) => {
-      const path = namedModel(context, word);
-      const { target, ...commit } = targetOf(context, path, version);
+      const { path, target, ...commit } = await switchOf(context, word, version);
       const wanted = flags["ifVersion"];
       const alias = await context.client().aliases.set(path, target, {
         ...commit,
@@ -51,7 +54,7 @@ export function addAlias({ program, signal }: Commands): void {
   leaf(group, "rm", "Remove an alias, but not its versions", "headpond alias rm acme/chat@old")
     .argument("<alias>", "Alias, e.g. acme/chat@old")
     .run(signal, async (context, _flags, word: string) => {
-      const path = namedModel(context, word);
+      const { path } = await aliasOf(context, word);
       await context.client().aliases.remove(path, { signal });
       context.output.message({ removed: path }, `removed ${path}`);
     });
@@ -68,8 +71,9 @@ export function addAlias({ program, signal }: Commands): void {
         const first = versionText(now.path, now.target);
         throw new HeadpondError("not-found", `${now.path} led to no version before ${first}: name one with --to`);
       }
-      const to = before === undefined ? targetOf(context, now.path, String(flags["to"])) : asTarget(now.path, before);
-      const { target, ...commit } = to;
+      const to = before === undefined ? await switchOf(context, word, String(flags["to"])) : asTarget(now.path, before);
+      const { target } = to;
+      const commit = to.commit === undefined ? {} : { commit: to.commit };
       const whenReady = flags["now"] !== true && !(await isLoaded(context, now, to));
       const options = { ...commit, ifVersion: now.version, whenReady, signal };
       const alias = await context.client().aliases.set(now.path, target, options);
@@ -121,7 +125,7 @@ function showReasons({ output }: Context, { path, reasons = [] }: Pick<Explained
 }
 
 async function find(context: Context, word: string): Promise<Alias> {
-  const path = namedModel(context, word);
+  const { path } = await aliasOf(context, word);
   const { series } = splitAlias(path);
   const aliases = await context.client().aliases.list({ path: series, signal: context.signal });
   const alias = aliases.find((candidate) => candidate.path === path);
@@ -131,15 +135,45 @@ async function find(context: Context, word: string): Promise<Alias> {
   throw new HeadpondError("not-found", `there is no alias ${path}: ${hint}`);
 }
 
-function targetOf(context: Context, alias: Path, text: string): Target {
-  const { series } = splitAlias(alias);
+/** Locates an alias: beside the model's directory, or beside its repository in the Hub mount. */
+async function aliasOf(
+  context: Context,
+  word: string,
+): Promise<{ readonly path: Path; readonly model: ResolvedModel }> {
+  const model = await resolveModel(context, word, { offline: true });
+  const { repository = model.path, revision } = model;
+  const path = revision === undefined ? repository : parsePath(`${repository}@${revision}`);
+  splitAlias(path);
+  return { path, model };
+}
+
+/** Resolves both arguments of a switch. A version without a model name belongs to the alias's model. */
+async function switchOf(context: Context, alias: string, text: string): Promise<Target & { readonly path: Path }> {
   const word = text.trim();
+  const isBare = word !== "" && !word.includes("/");
+  const before = await aliasOf(context, alias);
+  const { name, source } = before.model;
+  // A new alias may be the first mention of a Hub model.
+  const isOfHub =
+    isBare && name !== undefined && (source === "hub" || (await resolveModel(context, name)).source === "hub");
+  const target = isOfHub
+    ? { target: await modelPath(context, `hf://${name}@${word.replace(/^@/, "")}`) }
+    : await targetOf(context, before.path, word);
+  return { ...target, path: source === "hub" ? before.path : (await aliasOf(context, alias)).path };
+}
+
+async function targetOf(context: Context, alias: Path, word: string): Promise<Target> {
+  const { series } = splitAlias(alias);
   const [, model = "", name = ""] = /^(.*)@([^@/]*)$/s.exec(word) ?? [];
-  const isCommit = /^[0-9a-f]{7,40}$/i.test(name);
-  if (isCommit) return { target: model === "" ? series : namedModel(context, model), commit: name.toLowerCase() };
+  if (/^[0-9a-f]{7,40}$/i.test(name)) {
+    const commit = name.toLowerCase();
+    if (model === "") return { target: series, commit };
+    const { source, path } = await resolveModel(context, model);
+    return source === "hub" ? { target: await modelPath(context, `${model}@${commit}`) } : { target: path, commit };
+  }
   if (name !== "" && model === "") return { target: `${series}@${name}` as Path };
   if (/^[0-9a-f]{40}$/i.test(word)) return { target: series, commit: word.toLowerCase() };
-  return { target: word.includes("/") || word === "" ? namedModel(context, word) : joinPath(series, word) };
+  return { target: word.includes("/") || word === "" ? await modelPath(context, word) : joinPath(series, word) };
 }
 
 function asTarget(alias: Path, { path, commit }: ModelVersion): Target {

@@ -13,7 +13,7 @@ import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { modelPath } from "../core/hub-path.ts";
+import { knownModelPath, modelPath } from "../core/hub-path.ts";
 import { theModel, waitForDirectory, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { parseCount } from "../fs/list.ts";
@@ -98,7 +98,7 @@ export function addLoad({ program, signal }: Commands): void {
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
-      const freed = await context.client().free(await modelPath(context, word), { signal });
+      const freed = await context.client().free(await knownModelPath(context, word), { signal });
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
         const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;

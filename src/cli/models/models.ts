@@ -7,7 +7,8 @@ import { egressDomain } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { namedModel } from "../core/hub-path.ts";
+import { modelHelp } from "../core/help.ts";
+import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type Question, queryClusters } from "../core/many-clusters.ts";
 import { theModel } from "../core/model-directory.ts";
 
@@ -16,19 +17,21 @@ export function addModels({ program, signal }: Commands): void {
   leaf(models, "ls", "List models, with one row per worker", "headpond models ls /models", { isDefault: true })
     .argument("[path]", "List only the models at or below this path or name")
     .run(signal, (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
       return queryClusters(context, {
-        ask: (one) => one.client().models({ ...path, signal }),
+        ask: async (one) => {
+          const path = word === undefined ? {} : { path: await allVersionsPath(one, word) };
+          return one.client().models({ ...path, signal });
+        },
         show: (list) => showModels(context, list),
         ...picture(context),
       });
     });
   leaf(models, "show", "Show one model's state on each worker", "headpond models show org/name")
-    .argument("<path>", "Path or name of the model")
+    .argument("<path>", modelHelp)
     .run(signal, (context, _flags, word: string) => {
-      const path = namedModel(context, word);
       return queryClusters(context, {
         ask: async (one) => {
+          const path = await knownModelPath(one, word);
           const model = theModel(await one.client().models({ path, signal }), path);
           if (model !== undefined) return model;
           throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
@@ -41,7 +44,7 @@ export function addModels({ program, signal }: Commands): void {
   leaf(models, "versions", "List the versions that policies and aliases manage", "headpond models versions acme/chat")
     .argument("[model]", "List only the versions of this model")
     .run(signal, async (context, _flags, word: string | undefined) => {
-      const path = word === undefined ? {} : { path: namedModel(context, word) };
+      const path = word === undefined ? {} : { path: await allVersionsPath(context, word) };
       const versions = await context.client().policies.versions({ ...path, signal });
       context.output.result(versions, () => showVersions(context, versions));
     });

@@ -1,7 +1,9 @@
 /** `policy`: rules that load, alias and retire published model versions. `set` shows the plan before applying it. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { directoryOfRepository } from "../../base/models/hub-uri.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
   freeAfterMsDefault,
@@ -10,12 +12,13 @@ import {
   type PolicyPlan,
   type PolicyStatus,
 } from "../../base/models/policies.ts";
+import { parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { hubRootOf } from "../core/hub-path.ts";
+import { localHubSettings, resolveModel } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
 
 type Flags = Readonly<Record<string, unknown>>;
@@ -39,7 +42,7 @@ export function addPolicy({ program, signal }: Commands): void {
     { details: "The policy loads each newly published version of the matching models, and can move an alias to it." },
   )
     .argument("<name>", "Name of the policy")
-    .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/* or /models/acme/**")
+    .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
     .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws or region:2 (two per region)")
     .option("--replicas <n>", "Load onto this many of the workers that --to selects")
     .option("--keep <n>", "Number of versions to keep cached (default: 1)")
@@ -53,7 +56,7 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
-      const { policy, isEverything } = policyOf(context, flags);
+      const { policy, isEverything } = await policyOf(context, flags);
       const client = context.client();
       const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
       if (policy.to !== undefined) {
@@ -96,11 +99,13 @@ export function addPolicy({ program, signal }: Commands): void {
     });
 }
 
-function policyOf(context: Context, flags: Flags): { readonly policy: Policy; readonly isEverything: boolean } {
+async function policyOf(
+  context: Context,
+  flags: Flags,
+): Promise<{ readonly policy: Policy; readonly isEverything: boolean }> {
   const words = (flags["match"] as readonly string[]).flatMap((word) => word.split(","));
-  const needsRoot = words.some((word) => !word.trim().startsWith("/"));
-  const root = needsRoot ? hubRootOf(context) : ("/" as ReturnType<typeof hubRootOf>);
-  const patterns = words.map((word) => PathPattern.parse(word, root));
+  const patterns: PathPattern[] = [];
+  for (const word of words) patterns.push(await patternOf(context, word.trim()));
   const number = (flag: string): number | undefined =>
     flags[flag] === undefined ? undefined : parseCount(String(flags[flag]), `--${flag}`);
   const replicas = number("replicas");
@@ -122,6 +127,30 @@ function policyOf(context: Context, flags: Flags): { readonly policy: Policy; re
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
+}
+
+/** A name without wildcards is resolved like any model. Wildcards match Hub repositories only after `hf://`. */
+async function patternOf(context: Context, word: string): Promise<PathPattern> {
+  if (word.startsWith("/")) return PathPattern.parse(word, rootPath);
+  const { hub } = await context.client().serverInfo({ signal: context.signal });
+  const settings = { ...hubSettingsDefault, ...hub, ...localHubSettings(context) };
+  const name = /^hf:\/\/(.*)$/is.exec(word)?.[1];
+  if (name !== undefined && /[*?]/.test(name)) {
+    return PathPattern.parse(directoryOfRepository({ kind: "model", name }), parsePath(settings.path));
+  }
+  const inCluster = (): PathPattern => PathPattern.parse(word, parsePath(settings.root));
+  if (/[*?]/.test(word) || word === "") return inCluster();
+  const model = await resolveModel(context, word).catch((error: unknown) => {
+    // A policy may be set before the model's first version is published.
+    if (name !== undefined || !isHeadpondError(error)) throw error;
+    context.output.note(`${word} matches nothing yet: ${error.message}`);
+  });
+  if (model?.source !== "hub") return inCluster();
+  const { path, repository = path, revision = "main" } = model;
+  context.output.note(
+    `${word} is a repository on the Hub: the policy ${revision === "main" ? "follows main" : `keeps commit ${model.commit}`}`,
+  );
+  return PathPattern.parse(revision === "main" ? repository : path, rootPath);
 }
 
 /** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */

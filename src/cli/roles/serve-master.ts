@@ -25,6 +25,7 @@ import { Master } from "../../master/master.ts";
 import { MountSecrets } from "../../master/state/mount-secrets.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";
+import { hubSettingsOf } from "../core/hub-path.ts";
 import { version } from "../version.ts";
 import { certificateSigner } from "./certificate-renewal.ts";
 import { journalOfFirstStart } from "./founding.ts";
@@ -129,11 +130,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       },
       issuers,
       signCertificate,
-      hub: {
-        path: parsePath(config["hub.path"]),
-        endpoint: config["hub.endpoint"],
-        tokenFile: config["hub.tokenFile"],
-      },
+      hub: hubSettingsOf(config),
       secrets,
       audit,
       callerRates: rates,

@@ -26,7 +26,7 @@ import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
-import { hubOriginSettings } from "../core/hub-path.ts";
+import { hubSettingsOf } from "../core/hub-path.ts";
 import { version } from "../version.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
@@ -229,7 +229,7 @@ async function* openGateways(
       clock,
       logger,
       roots,
-      origin: hubOriginSettings(config),
+      origin: config["hub.endpoint"] === undefined ? undefined : hubSettingsOf(config),
       sender,
     });
     yield await open("hf", hubAt, hub.handle);

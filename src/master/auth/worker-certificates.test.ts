@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import type { Place } from "../../base/place.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -16,7 +17,7 @@ import { limitWorkerCertificates } from "./worker-certificates.ts";
 const { methods } = masterService;
 const clock = new NodeClock();
 const authority = await makeAuthority("test", clock.wallMs(), 2);
-const hub = { path: "/hub", endpoint: "https://hub.example", tokenFile: "/etc/hub-token" };
+const hub = { ...hubSettingsDefault, endpoint: "https://hub.example", tokenFile: "/etc/hub-token" };
 const denied = { code: "denied", message: /gpu-1 has a worker certificate/ };
 
 async function certified(name: string, use: IssueOptions["use"]): Promise<MutualTls> {

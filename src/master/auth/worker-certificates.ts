@@ -7,19 +7,13 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { type HubSettings, wholeHubUri } from "../../base/models/hub-settings.ts";
 import type { PeerCertificate } from "../../io/network.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Access } from "./access.ts";
-
-/** This master's own `hub.*` settings. */
-export type HubSettings = {
-  readonly path: string;
-  readonly endpoint: string | undefined;
-  readonly tokenFile: string | undefined;
-};
 
 export type WorkerCertificateDependencies = {
   readonly access: Pick<Access, "policy" | "isPart">;
@@ -175,7 +169,7 @@ class WorkerLimits {
     const mount = permission === "hub-mount" ? (request as RequestOf<MasterMethods["mount"]>) : undefined;
     if (mount !== undefined && hub !== undefined && isMirrorMount(mount, hub)) return;
     const remedy =
-      mount?.uri === hubUri
+      mount?.uri === wholeHubUri
         ? "give the masters this worker's hub.path, hub.endpoint and hub.tokenFile, or mount the Hub from a master"
         : `run the command on a master (${masters().join(", ")}), or with a client certificate or a token`;
     throw new HeadpondError(
@@ -206,8 +200,6 @@ class WorkerLimits {
   }
 }
 
-const hubUri = "hf://";
-
 /**
  * Whether this is the mount that the Hub mirror creates on first use. The master reads the token file and sends it to
  * the endpoint, so with a token both must be the master's own settings.
@@ -218,6 +210,6 @@ function isMirrorMount(
 ): boolean {
   const { sync: _sync, endpoint, token, ...others } = options;
   const isOwnToken = hub.tokenFile !== undefined && token === `file:${hub.tokenFile}` && endpoint === hub.endpoint;
-  const isHub = uri === hubUri && readOnly === true && path === hub.path;
+  const isHub = uri === wholeHubUri && readOnly === true && path === hub.path;
   return isHub && Object.keys(others).length === 0 && (token === undefined || isOwnToken);
 }

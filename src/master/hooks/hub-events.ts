@@ -1,7 +1,7 @@
 /** Parses Hugging Face Hub webhooks (https://huggingface.co/docs/hub/webhooks). Discussion events are ignored. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { RepositoryKind } from "../../under-store/hub/uri.ts";
+import type { RepositoryKind } from "../../base/models/hub-uri.ts";
 import type { ChangeMessage } from "./change-notices.ts";
 import { fields, text } from "./fields.ts";
 

@@ -94,7 +94,7 @@ export class StatusService {
   }
 
   async serverInfo(): Promise<Reply<"serverInfo">> {
-    const { version, nodeVersion, directory, disk, clock, life } = this.#deps.master;
+    const { version, nodeVersion, directory, disk, clock, life, hub } = this.#deps.master;
     const { freeBytes } = await disk.space(directory);
     return {
       version,
@@ -105,6 +105,7 @@ export class StatusService {
       directory,
       freeBytes,
       clusterMs: this.#deps.leadership.proposer.nowMs(),
+      ...(hub === undefined ? {} : { hub }),
     };
   }
 }

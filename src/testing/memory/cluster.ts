@@ -4,6 +4,7 @@
  */
 
 import type { WorkerId } from "../../base/ids.ts";
+import type { HubSettings } from "../../base/models/hub-settings.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
 import { GiB } from "../../base/units.ts";
@@ -47,6 +48,8 @@ export type MemoryClusterOptions = {
   readonly clusterId?: string;
   /** The level that an older release left. Default: a new cluster. */
   readonly featureLevel?: number;
+  /** The master's `hub.*` settings. */
+  readonly hub?: HubSettings;
   /** Has the files that options of mounts name. */
   readonly disk?: Disk;
   /** What is special of the stores at some mounts. One that is not among `mounts` is left to be mounted. */
@@ -88,7 +91,8 @@ export class MemoryCluster {
         ? storeIn(stores, uri).store
         : openUnderStore(uri, told, { ...runtime, metrics: new Metrics() });
     const level = options.featureLevel === undefined ? {} : { featureLevel: options.featureLevel };
-    const master = await TestMaster.start({ ...level, limits, clusterId, openUnderStore: open });
+    const hub = options.hub === undefined ? {} : { hub: options.hub };
+    const master = await TestMaster.start({ ...level, ...hub, limits, clusterId, openUnderStore: open });
     const cluster = new MemoryCluster(master, stores, open);
     for (const path of mounts) {
       // What a test puts into a store is there for the next question.

@@ -1,9 +1,9 @@
 /** Calls to the Hub's API for repositories, revisions and file trees. Each sends one request per page; none caches. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { apiPath, commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
 import type { HubCall, HubClient } from "./client.ts";
 import { type HubTree, HubTreeBuilder } from "./tree.ts";
-import { apiPath, commitPattern, type HubRepository, resolvePath } from "./uri.ts";
 
 export type RepositoryFacts = {
   /** The current name, which changes when a repository moves. */

@@ -8,6 +8,7 @@
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
@@ -15,7 +16,6 @@ import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, requested } from "../requests/range-reader.ts";
 import { hubError } from "./errors.ts";
-import type { HubRepository } from "./uri.ts";
 
 export type HubGates = {
   /** API requests with the mount's token. */

@@ -9,6 +9,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -18,7 +19,6 @@ import { readRange } from "../requests/range-reader.ts";
 import { CallerError, handOver, type ReadOptions, unwrapCaller } from "../under-store.ts";
 import type { HubCall, HubClient } from "./client.ts";
 import { type Answer, HubResponses } from "./responses.ts";
-import { commitPattern, type HubRepository, resolvePath } from "./uri.ts";
 
 export type HubFile = { readonly repository: HubRepository; readonly commit: string; readonly path: string };
 

@@ -5,9 +5,9 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
-import type { HubRepository } from "./uri.ts";
 
 export type HubRefusal = {
   readonly status: number;

@@ -9,6 +9,13 @@
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import {
+  commitPattern,
+  formatHubUri,
+  type HubRepository,
+  type HubUri,
+  repositoryOfDirectory,
+} from "../../base/models/hub-uri.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
@@ -34,7 +41,6 @@ import { HubContents } from "./contents.ts";
 import { HubPermissions } from "./permissions.ts";
 import { HubResponses } from "./responses.ts";
 import { type HubTree, HubTreeBuilder, type TreeEntry, treeEntryAt, treePage } from "./tree.ts";
-import { commitPattern, formatHubUri, type HubRepository, type HubUri, repositoryOfDirectory } from "./uri.ts";
 
 export type HubUnderStoreDependencies = {
   readonly place: HubUri;

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { formatHubUri, parseHubUri, repositoryOfDirectory } from "../../base/models/hub-uri.ts";
 import { Random } from "../../base/random.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { rejectsWith } from "../../testing/contracts/under-store.ts";
@@ -13,7 +14,6 @@ import { lifetimeMs } from "./contents.ts";
 import { rateLimitPauseMs } from "./errors.ts";
 import { HubResponses } from "./responses.ts";
 import { HubTreeBuilder, treeEntryAt, treePage } from "./tree.ts";
-import { formatHubUri, parseHubUri, repositoryOfDirectory } from "./uri.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
 

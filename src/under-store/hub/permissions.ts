@@ -7,12 +7,12 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessNotes, AccessRequest } from "../under-store.ts";
 import type { HubApi, RepositoryFacts } from "./api.ts";
 import { type Answer, HubResponses } from "./responses.ts";
-import type { HubRepository } from "./uri.ts";
 
 /** The public metadata, or the error that anonymous callers get. */
 type Publicity = { readonly facts: RepositoryFacts } | { readonly refusal: HeadpondError };

@@ -2,9 +2,9 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { commitPattern } from "../../base/models/hub-uri.ts";
 import { pathBytesMax } from "../../base/path.ts";
 import { isValidName } from "../under-store.ts";
-import { commitPattern } from "./uri.ts";
 
 export type TreeFile = {
   readonly kind: "file";

@@ -4,7 +4,7 @@
  * inside a repository and names without an organisation are valid there, but cannot be mounted.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../errors.ts";
 
 export type RepositoryKind = "model" | "dataset" | "space";
 /** `name` is `org/name`, or a legacy name such as `gpt2`. */
@@ -113,4 +113,9 @@ export function apiPath({ kind, name }: HubRepository): string {
 /** `/datasets/org/name/resolve/COMMIT`. The revision is encoded as a single path segment. */
 export function resolvePath({ kind, name }: HubRepository, revision: string): string {
   return `${kind === "model" ? "" : `/${kind}s`}/${name}/resolve/${encodeURIComponent(revision)}`;
+}
+
+/** `models--org--name`. */
+export function directoryOfRepository({ kind, name }: HubRepository): string {
+  return `${kind}s--${name.replaceAll("/", "--")}`;
 }

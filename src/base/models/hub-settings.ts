@@ -1,0 +1,39 @@
+/** The `hub.*` settings, and the mount of the whole Hub that they describe. */
+
+import type { Static } from "typebox";
+import { Type } from "../schema.ts";
+
+/** Where a cluster looks for models by name. */
+export const HubSettings = Type.Object({
+  /** Directory whose `org/name` subdirectories take precedence over the Hub (`gateways.hubRoot`). */
+  root: Type.String(),
+  /** Mount point of the Hub. */
+  path: Type.String(),
+  /** `off` if nothing is fetched from the Hub. */
+  endpoint: Type.String(),
+  /** File with the cluster's own token, on all masters and workers. */
+  tokenFile: Type.Optional(Type.String()),
+  /** Patterns of repositories that may be fetched. `*` matches any text without a slash. */
+  allow: Type.Array(Type.String()),
+  deny: Type.Array(Type.String()),
+});
+export type HubSettings = Static<typeof HubSettings>;
+
+export const hubSettingsDefault: HubSettings = {
+  root: "/models",
+  path: "/hub",
+  endpoint: "https://huggingface.co",
+  allow: ["*/*", "*"],
+  deny: [],
+};
+
+/** The URI of a mount of the whole Hub. */
+export const wholeHubUri = "hf://";
+
+/** The options with which the Hub is mounted on first use. */
+export function hubMountOptions({
+  endpoint,
+  tokenFile,
+}: Pick<HubSettings, "endpoint" | "tokenFile">): Record<string, string> {
+  return { sync: "1m", endpoint, ...(tokenFile === undefined ? {} : { token: `file:${tokenFile}` }) };
+}
