@@ -81,12 +81,7 @@ test("a packed tarball holds the program and its manual, and installs for the wh
   await symlink(join(root, "node_modules"), join(checkout, "node_modules"));
   const tarball = (await succeed(checkout, "npm", "pack", "--silent", "--pack-destination", directory)).trim();
   const files = (await succeed(directory, "tar", "-tzf", tarball)).split("\n");
-  for (const name of [
-    "dist/cli/main.js",
-    "dist/cli/digest-thread.js",
-    "dist/cli/LICENSES.txt",
-    "docs/reference/sdk.md",
-  ]) {
+  for (const name of ["dist/cli/main.js", "dist/cli/io-thread.js", "dist/cli/LICENSES.txt", "docs/reference/sdk.md"]) {
     assert.ok(files.includes(`package/${name}`), name);
   }
   const allowed =

@@ -9,6 +9,7 @@ import { GiB } from "../base/units.ts";
 import { freePorts } from "../cli/roles/role-process.ts";
 import { replaceFile } from "../io/disk/disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
+import { IoThreads } from "../io/io-threads.ts";
 import { silentLogger } from "../io/logger.ts";
 import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { Metrics } from "../io/metrics.ts";
@@ -41,6 +42,7 @@ function start({ credential, isMasterDown = false }: Setup): Promise<Worker> {
   });
   const loopback = { host: "127.0.0.1", port: 0 };
   return Worker.start({
+    threads: IoThreads.none,
     ...{ disk, clock, logger: silentLogger, metrics: new Metrics(), random: new Random(1), software: "test" },
     ...{ data: loopback, http: loopback, masters: [link], limits: { closeGraceMs: 10 } },
     incarnation: crypto.randomUUID(),

@@ -18,6 +18,7 @@ import { digestHex } from "../io/hash/hash.ts";
 import type { Lanes } from "../io/http/client.ts";
 import { HttpClient } from "../io/http/client.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
+import { IoThreads } from "../io/io-threads.ts";
 import { type Logger, silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -225,6 +226,7 @@ export type TestWorkerOptions = {
   readonly logger?: Logger;
   readonly place?: Place;
   readonly sender?: FileSender | undefined;
+  readonly threads?: IoThreads;
   readonly lanes?: Lanes;
   readonly links?: Links;
   readonly showsModels?: boolean;
@@ -345,6 +347,7 @@ export class TestCluster {
       data: { host: "127.0.0.1", port: 0 },
       http: { host: "127.0.0.1", port: 0 },
       software: "test",
+      threads: options.threads ?? IoThreads.none,
       sender: options.sender,
       lanes: options.lanes,
       limits: { ...testLimits, ...options.limits },

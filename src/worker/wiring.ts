@@ -14,6 +14,7 @@ import type { Disk } from "../io/disk/disk.ts";
 import type { Links } from "../io/disk/links.ts";
 import { HttpClient, type Lanes } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
+import type { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
@@ -112,6 +113,7 @@ export type WorkerOptions = {
   /** The configuration is one for access control, so the worker enforces it until a master says otherwise. */
   readonly expectsAccess?: boolean;
   /** I/O threads, where the system supports them. The caller closes them. */
+  readonly threads: IoThreads;
   readonly sender?: FileSender | undefined;
   readonly lanes?: Lanes | undefined;
   readonly tlsThreads?: TlsThreads | undefined;

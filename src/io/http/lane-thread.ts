@@ -58,7 +58,7 @@ class HttpLane {
         this.#clients.delete(order.client);
         break;
       case "memory":
-        joinMemory(order.shared);
+        joinMemory(order.memory, order.shared);
         this.#memories.set(order.memory, new Uint8Array(order.shared.memory.buffer));
         break;
       case "request":

@@ -112,7 +112,7 @@ class SenderLoop {
         break;
       }
       case "memory":
-        joinMemory(request.shared);
+        joinMemory(request.memory, request.shared);
         this.#memories.set(request.memory, new Uint8Array(request.shared.memory.buffer));
         break;
       case "send":

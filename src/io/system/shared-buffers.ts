@@ -34,16 +34,34 @@ const awaitedAt = filledAt + 1;
 
 const memories = new WeakMap<ArrayBufferLike, SharedMemory>();
 
+/** By id, which is the same in every thread. Only the main thread allocates them. */
+export const sharedMemories: SharedMemory[] = [];
+
+/** Bytes in a form that an operation can be given: shared ones by reference, and others as they are. */
+export type BytesRef = Uint8Array | { readonly memory: number; readonly offset: number; readonly length: number };
+
+export function refOf(bytes: Uint8Array): BytesRef {
+  const shared = sharedMemoryOf(bytes);
+  if (shared === undefined) return bytes;
+  return { memory: sharedMemories.indexOf(shared), offset: bytes.byteOffset, length: bytes.length };
+}
+
+export function bytesAt(ref: BytesRef): Uint8Array {
+  if (ref instanceof Uint8Array) return ref;
+  return new Uint8Array(present(sharedMemories[ref.memory], "shared memory").memory.buffer, ref.offset, ref.length);
+}
+
 /** Allocates contiguous, zeroed, page-aligned buffers. */
 export function makeSharedBuffers(count: number, bufferBytes: number): Buffer {
   const pages = Math.ceil((count * (bufferBytes + notesBytes)) / wasmPageBytes);
   const memory = new WebAssembly.Memory({ initial: pages, maximum: pages, shared: true });
-  joinMemory({ memory, bufferBytes, count });
+  joinMemory(sharedMemories.length, { memory, bufferBytes, count });
   return Buffer.from(memory.buffer, 0, count * bufferBytes);
 }
 
 /** Registers memory in a thread that received it from another. */
-export function joinMemory(shared: SharedMemory): void {
+export function joinMemory(id: number, shared: SharedMemory): void {
+  sharedMemories[id] = shared;
   registerMemory(shared.memory);
   memories.set(shared.memory.buffer, shared);
 }

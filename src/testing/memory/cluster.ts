@@ -10,6 +10,7 @@ import { Random } from "../../base/random.ts";
 import { GiB } from "../../base/units.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -118,6 +119,7 @@ export class MemoryCluster {
     const number = this.workers.length + 1;
     const wire = await Wire.listen();
     const worker = await Worker.start({
+      threads: IoThreads.none,
       id: `w${number}` as WorkerId,
       incarnation: crypto.randomUUID(),
       place: (place ?? `test/region/zone/host${number}`) as Place,

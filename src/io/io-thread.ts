@@ -1,0 +1,98 @@
+/** The entry point of an I/O thread (`io-threads.ts`): runs the operations that the main thread orders. */
+
+import { parentPort } from "node:worker_threads";
+import { present } from "../base/assert.ts";
+import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import { readSmallFiles } from "./disk/file-reads.ts";
+import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
+import { joinMemory } from "./system/shared-buffers.ts";
+import { systemCalls } from "./system/system-calls.ts";
+
+const operations: readonly Operation<never, unknown, unknown, never>[] = [readSmallFiles];
+
+const port = present(parentPort, "the main thread");
+const calls = new Map<number, ThreadCall>();
+const aborted = new HeadpondError("cancelled", "the call was aborted");
+let isStopping = false;
+
+class ThreadCall implements Call<unknown, never> {
+  readonly #id: number;
+  readonly #aborter = new AbortController();
+  readonly #questions = new Map<number, PromiseWithResolvers<never>>();
+  #lastQuestion = 0;
+
+  constructor(id: number) {
+    this.#id = id;
+  }
+
+  get signal(): AbortSignal {
+    return this.#aborter.signal;
+  }
+
+  notify(update: unknown): void {
+    report({ kind: "update", id: this.#id, update });
+  }
+
+  ask(update: unknown, transfer?: readonly ArrayBuffer[]): Promise<never> {
+    if (this.signal.aborted) return Promise.reject(aborted);
+    const question = ++this.#lastQuestion;
+    const answer = Promise.withResolvers<never>();
+    this.#questions.set(question, answer);
+    report({ kind: "update", id: this.#id, update, question }, transfer);
+    return answer.promise;
+  }
+
+  answer(question: number, reply: unknown): void {
+    this.#questions.get(question)?.resolve(reply as never);
+    this.#questions.delete(question);
+  }
+
+  abort(): void {
+    this.#aborter.abort(aborted);
+    for (const { reject } of this.#questions.values()) reject(aborted);
+  }
+}
+
+async function run({ id, name, input }: ThreadOrder & { readonly kind: "run" }): Promise<void> {
+  const call = new ThreadCall(id);
+  calls.set(id, call);
+  try {
+    const operation = operations.find((known) => known.name === name);
+    const output = await present(operation, `the operation ${name}`).run(input as never, call);
+    report({ kind: "done", id, output });
+  } catch (error) {
+    const errno = isHeadpondError(error) ? undefined : errnoOf(error);
+    report({ kind: "failed", id, error: toHeadpondError(error).toJSON(), errno });
+  }
+  calls.delete(id);
+  exitIfStopped();
+}
+
+function report(message: ThreadReport, transfer: readonly ArrayBuffer[] = []): void {
+  port.postMessage(message, [...transfer]);
+}
+
+/** In a thread, `process.exit` ends only that thread, and closes its idle connections. */
+function exitIfStopped(): void {
+  if (isStopping && calls.size === 0) process.exit(0);
+}
+
+await systemCalls();
+port.on("message", (order: ThreadOrder) => {
+  switch (order.kind) {
+    case "run":
+      return void run(order);
+    case "reply":
+      return calls.get(order.id)?.answer(order.question, order.reply);
+    case "abort":
+      return calls.get(order.id)?.abort();
+    case "memory":
+      return joinMemory(order.id, order.memory);
+    case "stop":
+      isStopping = true;
+      return exitIfStopped();
+    default:
+      return order satisfies never;
+  }
+});
+report({ kind: "ready" });
