@@ -16,6 +16,7 @@ const programs = [
     purpose: "a web server to mount, and the peer of the bulk read benchmark",
     gates: ["bench", "integration"],
   },
+  { package: "tinyproxy-bin", program: "tinyproxy", purpose: "a forward proxy", gates: ["integration"] },
   { package: "etcd-server", program: "etcd", purpose: "the peer of the metadata benchmarks", gates: ["bench"] },
   {
     package: "zookeeper",

@@ -14,6 +14,7 @@ import { HttpClient, type Lanes } from "../io/http/client.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Network } from "../io/network.ts";
+import { type OutboundSettings, withAuthority } from "../io/outbound/settings.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { azureOptions, azureSchemes, formatAzureUri, parseAzureUri } from "./azure/uri.ts";
@@ -64,7 +65,9 @@ type Scheme = {
   readonly open: (opening: Opening) => Promise<UnderStore>;
 };
 
-export const requestOptions: OptionTable = { requestsMax: "count", requestTimeout: "duration" };
+const limitOptions: OptionTable = { requestsMax: "count", requestTimeout: "duration" };
+/** The options of every store that is reached by http or https. */
+export const requestOptions: OptionTable = { ca: "text", ...limitOptions };
 export const s3Options: OptionTable = {
   endpoint: "text",
   region: "text",
@@ -132,7 +135,7 @@ const schemes: Readonly<Record<string, Scheme>> = {
     open: openHub,
   },
   headpond: {
-    options: { tls: "text", token: "secret", ...requestOptions },
+    options: { tls: "text", token: "secret", ...limitOptions },
     normalise: (uri) => formatClusterUri(parseClusterUri(uri)),
     open: openHeadpond,
   },
@@ -205,7 +208,7 @@ async function openS3(opening: Opening): Promise<UnderStore> {
   // Amazon throttles per bucket, and a bucket has the same name at all its endpoints.
   const gate = requestGate(opening, s3Uri(settings), `s3 ${settings.endpoint ?? ""} ${settings.bucket}`);
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, partSizeBytesMin, partSizeBytesMax);
-  const http = httpClient(dependencies, settings.requestsMax);
+  const http = httpClient(dependencies, settings.requestsMax, { outbound: settings.outbound });
   return new S3UnderStore({ settings, partSizeBytes, gate, http, guard, clock, logger, metrics });
 }
 
@@ -240,6 +243,7 @@ export async function readS3Settings(
     checksums: options.boolean("checksums", true),
     requestTimeoutMs: options.durationMs("requestTimeout", requestTimeoutMs),
     requestsMax: requestsMaxOf(options),
+    outbound: withAuthority(await options.outbound(), "AWS_CA_BUNDLE", environment["AWS_CA_BUNDLE"]),
   };
 }
 
@@ -256,10 +260,11 @@ async function openGoogle(opening: Opening): Promise<UnderStore> {
   const partSizeBytes = options.sizeBytes("partSize", partSizeBytesDefault, googlePartSizeBytesMin, partSizeBytesMax);
   const { GoogleObjects, googleRequestHooks } = await import("./google/objects.ts");
   const { googleTokens } = await import("./google/token.ts");
+  const outbound = await options.outbound();
   const settings = {
     ...place,
     endpoint,
-    ...(isAnonymous ? {} : { tokens: await googleTokens(clock, () => options.secret("credentials")) }),
+    ...(isAnonymous ? {} : { tokens: await googleTokens(clock, outbound, () => options.secret("credentials")) }),
     ...(userProject === undefined ? {} : { userProject }),
   };
   return openObjectStore(opening, {
@@ -308,7 +313,7 @@ async function openObjectStore(opening: Opening, provider: ObjectProvider): Prom
   const { ObjectUnderStore } = await import("./object/object-store.ts");
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const gate = requestGate(opening, uri, throttlingScope);
-  const http = httpClient(dependencies, requestsMaxOf(options));
+  const http = httpClient(dependencies, requestsMaxOf(options), { outbound: await options.outbound() });
   const protocol = provider.protocol(new ObjectRequests({ gate, http, requestTimeoutMs, ...hooks }));
   const metrics = underStoreMetrics(dependencies.metrics);
   return new ObjectUnderStore({ uri, prefix, protocol, gate, requestTimeoutMs, logger: dependencies.logger, metrics });
@@ -323,7 +328,7 @@ async function openHttp(opening: Opening): Promise<UnderStore> {
     base,
     ...(authorization === undefined ? {} : { authorization }),
     gate: requestGate(opening, base.href, base.origin),
-    http: httpClient(dependencies, requestsMaxOf(options)),
+    http: httpClient(dependencies, requestsMaxOf(options), { outbound: await options.outbound() }),
     clock,
     logger,
     metrics: underStoreMetrics(dependencies.metrics),
@@ -362,7 +367,7 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
       ...(token === undefined ? {} : { token }),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
-    http: httpClient(dependencies, 2 * requestsMax, network?.tls),
+    http: httpClient(dependencies, 2 * requestsMax, { parts: network?.tls }),
     gate: requestGate(opening, formatClusterUri(place), place.masters.join()),
     clock,
     metrics,
@@ -399,7 +404,7 @@ async function openHub(opening: Opening): Promise<UnderStore> {
       files: gate(`files ${account}`),
       bytes: gate("bytes"),
     },
-    http: httpClient(dependencies, requestsMax),
+    http: httpClient(dependencies, requestsMax, { outbound: await options.outbound() }),
     clock,
     requestTimeoutMs,
   });
@@ -421,9 +426,9 @@ function requestGate({ options, random, dependencies }: Opening, store: string, 
 function httpClient(
   { clock, lanes, guard }: Pick<OpenUnderStoreDependencies, "clock" | "lanes" | "guard">,
   requestsMax: number,
-  parts?: MutualTls,
+  servers: { readonly outbound: OutboundSettings | undefined } | { readonly parts: MutualTls | undefined },
 ): HttpClient {
-  return new HttpClient({ clock, parts, lanes, guard, limits: { connectionsPerOriginMax: requestsMax } });
+  return new HttpClient({ clock, lanes, guard, limits: { connectionsPerOriginMax: requestsMax }, ...servers });
 }
 
 /** `file:///a/b%20c` → `/a/b c`. */

@@ -10,6 +10,8 @@ import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { parseDurationMs, parseSizeBytes } from "../base/units.ts";
 import type { Disk } from "../io/disk/disk.ts";
+import { type OutboundSettings, readOutboundSettings, withAuthority } from "../io/outbound/settings.ts";
+import { readAuthorities } from "../io/outbound/trust.ts";
 
 export type OptionKind = "text" | "secret" | "boolean" | "count" | "size" | "duration";
 
@@ -98,6 +100,19 @@ export class OptionReader {
       throw new HeadpondError("invalid", `option ${name}: the environment of this process has no ${variable}`);
     }
     return value?.startsWith("file:") ? this.#secretFile(name, value.slice("file:".length)) : value;
+  }
+
+  /**
+   * The proxies and CAs of the environment, plus those in option `ca`: a path, `env:NAME` or PEM text. Throws `invalid`
+   * if that has no certificate.
+   */
+  async outbound(): Promise<OutboundSettings> {
+    const settings = readOutboundSettings(this.#environment);
+    const value = this.text("ca");
+    // A file is passed on by its path, so that it is read again when it changes.
+    const source = value?.startsWith("env:") ? await this.secret("ca") : value?.replace(/^file:/, "");
+    if (source !== undefined) readAuthorities({ name: "option ca", source });
+    return withAuthority(settings, "option ca", source);
   }
 
   async #secretFile(name: string, path: string): Promise<string> {

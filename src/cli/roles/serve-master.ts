@@ -17,6 +17,7 @@ import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { readOutboundSettings } from "../../io/outbound/settings.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { readBootId } from "../../journal/directory.ts";
 import type { JournalPlace } from "../../journal/move/moving-journal.ts";
@@ -82,11 +83,11 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     closers.push(() => audit.close());
     const namespace = await openNamespace(config, runtime);
     closers.push(() => namespace.close());
-    // Clusters often distribute only the intermediate CA that signed the issuer's certificate.
-    const outside = new HttpClient({ clock, tls: { allowPartialTrustChain: true } });
+    const outbound = readOutboundSettings(process.env);
+    const outside = new HttpClient({ clock, outbound });
     closers.push(() => outside.close());
     // Guarded, because users who create webhooks choose where this machine connects.
-    const receivers = new HttpClient({ clock, guard: given.storeGuard });
+    const receivers = new HttpClient({ clock, outbound, guard: given.storeGuard });
     closers.push(() => receivers.close());
     const record = await readAccessRecord(disk, directory);
     const trusted = config["access.issuers"];

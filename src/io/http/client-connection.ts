@@ -9,17 +9,12 @@ import type tls from "node:tls";
 import { formatAddress } from "../../base/address.ts";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { AddressGuard } from "../address-guard.ts";
 import type { LowWater, LowWaterMark } from "../low-water.ts";
+import type { Origin } from "../outbound/proxy-rules.ts";
+import { openRoute, type Route, type RouteOptions } from "../outbound/route.ts";
 import type { SystemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { unreadBytes } from "../unread-bytes.ts";
-
-export type Origin = {
-  readonly secure: boolean;
-  readonly host: string;
-  readonly port: number;
-};
 
 /** The current user of the connection. */
 export type ConnectionUser = {
@@ -38,15 +33,12 @@ export type ConnectionUser = {
   readonly onClose: (error: Error | undefined) => void;
 };
 
-export type ConnectOptions = {
-  readonly signal: AbortSignal | undefined;
+export type ConnectOptions = RouteOptions & {
   readonly readBufferBytes: number;
   /** For https. */
   readonly tls: tls.ConnectionOptions;
   /** For http URLs: the cluster's TLS settings, if TLS is on. */
   readonly parts?: MutualTls | undefined;
-  /** Restricts the addresses that may be dialled. */
-  readonly guard?: AddressGuard | undefined;
   /** Absent if the system calls are unavailable. */
   readonly lowWater?: LowWater | undefined;
   readonly calls?: SystemCalls | undefined;
@@ -100,32 +92,28 @@ export class HttpClientConnection {
   }
 
   /** Rejects with `unavailable`, or with the signal's reason. */
-  static open(origin: Origin, options: ConnectOptions): Promise<HttpClientConnection> {
-    if (!origin.secure) {
-      const dial = (secure?: tls.ConnectionOptions): Promise<HttpClientConnection> =>
-        this.#dial(origin, options, secure);
-      return options.parts === undefined ? dial() : options.parts.reach(origin, dial).catch(asUnavailable);
-    }
-    const servername = net.isIP(origin.host) === 0 ? { servername: origin.host } : {};
-    return this.#dial(origin, options, { ...servername, ...options.tls });
+  static async open(origin: Origin, options: ConnectOptions): Promise<HttpClientConnection> {
+    const route = await openRoute(origin, options);
+    if (origin.secure) return this.#dial(origin, options, route, { ...route.tls, ...options.tls });
+    const dial = (secure = route.tls): Promise<HttpClientConnection> => this.#dial(origin, options, route, secure);
+    return options.parts === undefined ? dial() : options.parts.reach(origin, dial).catch(asUnavailable);
   }
 
   /** Uses plain text if `secure` is undefined. */
   static #dial(
     origin: Origin,
     options: ConnectOptions,
+    { target, failure }: Route,
     secure: tls.ConnectionOptions | undefined,
   ): Promise<HttpClientConnection> {
     const { signal, readBufferBytes } = options;
+    const tunnel = secure?.socket;
     return new Promise((resolve, reject) => {
       if (signal?.aborted) {
+        tunnel?.destroy();
         reject(signal.reason as Error);
         return;
       }
-      const { guard } = options;
-      guard?.check(origin.host);
-      const lookup = guard === undefined ? {} : { lookup: guard.lookup };
-      const target = { host: origin.host, port: origin.port, ...lookup };
       const own = Buffer.allocUnsafeSlow(readBufferBytes);
       const first = own.subarray(0, firstReadBytes);
       let isMade = false;
@@ -145,6 +133,8 @@ export class HttpClientConnection {
       const opened = new HttpClientConnection(origin, socket, secure !== undefined, options);
       opened.#readBuffer = first;
       isMade = true;
+      // Node ignores `onread` for TLS over an existing socket.
+      if (tunnel !== undefined) socket.on("data", (bytes: Buffer) => opened.receive(bytes) || socket.pause());
       const onAbort = (): void => {
         socket.destroy();
         reject(signal?.reason as Error);
@@ -155,9 +145,7 @@ export class HttpClientConnection {
         paused: () => false,
         onClose: (error) => {
           signal?.removeEventListener("abort", onAbort);
-          const why = error?.message ?? "it closed at once";
-          const message = `cannot connect to ${formatAddress(origin)}: ${why}`;
-          reject(isHeadpondError(error) ? error : new HeadpondError("unavailable", message, { cause: error }));
+          reject(failure(error));
         },
       });
       socket.once(secure !== undefined ? "secureConnect" : "connect", () => {

@@ -11,10 +11,13 @@ import { KiB } from "../../base/units.ts";
 import type { AddressGuard } from "../address-guard.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { LowWater } from "../low-water.ts";
+import { connectionTimeout, proxyRefusal } from "../outbound/failures.ts";
+import { type Origin, originOf, type ProxyServer, proxyFor } from "../outbound/proxy-rules.ts";
+import type { OutboundSettings } from "../outbound/settings.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import type { TlsOptions } from "../tls/options.ts";
-import { HttpClientConnection, type Origin } from "./client-connection.ts";
+import { HttpClientConnection } from "./client-connection.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { type ExchangeRequest, HttpExchange } from "./exchange.ts";
 
@@ -44,6 +47,8 @@ export type HttpClientOptions = {
   readonly tls?: tls.ConnectionOptions;
   /** The cluster's TLS settings, for a client whose http URLs are cluster nodes. */
   readonly parts?: MutualTls | undefined;
+  /** Proxies and CAs, for a client of servers outside the cluster. Without them it never uses a proxy. */
+  readonly outbound?: OutboundSettings | undefined;
   /** Restricts the addresses that may be dialled. */
   readonly guard?: AddressGuard | undefined;
   /** Sent with every request. */
@@ -57,6 +62,7 @@ export type PostableClientOptions = {
   readonly limits: Partial<HttpClientLimits>;
   readonly tls: tls.ConnectionOptions;
   readonly parts: TlsOptions | undefined;
+  readonly outbound: OutboundSettings | undefined;
   /** Use the default `AddressGuard`. */
   readonly isGuarded: boolean;
 };
@@ -95,6 +101,7 @@ type Waiter = { readonly resolve: () => void; readonly reject: (error: Error) =>
 /** The connections to one origin; `count` includes those being opened. */
 type Pool = {
   readonly origin: Origin;
+  readonly proxy: ProxyServer | undefined;
   readonly idle: { readonly connection: HttpClientConnection; readonly timer: Timer }[];
   readonly waiters: Set<Waiter>;
   count: number;
@@ -109,6 +116,7 @@ export class HttpClient {
   readonly #limits: HttpClientLimits;
   readonly #tls: tls.ConnectionOptions;
   readonly #parts: MutualTls | undefined;
+  readonly #outbound: OutboundSettings | undefined;
   readonly #guard: AddressGuard | undefined;
   readonly #headers: Readonly<Record<string, string>> | undefined;
   readonly #pools = new Map<string, Pool>();
@@ -126,6 +134,7 @@ export class HttpClient {
     this.#limits = { ...defaultLimits, ...options.limits };
     this.#tls = options.tls ?? {};
     this.#parts = options.parts;
+    this.#outbound = options.outbound;
     this.#guard = options.guard;
     this.#headers = options.headers;
     this.#system = systemCalls().then((calls) =>
@@ -136,6 +145,7 @@ export class HttpClient {
       limits: this.#limits,
       tls: this.#tls,
       parts: this.#parts?.options,
+      outbound: this.#outbound,
       isGuarded: this.#guard !== undefined,
     });
   }
@@ -163,11 +173,14 @@ export class HttpClient {
       return lanes.request(this.#inLanes, { ...request, url });
     }
     const pool = this.#pool(url);
+    // A proxy forwards plain HTTP request by request; https passes through a tunnel unchanged.
+    const forwarder = pool.origin.secure ? undefined : pool.proxy;
+    const sent = forwarder === undefined ? exchangeRequest : addressedToProxy(exchangeRequest, url, forwarder);
     const connectTimeoutMs = request.connectTimeoutMs ?? 10_000;
     for (;;) {
       const connection = await this.#take(pool, exchangeRequest.signal, connectTimeoutMs);
       const isReused = connection.used;
-      const exchange = new HttpExchange(connection, exchangeRequest, {
+      const exchange = new HttpExchange(connection, sent, {
         clock: this.#clock,
         headerBytesMax: this.#limits.headerBytesMax,
         onDone: (reusable) => {
@@ -176,12 +189,17 @@ export class HttpClient {
         },
       });
       this.#exchanges.add(exchange);
+      let response: HttpClientResponse;
       try {
-        return await exchange.run();
+        response = await exchange.run();
       } catch (error) {
         const stale = isReused && !exchange.answered && error instanceof HeadpondError && error.code === "unavailable";
         if (!stale || request.body !== undefined || !repeatableMethods.includes(request.method)) throw error;
+        continue;
       }
+      if (forwarder === undefined || response.status !== 407) return response;
+      response.destroy();
+      throw proxyRefusal(response.status, pool.origin, forwarder);
     }
   }
 
@@ -216,10 +234,9 @@ export class HttpClient {
     const key = `${url.protocol}//${url.host}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      const secure = url.protocol === "https:";
-      const host = url.hostname.replace(/^\[|\]$/g, "");
-      const origin = { secure, host, port: Number(url.port) || (secure ? 443 : 80) };
-      pool = { origin, idle: [], waiters: new Set(), count: 0 };
+      const origin = originOf(url);
+      const proxy = this.#outbound === undefined ? undefined : proxyFor(this.#outbound.proxies, origin);
+      pool = { origin, proxy, idle: [], waiters: new Set(), count: 0 };
       this.#pools.set(key, pool);
     }
     return pool;
@@ -249,9 +266,8 @@ export class HttpClient {
     const stop = new AbortController();
     const onAbort = (): void => stop.abort(signal?.reason);
     const timer = this.#clock.timer(connectTimeoutMs, () => {
-      stop.abort(
-        new HeadpondError("timeout", `${formatAddress(pool.origin)} did not answer within ${connectTimeoutMs} ms`),
-      );
+      const { origin, proxy } = pool;
+      stop.abort(connectionTimeout({ origin, proxy, isOutbound: this.#outbound !== undefined }, connectTimeoutMs));
     });
     signal?.addEventListener("abort", onAbort, { once: true });
     this.#opening.add(stop);
@@ -264,6 +280,7 @@ export class HttpClient {
         readBufferBytes,
         tls: this.#tls,
         parts: this.#parts,
+        outbound: this.#outbound,
         guard: this.#guard,
         signal: stopped,
         ...system,
@@ -353,6 +370,10 @@ function requestHeaders(request: HttpClientRequest, url: URL): Record<string, st
   else if (body !== undefined && headers["content-length"] === undefined) headers["transfer-encoding"] = "chunked";
   else if (body === undefined && ["POST", "PUT", "PATCH"].includes(request.method)) headers["content-length"] = "0";
   return headers;
+}
+
+function addressedToProxy(request: ExchangeRequest, url: URL, proxy: ProxyServer): ExchangeRequest {
+  return { ...request, target: `${url.origin}${request.target}`, headers: { ...request.headers, ...proxy.headers } };
 }
 
 function isBulk(request: HttpClientRequest, headers: Readonly<Record<string, string>>): boolean {

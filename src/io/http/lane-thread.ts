@@ -86,12 +86,13 @@ class HttpLane {
     }
   }
 
-  #makeClient({ limits, tls, parts, isGuarded }: PostableClientOptions): HttpClient {
+  #makeClient({ limits, tls, parts, outbound, isGuarded }: PostableClientOptions): HttpClient {
     const clock = this.#clock;
     return new HttpClient({
       clock,
       limits,
       tls,
+      outbound,
       guard: isGuarded ? new AddressGuard() : undefined,
       parts: parts === undefined ? undefined : new MutualTls({ ...parts, clock }),
     });

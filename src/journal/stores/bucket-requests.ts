@@ -12,6 +12,7 @@ import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
 import { neverConnected } from "../../under-store/object/requests.ts";
 import { RequestGate, type RequestLimits } from "../../under-store/requests/gate.ts";
@@ -33,6 +34,7 @@ export const sharedBucketLimitsDefault: SharedBucketLimits = {
 export type BucketRequestsOptions = {
   /** Of the store. */
   readonly uri: string;
+  readonly outbound?: OutboundSettings | undefined;
   readonly requestsMax: number;
   readonly requestTimeoutMs: number;
   readonly clock: Clock;
@@ -77,7 +79,7 @@ export class BucketRequests {
   readonly #stop = new AbortController();
 
   constructor(options: BucketRequestsOptions) {
-    const { uri, requestsMax, clock, metrics, random, limits } = options;
+    const { uri, outbound, requestsMax, clock, metrics, random, limits } = options;
     this.#options = options;
     this.#limits = { ...sharedBucketLimitsDefault, ...limits };
     const { attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs } = this.#limits;
@@ -90,7 +92,7 @@ export class BucketRequests {
       store: uri,
       limits: { requestsMax, attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs },
     });
-    this.http = new HttpClient({ clock, limits: { connectionsPerOriginMax: requestsMax } });
+    this.http = new HttpClient({ clock, outbound, limits: { connectionsPerOriginMax: requestsMax } });
   }
 
   get uri(): string {

@@ -10,6 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
 import { googleError, googleFailure } from "../../under-store/google/errors.ts";
 import { multipart } from "../../under-store/google/multipart.ts";
 import type { AccessTokens } from "../../under-store/object/access-tokens.ts";
@@ -27,6 +28,7 @@ export type GoogleBucketSettings = {
   readonly tokens?: AccessTokens;
   readonly requestTimeoutMs: number;
   readonly requestsMax: number;
+  readonly outbound?: OutboundSettings;
 };
 
 export type SharedGoogleBucketDependencies = {
@@ -45,9 +47,18 @@ const errorBodyBytesMax = 16 * 1024;
 
 export class SharedGoogleBucket extends Bucket {
   constructor({ settings, disk, clock, metrics, random, limits }: SharedGoogleBucketDependencies) {
-    const { bucket, prefix, requestsMax, requestTimeoutMs } = settings;
+    const { bucket, prefix, requestsMax, requestTimeoutMs, outbound } = settings;
     const uri = `gs://${bucket}${prefix === "" ? "" : `/${prefix}`}`;
-    const requests = new BucketRequests({ uri, requestsMax, requestTimeoutMs, clock, metrics, random, limits });
+    const requests = new BucketRequests({
+      uri,
+      outbound,
+      requestsMax,
+      requestTimeoutMs,
+      clock,
+      metrics,
+      random,
+      limits,
+    });
     super({ disk, requests, protocol: new GoogleProtocol(settings, clock, requests) });
   }
 }

@@ -94,8 +94,9 @@ async function openGoogleBucket({ uri, options, dependencies }: Opening): Promis
   const requestsMax = requestsMaxOf(options);
   const isAnonymous = options.boolean("anonymous", false);
   const { SharedGoogleBucket } = await import("./google-bucket.ts");
-  const tokens = isAnonymous ? {} : { tokens: await googleTokens(clock) };
-  const settings = { ...place, endpoint, ...tokens, requestTimeoutMs, requestsMax };
+  const outbound = await options.outbound();
+  const tokens = isAnonymous ? {} : { tokens: await googleTokens(clock, outbound) };
+  const settings = { ...place, endpoint, ...tokens, requestTimeoutMs, requestsMax, outbound };
   return new SharedGoogleBucket({ settings, disk, clock, metrics, random: randomOf(dependencies) });
 }
 

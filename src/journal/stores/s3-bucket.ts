@@ -40,9 +40,18 @@ const errorBodyBytesMax = 16 * 1024;
 
 export class SharedS3Bucket extends Bucket {
   constructor({ settings, disk, clock, logger, metrics, random, limits }: SharedS3BucketDependencies) {
-    const { requestsMax, requestTimeoutMs } = settings;
+    const { requestsMax, requestTimeoutMs, outbound } = settings;
     const uri = s3Uri(settings);
-    const requests = new BucketRequests({ uri, requestsMax, requestTimeoutMs, clock, metrics, random, limits });
+    const requests = new BucketRequests({
+      uri,
+      outbound,
+      requestsMax,
+      requestTimeoutMs,
+      clock,
+      metrics,
+      random,
+      limits,
+    });
     super({ disk, requests, protocol: new S3Protocol({ settings, clock, logger, requests }) });
   }
 }

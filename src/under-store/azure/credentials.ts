@@ -4,9 +4,12 @@
  * identity, environment variables, `az login`.
  */
 
+import type { HttpClient } from "@azure/core-rest-pipeline";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { hmacSha256 } from "../../io/hash/hash.ts";
+import { OutboundAgents } from "../../io/outbound/agents.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
 import { AccessTokens, type TokenSource } from "../object/access-tokens.ts";
 import type { ObjectRequest } from "../object/requests.ts";
 
@@ -86,16 +89,21 @@ export async function azureAccess(clock: Clock, read: () => Promise<AzureCredent
 }
 
 /** `clientId` selects a managed identity if the machine has several. */
-export function azureTokens(clock: Clock, clientId: string | undefined): AccessTokens {
-  return new AccessTokens({ clock, open: () => openSource(clock, clientId) });
+export function azureTokens(clock: Clock, clientId: string | undefined, outbound: OutboundSettings): AccessTokens {
+  return new AccessTokens({ clock, open: () => openSource(clock, clientId, outbound) });
 }
 
-async function openSource(clock: Clock, clientId: string | undefined): Promise<TokenSource> {
+async function openSource(
+  clock: Clock,
+  clientId: string | undefined,
+  outbound: OutboundSettings,
+): Promise<TokenSource> {
   // Loaded on demand, because the import costs 0.5 s and 40 MB.
   const { DefaultAzureCredential } = await import("@azure/identity");
-  const credential = new DefaultAzureCredential(
-    clientId === undefined ? {} : { managedIdentityClientId: clientId, workloadIdentityClientId: clientId },
-  );
+  const credential = new DefaultAzureCredential({
+    httpClient: await tokenClient(outbound),
+    ...(clientId === undefined ? {} : { managedIdentityClientId: clientId, workloadIdentityClientId: clientId }),
+  });
   let latest: { readonly token: string; readonly expiresOnTimestamp: number } | undefined;
   return async () => {
     if (latest !== undefined && latest.expiresOnTimestamp - clock.wallMs() > tokenMarginMs) return latest.token;
@@ -107,6 +115,16 @@ async function openSource(clock: Clock, clientId: string | undefined): Promise<T
       if (latest !== undefined && latest.expiresOnTimestamp > clock.wallMs()) return latest.token;
       throw refusal(error, latest !== undefined);
     }
+  };
+}
+
+/** Replaces the library's choice of proxy, which knows no address ranges and includes the metadata service. */
+async function tokenClient(outbound: OutboundSettings): Promise<HttpClient> {
+  const client = (await import("@azure/core-rest-pipeline")).createDefaultHttpClient();
+  const agents = new OutboundAgents({ outbound });
+  return {
+    sendRequest: (request) =>
+      client.sendRequest(Object.assign(request, { agent: agents.forUrl(new URL(request.url)) })),
   };
 }
 

@@ -41,7 +41,7 @@ export async function readAzureSettings(
   }
   // Ignore credentials in the environment that belong to another account.
   const others = usual.accountName === undefined || usual.accountName === name ? usual : {};
-  const tokens = azureTokens(clock, options.text("clientId"));
+  const tokens = azureTokens(clock, options.text("clientId"), await options.outbound());
   const isAnonymous = options.boolean("anonymous", false);
   const access = await azureAccess(clock, async () => {
     if (isAnonymous) return { kind: "anonymous" };

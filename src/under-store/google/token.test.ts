@@ -45,6 +45,8 @@ async function inCloudOf(body: (server: AnsweringServer, directory: string) => P
 test("gs: a machine in Google's cloud authenticates with its own account", () =>
   inCloudOf(async (server) => {
     const token = JSON.stringify({ access_token: "of-the-machine", expires_in: 3600, token_type: "Bearer" });
+    // Google's library would send this request to the proxy, which here is the same server.
+    process.env["HTTPS_PROXY"] = server.origin;
     server.answer({ status: 200, headers: { ...json, "metadata-flavor": "Google" }, body: token }, listing, listing);
     const store = await open(server);
     for (let i = 0; i < 2; i++) await store.list("");
@@ -80,6 +82,28 @@ test("gs: a mount may have credentials of its own, in a file that is read here",
     await store.list("");
     assert.match(decodeURIComponent(server.asked[3]?.body ?? ""), /audience=\/\/replaced/);
     await store.close();
+  }));
+
+test("gs: a federated identity from AWS signs with the machine's role, and one that runs a program is refused", () =>
+  inCloudOf(async (server) => {
+    Object.assign(process.env, { AWS_REGION: "us-east-1", AWS_ACCESS_KEY_ID: "OFAWS", AWS_SECRET_ACCESS_KEY: "s" });
+    const withSource = (source: object): UnderStoreOptions => ({
+      credentials: JSON.stringify({
+        type: "external_account",
+        audience: "//pool",
+        subject_token_type: "urn:ietf:params:aws:token-type:aws4_request",
+        token_url: `${server.origin}/token`,
+        credential_source: source,
+      }),
+    });
+    const source = { environment_id: "aws1", url: server.origin, regional_cred_verification_url: server.origin };
+    server.answer({ status: 200, headers: json, body: '{"access_token":"federated","expires_in":3600}' }, listing);
+    const store = await open(server, withSource(source));
+    await store.list("");
+    await store.close();
+    assert.match(server.asked[0]?.body ?? "", /subject_token=.*AWS4-HMAC-SHA256.*OFAWS/);
+    const error = await rejectsWith("invalid", open(server, withSource({ executable: { command: "/bin/true" } })));
+    assert.match(error.message, /names a program/);
   }));
 
 test("gs: credentials that are none are refused without being repeated", () =>

@@ -4,15 +4,22 @@
  * pod. Google's library caches and refreshes them.
  */
 
-import type { IdentityPoolClientOptions } from "google-auth-library";
-import { HeadpondError } from "../../base/errors.ts";
+import type { AuthClient, ExternalAccountClientOptions } from "google-auth-library";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
+import { OutboundAgents } from "../../io/outbound/agents.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
 import { AccessTokens, type TokenSource } from "../object/access-tokens.ts";
 
 const scope = "https://www.googleapis.com/auth/devstorage.read_write";
 
 /** The part of a credentials file that is inspected here. */
 type Credentials = { readonly type: string } & Readonly<Record<string, string>>;
+/** A client of the library, with the private helpers that make requests of their own. */
+type Requester = Pick<AuthClient, "transporter"> & {
+  readonly stsCredential?: Requester;
+  readonly sourceClient?: Requester;
+};
 
 /**
  * `read` returns the current contents of a credentials file, or undefined to use the default credentials. Throws
@@ -20,53 +27,58 @@ type Credentials = { readonly type: string } & Readonly<Record<string, string>>;
  */
 export async function googleTokens(
   clock: Clock,
+  outbound: OutboundSettings,
   read: () => Promise<string | undefined> = async () => undefined,
 ): Promise<AccessTokens> {
   const credentials = async (): Promise<Credentials | undefined> => {
     const text = await read();
-    return text === undefined ? undefined : parseCredentials(text);
+    return text === undefined ? undefined : withoutProgram(parseCredentials(text));
   };
   await credentials();
-  return new AccessTokens({ clock, open: async () => openSource(await credentials()) });
+  const agents = new OutboundAgents({ outbound });
+  return new AccessTokens({ clock, open: async () => openSource(await credentials(), agents) });
 }
 
-async function openSource(credentials: Credentials | undefined): Promise<TokenSource> {
-  const getToken = credentials === undefined ? await defaultSource() : await sourceOf(credentials);
+async function openSource(credentials: Credentials | undefined, agents: OutboundAgents): Promise<TokenSource> {
+  const refuse = (error: unknown): never => {
+    throw isHeadpondError(error) ? error : refusal(error, credentials !== undefined);
+  };
+  const client = await (credentials === undefined ? defaultClient() : clientOf(credentials)).catch(refuse);
+  useAgents(client as Requester, agents);
   return async () => {
-    try {
-      const token = await getToken();
-      if (token) return token;
-    } catch (error) {
-      throw refusal(error, credentials !== undefined);
-    }
+    const { token } = await client.getAccessToken().catch(refuse);
+    if (token) return token;
     throw new HeadpondError("denied", "Google gave no token for these credentials");
   };
 }
 
-type GetToken = () => Promise<string | null | undefined>;
-
-async function defaultSource(): Promise<GetToken> {
+async function defaultClient(): Promise<AuthClient> {
   // Loaded on demand.
-  const { GoogleAuth } = await import("google-auth-library");
-  const auth = new GoogleAuth({ scopes: [scope] });
-  return () => auth.getAccessToken();
+  const { GoogleAuth, gaxios } = await import("google-auth-library");
+  // The library asks the metadata service through this shared client, which would use the proxy.
+  gaxios.instance.defaults.noProxy = [/./];
+  // Storage needs no project, and the library would make requests to find one.
+  return new GoogleAuth({ scopes: [scope], projectId: "unused" }).getClient();
 }
 
-async function sourceOf(credentials: Credentials): Promise<GetToken> {
-  const { IdentityPoolClient, JWT, UserRefreshClient } = await import("google-auth-library");
+async function clientOf(credentials: Credentials): Promise<AuthClient> {
+  const { ExternalAccountClient, JWT, UserRefreshClient } = await import("google-auth-library");
   const { type, client_email: email, private_key: key } = credentials;
-  if (type === "service_account" && email && key) {
-    const client = new JWT({ email, key, scopes: [scope] });
-    return async () => (await client.getAccessToken()).token;
-  }
+  if (type === "service_account" && email && key) return new JWT({ email, key, scopes: [scope] });
   if (type === "authorized_user") {
     const { client_id: clientId, client_secret: clientSecret, refresh_token: refreshToken } = credentials;
-    const client = new UserRefreshClient({ clientId, clientSecret, refreshToken } as Readonly<Record<string, string>>);
-    return async () => (await client.getAccessToken()).token;
+    return new UserRefreshClient({ clientId, clientSecret, refreshToken } as Readonly<Record<string, string>>);
   }
-  if (type !== "external_account") throw notCredentials();
-  const client = new IdentityPoolClient({ ...(credentials as unknown as IdentityPoolClientOptions), scopes: [scope] });
-  return async () => (await client.getAccessToken()).token;
+  const federated = credentials as unknown as ExternalAccountClientOptions;
+  const client = ExternalAccountClient.fromJSON({ ...federated, scopes: [scope] });
+  if (client === null) throw notCredentials();
+  return client;
+}
+
+/** The library's `transporterOptions` do not reach the helpers. */
+function useAgents({ transporter, stsCredential, sourceClient }: Requester, agents: OutboundAgents): void {
+  transporter.defaults.agent = agents.forUrl;
+  for (const helper of [stsCredential, sourceClient]) if (helper !== undefined) useAgents(helper, agents);
 }
 
 function parseCredentials(text: string): Credentials {
@@ -77,6 +89,16 @@ function parseCredentials(text: string): Credentials {
     // The parser's message would quote the secret.
   }
   throw notCredentials();
+}
+
+/** Whoever may create a mount must not be able to run programs on the cluster's machines. */
+function withoutProgram(credentials: Credentials): Credentials {
+  const source = credentials["credential_source"] as { readonly executable?: unknown } | undefined;
+  if (source?.executable === undefined) return credentials;
+  throw new HeadpondError(
+    "invalid",
+    "option credentials names a program (credential_source.executable), which a mount may not run: use a token file or URL, or set GOOGLE_APPLICATION_CREDENTIALS on the machines",
+  );
 }
 
 function notCredentials(): HeadpondError {
@@ -102,7 +124,9 @@ function refusal(error: unknown, areGiven: boolean): HeadpondError {
   const said = message.replace(/\. Browse to .*|\.$/s, "");
   // The token service is unreachable or overloaded.
   const isTemporary =
-    answered === undefined ? /^E[A-Z]+$/.test(String(code)) && code !== "ENOENT" : answered >= 500 || answered === 429;
+    answered === undefined
+      ? /^(E[A-Z_]+|unavailable|timeout)$/.test(String(code)) && code !== "ENOENT"
+      : answered >= 500 || answered === 429;
   if (isTemporary) return new HeadpondError("under-store", `no token from Google: ${said}`, { cause: error });
   const remedy = areGiven
     ? "check the key in option credentials"

@@ -11,6 +11,8 @@ import { HeadpondError } from "../../base/errors.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
 import type { Clock } from "../../io/clock.ts";
+import { OutboundAgents } from "../../io/outbound/agents.ts";
+import { readOutboundSettings } from "../../io/outbound/settings.ts";
 import { acceptedCoding, httpDateMs } from "../requests/http-headers.ts";
 import { failureOfSdk, type S3Failure, type S3Place, s3Error } from "./errors.ts";
 import type { S3Settings } from "./settings.ts";
@@ -31,7 +33,6 @@ type BucketEndpoint = {
   readonly signer?: SignatureV4;
 };
 
-const connectTimeoutMs = 5000;
 const regionDefault = "us-east-1";
 /** S3 tolerates 15 minutes of clock skew. */
 const clockErrorMsMax = 60_000;
@@ -45,6 +46,7 @@ export class S3Connection {
   readonly client: S3Client;
   readonly #settings: S3Settings;
   readonly #clock: Clock;
+  readonly #agents: OutboundAgents;
   /** The bucket's region: configured, learned from a response, or else the SDK's default. */
   #region: string | undefined;
   #endpoint: Promise<BucketEndpoint> | undefined;
@@ -65,10 +67,13 @@ export class S3Connection {
       const { serviceConfiguredEndpoint } = this.client.config as ConfigOfSdk;
       return (await serviceConfiguredEndpoint?.()) !== undefined;
     };
-    const agent = {
-      keepAlive: true,
-      maxSockets: settings.requestsMax,
-      ...(guard === undefined ? {} : { lookup: guard.lookup }),
+    const { outbound = readOutboundSettings({}), requestsMax, requestTimeoutMs } = settings;
+    this.#agents = new OutboundAgents({ outbound, guard, keptMax: requestsMax });
+    const requestHandler = {
+      requestTimeout: requestTimeoutMs,
+      throwOnRequestTimeout: true,
+      httpAgent: this.#agents.http,
+      httpsAgent: this.#agents.https,
     };
     const config: S3ClientConfig & ConfigOfCredentials = {
       // Reread credential files when the store reports expired credentials.
@@ -82,13 +87,11 @@ export class S3Connection {
       maxAttempts: 1,
       requestChecksumCalculation: checksums ? "WHEN_SUPPORTED" : "WHEN_REQUIRED",
       responseChecksumValidation: checksums ? "WHEN_SUPPORTED" : "WHEN_REQUIRED",
-      requestHandler: {
-        connectionTimeout: connectTimeoutMs,
-        requestTimeout: settings.requestTimeoutMs,
-        throwOnRequestTimeout: true,
-        httpAgent: agent,
-        httpsAgent: agent,
-      },
+      requestHandler,
+      // For the credential chain's requests to STS and SSO.
+      clientConfig: { requestHandler },
+      // With this header Node fixes the request line before an agent can address it to a proxy.
+      expectContinueHeader: false,
       ...(anonymous
         ? { credentials: { accessKeyId: "", secretAccessKey: "" }, signer: { sign: async (request) => request } }
         : credentials === undefined
@@ -101,7 +104,6 @@ export class S3Connection {
         const { request } = args as {
           readonly request: { readonly hostname: string; headers: Record<string, string> };
         };
-        guard?.check(request.hostname);
         request.headers = { ...request.headers, "accept-encoding": acceptedCoding(request.hostname) };
         return next(args);
       },
@@ -187,6 +189,7 @@ export class S3Connection {
 
   close(): void {
     this.client.destroy();
+    this.#agents.close();
   }
 
   #resolved(): Promise<BucketEndpoint> {
@@ -276,8 +279,8 @@ function makeDateReadable(headers: Record<string, string>): void {
   else headers["last-modified"] = new Date(modifiedMs).toUTCString();
 }
 
-/** An option of the SDK's credential chain, which receives the client's configuration. */
-type ConfigOfCredentials = { readonly ignoreCache: boolean };
+/** Options of the SDK's credential chain, which receives the client's configuration. */
+type ConfigOfCredentials = { readonly ignoreCache: boolean; readonly clientConfig: object };
 /** The endpoint from a profile or the environment; missing from the SDK's types. */
 type ConfigOfSdk = { readonly serviceConfiguredEndpoint?: () => Promise<string | undefined> };
 type Prepared = { readonly protocol: string; readonly hostname: string; readonly port?: number; readonly path: string };

@@ -26,8 +26,9 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
   const make = (ours: HeadpondError["code"], text: string): HeadpondError => {
     return new HeadpondError(ours, `${what}: ${text}`, { cause });
   };
-  // The request was never sent (io/address-guard.ts).
-  if (isHeadpondError(cause, "denied")) return make("denied", cause.message);
+  // The request was never sent (io/outbound/agents.ts).
+  if (isHeadpondError(cause, "denied", "invalid")) return make(cause.code, cause.message);
+  if (isHeadpondError(cause, "unavailable", "timeout")) return make("under-store", cause.message);
   if (isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${said}`, cause);
   switch (code) {
     case "SlowDown":

@@ -1,6 +1,7 @@
 /** S3 bucket settings, separate from the store so that a mount's URI and options can be read without the SDK. */
 
 import { MiB } from "../../base/units.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
 
 export type S3Credentials = {
   readonly accessKeyId: string;
@@ -26,6 +27,8 @@ export type S3Settings = {
   readonly checksums: boolean;
   readonly requestTimeoutMs: number;
   readonly requestsMax: number;
+  /** Default: no proxy, and the system's CAs. */
+  readonly outbound?: OutboundSettings;
 };
 
 export const partSizeBytesDefault = 16 * MiB;

@@ -1,0 +1,93 @@
+/**
+ * Node HTTP agents that make third-party libraries (the AWS SDK, Google's and Azure's token clients) use the same
+ * proxies, CAs and error messages as `HttpClient`.
+ */
+
+import http from "node:http";
+import https from "node:https";
+import type { Duplex } from "node:stream";
+import { formatAddress } from "../../base/address.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { AddressGuard } from "../address-guard.ts";
+import { connectionTimeout, proxyRefusal } from "./failures.ts";
+import { type Origin, proxyFor } from "./proxy-rules.ts";
+import { connectRoute, openRoute } from "./route.ts";
+import type { OutboundSettings } from "./settings.ts";
+
+export type OutboundAgentsOptions = {
+  readonly outbound: OutboundSettings;
+  readonly guard?: AddressGuard | undefined;
+  /** Keep up to this many connections per origin. If absent, each request has its own, and nothing needs closing. */
+  readonly keptMax?: number;
+};
+
+/** Node calls this method for each request, but its types omit it. */
+type RequestQueue = { addRequest(request: http.ClientRequest, options: http.ClientRequestArgs): void };
+
+const connectTimeoutMs = 10_000;
+
+export class OutboundAgents {
+  readonly http: http.Agent;
+  readonly https: http.Agent;
+  readonly #options: OutboundAgentsOptions;
+  readonly #opening = new Set<AbortController>();
+
+  constructor(options: OutboundAgentsOptions) {
+    this.#options = options;
+    const pooling = options.keptMax === undefined ? {} : { keepAlive: true, maxSockets: options.keptMax };
+    this.http = this.#routed(new http.Agent(pooling), false);
+    this.https = this.#routed(new https.Agent(pooling), true);
+    const queue = this.http as unknown as RequestQueue;
+    const addRequest = queue.addRequest.bind(queue);
+    queue.addRequest = (request, target) => {
+      this.#addressToProxy(request, originOfRequest(target, false));
+      addRequest(request, target);
+    };
+  }
+
+  readonly forUrl = (url: URL): http.Agent => (url.protocol === "https:" ? this.https : this.http);
+
+  close(): void {
+    for (const opening of this.#opening) opening.abort(new HeadpondError("cancelled", "the HTTP client was closed"));
+    this.http.destroy();
+    this.https.destroy();
+  }
+
+  #routed(agent: http.Agent, secure: boolean): http.Agent {
+    agent.createConnection = (target, callback) => {
+      const done = callback as (error: Error | null, socket?: Duplex) => void;
+      this.#connect(originOfRequest(target, secure)).then((socket) => done(null, socket), done);
+      return undefined;
+    };
+    return agent;
+  }
+
+  async #connect(origin: Origin): Promise<Duplex> {
+    const { outbound, guard } = this.#options;
+    const attempt = { origin, isOutbound: true, proxy: proxyFor(outbound.proxies, origin) };
+    const stop = new AbortController();
+    const timer = setTimeout(() => stop.abort(connectionTimeout(attempt, connectTimeoutMs)), connectTimeoutMs);
+    this.#opening.add(stop);
+    try {
+      return await connectRoute(await openRoute(origin, { outbound, guard, signal: stop.signal }), stop.signal);
+    } finally {
+      clearTimeout(timer);
+      this.#opening.delete(stop);
+    }
+  }
+
+  /** A proxy that forwards plain HTTP needs the whole URL, and its credentials, in each request. */
+  #addressToProxy(request: http.ClientRequest, origin: Origin): void {
+    const proxy = proxyFor(this.#options.outbound.proxies, origin);
+    if (proxy === undefined) return;
+    request.path = `http://${formatAddress(origin).replace(/:80$/, "")}${request.path}`;
+    for (const [name, value] of Object.entries(proxy.headers)) request.setHeader(name, value);
+    request.prependOnceListener("response", ({ statusCode }) => {
+      if (statusCode === 407) request.emit("error", proxyRefusal(statusCode, origin, proxy));
+    });
+  }
+}
+
+function originOfRequest({ host, port }: http.ClientRequestArgs, secure: boolean): Origin {
+  return { secure, host: host ?? "localhost", port: Number(port) };
+}

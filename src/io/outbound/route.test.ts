@@ -1,0 +1,88 @@
+/** Direct connections to servers outside the cluster. All names are resolved from a table, to loopback addresses. */
+
+import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, type TestContext, test } from "node:test";
+import { AddressGuard } from "../address-guard.ts";
+import { HttpClient } from "../http/client.ts";
+import { NodeClock } from "../node-clock.ts";
+import { boundAddress, listenOn } from "../tcp-network.ts";
+import { issue, makeAuthority } from "../tls/authority.ts";
+import { readOutboundSettings } from "./settings.ts";
+
+const clock = new NodeClock();
+const directory = mkdtempSync(join(tmpdir(), "headpond-outbound-"));
+after(() => rmSync(directory, { recursive: true }));
+
+const addresses = ["127.0.1.1", "127.0.1.2", "127.0.1.3"];
+const guard = new AddressGuard({
+  resolve: (host, _options, callback) => {
+    const found = host === "many.test" ? addresses : host.endsWith("one.test") ? addresses.slice(0, 1) : [];
+    const error = found.length === 0 ? Object.assign(new Error("no such name"), { code: "ENOTFOUND" }) : null;
+    callback(
+      error,
+      found.map((address) => ({ address, family: 4 })),
+    );
+  },
+});
+
+/** Each call uses a new connection. */
+async function get(url: string, environment: Readonly<Record<string, string>> = {}): Promise<string> {
+  const client = new HttpClient({ clock, guard, outbound: readOutboundSettings(environment) });
+  try {
+    return await (await client.request({ method: "GET", url })).text(100);
+  } finally {
+    await client.close();
+  }
+}
+
+/** The server responds with its own address. */
+async function listen(t: TestContext, server: http.Server, host = "127.0.1.1", port = 0): Promise<number> {
+  server.on("request", (request, response) => response.end(request.socket.localAddress));
+  await listenOn(server, { host, port });
+  t.after(() => server.close());
+  return boundAddress(server).port;
+}
+
+test("connections are spread over all addresses of a name, and pass over one that is down", async (t) => {
+  const [first, second, third] = [http.createServer(), http.createServer(), http.createServer()];
+  const port = await listen(t, first);
+  await listen(t, second, "127.0.1.2", port);
+  await listen(t, third, "127.0.1.3", port);
+  const reached = async (): Promise<string[]> => {
+    const all = await Promise.all(addresses.map(() => get(`http://many.test:${port}`)));
+    return [...new Set(all)].sort();
+  };
+  assert.deepEqual(await reached(), addresses);
+  second.close();
+  assert.deepEqual(await reached(), ["127.0.1.1", "127.0.1.3"]);
+  first.close();
+  third.close();
+  await assert.rejects(get(`http://many.test:${port}`), /(ECONNREFUSED 127\.0\.1\.\d.*){3}check the port/);
+});
+
+test("an unknown name and a port without TLS are reported with their remedies", async (t) => {
+  await assert.rejects(get("https://nowhere.test"), /cannot be resolved.*HTTPS_PROXY/);
+  await assert.rejects(get(`https://one.test:${await listen(t, http.createServer())}`), /not use TLS.*write http:/);
+});
+
+test("a private CA is trusted through SSL_CERT_FILE or SSL_CERT_DIR, as the file is at the time", async (t) => {
+  const nowMs = clock.wallMs();
+  const authority = await makeAuthority("company", nowMs, 10);
+  const { certificate: cert, key } = await issue(authority, { names: ["one.test"], use: "part", nowMs, days: 1 });
+  const port = await listen(t, https.createServer({ cert, key }));
+  const url = `https://one.test:${port}`;
+  const SSL_CERT_FILE = join(directory, "ca.pem");
+  await assert.rejects(get(url, { SSL_CERT_FILE }), /unknown CA.*option ca.*ca\.pem\) cannot be read.*ENOENT/);
+  writeFileSync(SSL_CERT_FILE, authority.certificate);
+  mkdirSync(join(directory, "subdirectory"));
+  assert.equal(await get(url, { SSL_CERT_FILE }), "127.0.1.1");
+  assert.equal(await get(url, { SSL_CERT_DIR: `${directory}/missing:${directory}` }), "127.0.1.1");
+  await assert.rejects(get(`https://other.one.test:${port}`, { SSL_CERT_FILE }), /use a name that the certificate has/);
+  writeFileSync(SSL_CERT_FILE, "removed");
+  await assert.rejects(get(url, { SSL_CERT_FILE }), /unknown CA.*has no certificate/);
+});

@@ -1,0 +1,87 @@
+/**
+ * The CAs that servers outside the cluster are verified against: Node's (with `NODE_EXTRA_CA_CERTS`), the system's, and
+ * those in named files. A changed file takes effect for the next connection. An intermediate CA is trusted without its
+ * root, because companies often distribute only that.
+ */
+
+import { readdirSync, statSync } from "node:fs";
+import type tls from "node:tls";
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { certificatesIn } from "../tls/certificates.ts";
+import { isPemText, readPem } from "../tls/pem-file.ts";
+
+export type AuthoritySource = {
+  /** The variable or option that gave it, for messages. */
+  readonly name: string;
+  /** PEM text, or the path of a PEM file or of a directory of such files. */
+  readonly source: string;
+};
+
+export type Trust = {
+  readonly context: tls.SecureContext;
+  /** Sources that could not be read. They are reported only with an untrusted certificate, which they may explain. */
+  readonly problems: readonly string[];
+};
+
+/** A context takes about 100 ms to build, so all clients of a thread share them. */
+const contextsMax = 32;
+const contexts = new BoundedMap<string, Trust>({ entriesMax: contextsMax });
+
+export function trustOf(sources: readonly AuthoritySource[]): Trust {
+  const key = JSON.stringify(sources.map((each) => [each, stampOf(each.source)]));
+  const trust = contexts.get(key) ?? buildTrust(sources);
+  contexts.set(key, trust);
+  return trust;
+}
+
+/** The certificates of a source, as PEM. Throws `invalid` if it is unreadable or has none. */
+export function readAuthorities({ name, source }: AuthoritySource): string[] {
+  const what = isPemText(source) ? name : `${name} (${source.slice(0, 200)})`;
+  try {
+    const text = !isPemText(source) && statSync(source).isDirectory() ? readDirectory(source) : readPem(source);
+    return certificatesIn(what, text).map(String);
+  } catch (error) {
+    if (isHeadpondError(error)) throw error;
+    throw new HeadpondError("invalid", `${what} cannot be read on this machine: ${errnoOf(error)}`, { cause: error });
+  }
+}
+
+function buildTrust(sources: readonly AuthoritySource[]): Trust {
+  // Loaded on demand: it would be a third of a short command's start-up time.
+  const { createSecureContext, getCACertificates } = process.getBuiltinModule("node:tls");
+  const all = [...getCACertificates("default"), ...getCACertificates("system")];
+  const problems: string[] = [];
+  for (const source of sources) {
+    try {
+      all.push(...readAuthorities(source));
+    } catch (error) {
+      problems.push((error as Error).message);
+    }
+  }
+  const ca = [...new Set(all.map((pem) => pem.trim()))];
+  return { context: createSecureContext({ ca, allowPartialTrustChain: true }), problems };
+}
+
+function readDirectory(directory: string): string {
+  const texts = readdirSync(directory).map((name) => {
+    try {
+      return statSync(`${directory}/${name}`).isFile() ? readPem(`${directory}/${name}`) : "";
+    } catch {
+      // Such directories also hold broken links, private keys and Java key stores.
+      return "";
+    }
+  });
+  return [...new Set(texts)].join("\n");
+}
+
+/** Changes when a file is written or replaced, or when a directory's entries change. */
+function stampOf(source: string): string {
+  if (isPemText(source)) return "";
+  try {
+    const { ino, size, ctimeMs } = statSync(source);
+    return `${ino} ${size} ${ctimeMs}`;
+  } catch {
+    return "unreadable";
+  }
+}
