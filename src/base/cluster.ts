@@ -4,6 +4,7 @@ import type { Static } from "typebox";
 import { EgressBudget } from "./egress/budget.ts";
 import { FileDescriptor } from "./file.ts";
 import { MasterList } from "./masters.ts";
+import { LeaseIdSchema, LeaseStatus } from "./models/leases.ts";
 import {
   BlockIndexSchema,
   BytesSchema,
@@ -244,6 +245,8 @@ export const WorkerOrder = Type.Union([
     from: Type.Optional(Count),
     changes: Type.Optional(BytesSchema),
   }),
+  /** End this lease. Sent only to a worker that has reported it. */
+  Type.Object({ kind: Type.Literal("revoke-lease"), id: LeaseIdSchema }),
 ]);
 export type WorkerOrder = Static<typeof WorkerOrder>;
 
@@ -398,6 +401,8 @@ export const ModelStatus = Type.Object({
       /** The directory in which the worker exports this commit (`worker.files`), if it does. */
       directory: Type.Optional(Type.String()),
       inUse: ShownModel.properties.inUse,
+      /** The leases on this model there, including those on its earlier commits. Absent if there are none. */
+      leases: Type.Optional(Type.Array(LeaseStatus)),
     }),
   ),
   /** Names of the aliases that point here, if any. */

@@ -28,6 +28,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["load", "free"], load: async () => (await import("./models/load.ts")).addLoad },
   { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
+  { names: ["leases"], load: async () => (await import("./models/leases.ts")).addLeases },
   { names: ["policy"], load: async () => (await import("./models/policy.ts")).addPolicy },
   { names: ["alias", "rollback"], load: async () => (await import("./models/alias.ts")).addAlias },
   { names: ["egress"], load: async () => (await import("./egress/egress.ts")).addEgress },

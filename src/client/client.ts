@@ -46,6 +46,7 @@ import { HeadpondFile } from "./file.ts";
 import { type FileLocations, FileSource } from "./file-source.ts";
 import { Hooks } from "./hooks.ts";
 import { LoadJob, watchJob } from "./job.ts";
+import { Leases } from "./leases.ts";
 import { listRows } from "./listing.ts";
 import type { CallOptions, MasterCallOptions, MasterCalls } from "./master-calls.ts";
 import { Membership } from "./membership.ts";
@@ -162,6 +163,13 @@ type KnownWorkers = { readonly list: WorkerList; readonly tag?: string | undefin
  * await using client = connect({ masters: "m1:7070" });
  */
 export class HeadpondClient implements AsyncDisposable {
+  /**
+   * Leases, which keep an exported model on its worker while a program uses it.
+   *
+   * @example
+   * await using lease = await client.leases.acquire({ worker, path, directory, holder: "my engine" });
+   */
+  readonly leases: Leases;
   readonly #masters: MasterCalls;
   readonly #parts: ClientParts;
   readonly #session: Session;
@@ -175,6 +183,7 @@ export class HeadpondClient implements AsyncDisposable {
     this.#masters = parts.masters;
     this.#session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
     this.#health = new WorkerHealth(parts);
+    this.leases = new Leases(parts);
     if (parts.staleOnUnavailable === true) {
       this.#metadataCache = new MetadataCache({ clock: parts.clock, reachesMasters: () => this.#reachesMasters() });
     }
@@ -830,6 +839,7 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.close();
    */
   async close(): Promise<void> {
+    this.leases.close();
     await this.#session.close();
     await Promise.all([this.#parts.dataPort.close(), this.#masters.close()]);
   }

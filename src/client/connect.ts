@@ -58,6 +58,7 @@ export type { ClusterId, FileVersionId, InodeId, JobId, MasterId, MountId, Worke
 export type { ReadFrom } from "../base/masters.ts";
 export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
 export type { HubSettings } from "../base/models/hub-settings.ts";
+export type { LeaseKind, LeaseStatus } from "../base/models/leases.ts";
 export type {
   PlannedStep,
   Policy,
@@ -109,6 +110,7 @@ export type { Egress, EgressQuestion } from "./egress.ts";
 export type { HeadpondFile, ReadRequest, StreamRequest } from "./file.ts";
 export type { Hooks } from "./hooks.ts";
 export type { LoadJob } from "./job.ts";
+export type { AcquireLeaseOptions, Lease, LeaseKey, Leases } from "./leases.ts";
 export type { LocalReader } from "./local-data-port.ts";
 export type { CallOptions } from "./master-calls.ts";
 export type { Membership } from "./membership.ts";

@@ -3,6 +3,8 @@
 import { HeadpondError } from "../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
+import type { Method } from "../rpc/method.ts";
+import type { CallOptions } from "./master-calls.ts";
 
 export type DataRange = {
   /** `host:port` of the data port. */
@@ -70,6 +72,13 @@ export interface DataPort {
   read(range: DataRange): Promise<Uint8Array>;
   /** Writes one object through to its under store. Does not consume `body` until the worker is connected. */
   put(object: ObjectPut): Promise<WrittenObject>;
+  /** Calls a method of the worker service once. */
+  call<Request, Reply>(
+    address: string,
+    method: Method<Request, Reply>,
+    request: NoInfer<Request>,
+    options: CallOptions,
+  ): Promise<Reply>;
   close(): Promise<void>;
 }
 

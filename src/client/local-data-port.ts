@@ -70,6 +70,8 @@ export class LocalDataPort implements DataPort {
     return this.#others.put(object);
   }
 
+  readonly call: DataPort["call"] = (...call) => this.#others.call(...call);
+
   close(): Promise<void> {
     return this.#others.close();
   }

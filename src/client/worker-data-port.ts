@@ -180,6 +180,9 @@ export class WorkerDataPort implements DataPort {
     }
   }
 
+  readonly call: DataPort["call"] = (address, method, request, { timeoutMs = readTimeoutMs, signal }) =>
+    translated(this.#rpcClient(address).call(method, request, { timeoutMs, signal }), signal);
+
   async close(): Promise<void> {
     const clients = [...this.#rpcClients].map(([, client]) => client);
     this.#rpcClients.clear();

@@ -20,6 +20,7 @@ import { renewCertificate } from "./services/certificates.ts";
 import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
 import { moveStep } from "./services/journal-move.ts";
+import type { LeaseService } from "./services/leases.ts";
 import type { MemberService } from "./services/members.ts";
 import type { MountService } from "./services/mounts.ts";
 import type { NamespaceService } from "./services/namespace.ts";
@@ -44,6 +45,7 @@ export type Services = {
   readonly jobs: Jobs;
   readonly replication: ReplicationManager;
   readonly models: Models;
+  readonly leases: LeaseService;
   readonly aliases: AliasService;
   readonly policies: PolicyService;
   readonly events: EventLog;
@@ -150,6 +152,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       const found = await models.list(path, request.limit ?? modelsListedDefault, request.readyOn);
       return { models: services.policies.labelled(found) };
     }),
+
+    leases: settled((request) => services.leases.list(request)),
+    prepareLease: leader((request) => services.leases.prepare(request)),
+    revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 
     aliases: leader((request) => services.aliases.list(request)),
     setAlias: leader((request, context) => services.aliases.set(request, context)),

@@ -29,6 +29,7 @@ import { Attributes, ContentDigest, FileDescriptor, FileKind, FileStatus, MountI
 import { MasterList } from "../base/masters.ts";
 import { Alias } from "../base/models/aliases.ts";
 import { HubSettings } from "../base/models/hub-settings.ts";
+import { LeaseIdSchema, LeaseStatus, workerLeasesMax } from "../base/models/leases.ts";
 import { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import { OriginDemand, OriginLease } from "../base/origin-lease.ts";
 import {
@@ -197,6 +198,8 @@ export const FreedBytes = Type.Object({
   skippedLoading: Type.Optional(Count),
   /** Files that a program has open or has hard-linked on a worker. They are freed when that use ends. */
   skippedInUse: Type.Optional(Count),
+  /** Files of models that are leased on a worker. They are freed when the last lease ends. */
+  skippedLeased: Type.Optional(Count),
 });
 export type FreedBytes = Static<typeof FreedBytes>;
 
@@ -612,6 +615,21 @@ export const masterService = service("headpond.master", 1, {
     Type.Object({ models: Type.Array(ModelStatus) }),
   ),
 
+  // Leases on exported models (docs/formats/leases.md).
+  leases: unary(
+    "leases",
+    Type.Object({ path: Type.Optional(PathText), worker: Type.Optional(WorkerIdSchema) }),
+    Type.Object({ leases: Type.Array(LeaseStatus) }),
+  ),
+  /** Returns what the worker's `acquireLease` needs: its data port, the path with aliases resolved, and a ticket. */
+  prepareLease: unary(
+    "prepareLease",
+    Type.Object({ path: PathText, worker: WorkerIdSchema, isPermanent: Type.Boolean() }),
+    Type.Object({ path: PathSchema, address: Type.String(), isPermanent: Type.Boolean(), ...ticket }),
+  ),
+  /** Replies when the worker has ended the lease. */
+  revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),
+
   // Model versions.
   /** Aliases at or below `path`, and those of the model at `path`. */
   aliases: unary(
@@ -834,6 +852,8 @@ export const masterService = service("headpond.master", 1, {
       /** Version of the worker's price table. */
       pricesVersion: Type.Optional(Count),
       uploads: Type.Optional(StagedUploads),
+      /** All leases on the worker. Absent: unchanged. */
+      leases: Type.Optional(Type.Array(LeaseStatus, { maxItems: workerLeasesMax })),
     }),
     Type.Object({
       workersVersion: Count,

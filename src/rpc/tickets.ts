@@ -7,6 +7,7 @@
  * Tickets are bearer tokens: without TLS, an eavesdropper can use one until it expires.
  */
 
+import type { Right } from "../base/auth/access.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
 import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
@@ -15,10 +16,17 @@ import type { TicketKey } from "./access-updates.ts";
 /** Lifetime of a ticket, and so the longest that revoked access persists at a worker that reaches no master. */
 export const ticketMs = 10 * 60_000;
 
-/** Permission to read a content, or to write one to a key of a mount. */
+/** Permission to read a content, to write one to a key of a mount, or to lease the model at a path. */
 export type TicketSubject =
   | { readonly read: FileVersionId }
+  | { readonly lease: string; readonly isPermanent: boolean }
   | { readonly write: FileVersionId; readonly mountId: MountId; readonly key: string };
+
+/** The permission that a ticket stands for. A permanent lease pins its files, so it needs the same one as `pin`. */
+export function rightFor(subject: TicketSubject): Right {
+  if ("lease" in subject) return subject.isPermanent ? "load" : "read";
+  return "read" in subject ? "read" : "write";
+}
 
 export function newTicketKey(): TicketKey {
   const random = (bytes: number): string =>

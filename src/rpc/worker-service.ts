@@ -1,6 +1,6 @@
 /**
  * Contract of a worker's data port. It serves two protocols, distinguished by the first bytes of a connection: framed
- * RPC for small reads and status (this service), and HTTP/1.1 for bulk data.
+ * RPC for small reads and leases (this service), and HTTP/1.1 for bulk data.
  *
  * - `GET|HEAD /v1/files/<fileVersionId>` with `Range`: verified bytes for readers, with `ETag: "<fileVersionId>"`.
  *   `404`: unknown version. `410`: its content is gone. `429` with `Retry-After`: busy.
@@ -34,7 +34,8 @@
  * a master's ticket (`x-headpond-ticket`, tickets.ts); all other routes are for cluster nodes only.
  */
 
-import { Count, FileVersionIdSchema, Type } from "../base/schema.ts";
+import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
+import { Count, FileVersionIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
 import { bytes, service, unary } from "./method.ts";
 
 export const awaitsHeader = "x-headpond-awaits";
@@ -57,6 +58,9 @@ export const descriptorHeader = "x-headpond-descriptor";
 
 /** Larger reads go over HTTP. */
 export const smallReadBytesMax = 1024 * 1024;
+
+/** The worker that the request is meant for, and the secret that the lease's holder chose. */
+const LeaseKey = Type.Object({ worker: WorkerIdSchema, key: Type.String({ minLength: 16, maxLength: 256 }) });
 
 export const workerService = service("headpond.worker", 1, {
   /** Verified bytes, at most `smallReadBytesMax`, fewer only at the end of the file. */
@@ -83,5 +87,23 @@ export const workerService = service("headpond.worker", 1, {
     Type.Object({ ids: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: 10_000 })) }),
     Type.Object({ blocks: Count, bytes: Count, damaged: Count }),
   ),
+  /** Durably leases an exported model directory (docs/formats/leases.md). Idempotent. Throws `not-found`. */
+  acquireLease: unary(
+    "acquireLease",
+    Type.Object({
+      ...LeaseKey.properties,
+      path: PathSchema,
+      directory: Type.String({ maxLength: 4096 }),
+      kind: LeaseKind,
+      durationMs: Type.Integer({ minimum: 1, maximum: leaseDurationMaxMs }),
+      holder: Type.String({ maxLength: holderLengthMax }),
+      ticket: Type.Optional(Type.String({ maxLength: 4096 })),
+    }),
+    LeaseStatus,
+  ),
+  /** Throws `not-found` if the lease has ended. */
+  renewLease: unary("renewLease", LeaseKey, Type.Object({})),
+  /** Succeeds if the lease has ended. */
+  releaseLease: unary("releaseLease", LeaseKey, Type.Object({})),
 });
 export type WorkerMethods = typeof workerService.methods;

@@ -40,7 +40,7 @@ async function withFiles(
 }
 
 async function loaded({ run }: TestCluster, path = "/models/acme/tiny"): Promise<string> {
-  const { code, stdout, stderr } = await run("load", path, "--path");
+  const { code, stdout, stderr } = await run("load", path, "--path", "--lease", "0");
   assert.equal(code, 0, stderr);
   assert.match(stdout, /^\/[^\n]+\n$/, "the directory, and nothing else");
   return stdout.trim();

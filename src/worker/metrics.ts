@@ -139,6 +139,21 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
     "Exported model commits that cannot be evicted, because a program has them open or they are linked elsewhere.",
     () => files?.shown().filter(({ inUse }) => inUse !== undefined).length ?? 0,
   );
+  metrics.gaugeVector(name("leases"), "Leases on exported models.", ["kind"], () =>
+    (["timed", "renewed", "permanent"] as const).map((kind) => ({
+      labels: { kind },
+      value: files?.leases.all.filter((lease) => lease.kind === kind).length ?? 0,
+    })),
+  );
+  metrics.gauge(name("leased_bytes"), "Cached bytes that leases protect from eviction.", () =>
+    [...cache.list()].reduce((sum, file) => sum + (files?.leases.hasFile(file.id) === true ? file.heldBytes : 0), 0),
+  );
+  metrics.totalVector(
+    name("lease_events_total"),
+    "Leases that were acquired, released by their holder, revoked by an operator, or that expired.",
+    ["event"],
+    () => Object.entries(files?.leases.totals ?? {}).map(([event, value]) => ({ labels: { event }, value })),
+  );
   metrics.gauge(name("open_streams"), "Response bodies being sent to readers and peers.", () => server.openStreams);
   metrics.gauge(name("active_fills"), "Blocks being fetched.", () => fetcher.activeFills);
   metrics.gauge(

@@ -144,7 +144,7 @@ export class WorkerStatus implements WorkerView {
       originRate: metrics.origin.rate(),
       peerRate: metrics.peerIn.rate(),
       problems: this.#problems().slice(0, problemsReportedMax),
-      ...(files === undefined ? {} : { shown: files.shown() }),
+      ...(files === undefined ? {} : { shown: files.shown(), leases: files.leases.statuses(this.id) }),
       ...(limit === undefined ? {} : { limit }),
       ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,

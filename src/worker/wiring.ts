@@ -62,6 +62,7 @@ import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
 import { FileRoutes } from "./serve/file-routes.ts";
 import { workerHandlers } from "./serve/handlers.ts";
+import { leaseHandlers } from "./serve/lease-handlers.ts";
 import { ObjectRoutes } from "./serve/object-routes.ts";
 import { PeerRoutes } from "./serve/peer-routes.ts";
 import { Reader } from "./serve/reader.ts";
@@ -523,7 +524,10 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects: new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax }),
     admission,
-    rpc: workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
+    rpc: {
+      ...workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
+      ...leaseHandlers({ id, admission, files: given.files, report: () => links.beaten() }),
+    },
     connectionsMax: limits.connectionsMax,
     tls: given.tls,
     tlsThreads: given.tlsThreads,

@@ -219,6 +219,10 @@ export class Worker {
       case "pin":
         for (const id of order.versions) this.cache.get(id)?.setPinned(order.pinned);
         return;
+      case "revoke-lease":
+        await this.files?.leases.revoke(order.id);
+        links.beat();
+        return;
       default:
         order satisfies never;
     }

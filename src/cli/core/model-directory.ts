@@ -4,10 +4,11 @@ import { lookup } from "node:dns/promises";
 import { hostname, networkInterfaces } from "node:os";
 import { parseAddress } from "../../base/address.ts";
 import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
+import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import type { Context } from "./context.ts";
 
 /** A fully cached model normally appears in under a second, but a busy machine needs longer. */
@@ -88,6 +89,28 @@ export async function waitForDirectory(context: Context, path: Path, worker: Wor
     why ??
       `worker ${worker} does not show ${path} as files: only repositories below gateways.hubRoot and those of hf:// are`,
   );
+}
+
+/**
+ * Leases the directory, with this machine's name added to `holder`. Throws `not-found` if the model was just evicted.
+ * Returns undefined, after a warning, if the worker or the masters predate leases.
+ */
+export async function leaseDirectory(
+  context: Context,
+  { worker, path, directory }: ModelDirectory,
+  options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "onLost">,
+): Promise<Lease | undefined> {
+  const { signal, timeoutMs } = context;
+  const holder = `${options.holder} on ${hostname()}`;
+  try {
+    return await context.client().leases.acquire({ ...options, worker, path, directory, holder, signal, timeoutMs });
+  } catch (error) {
+    if (!isHeadpondError(error, "unsupported")) throw error;
+    context.output.note(
+      `${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`,
+    );
+    return undefined;
+  }
 }
 
 function requireShown(worker: WorkerStatus | undefined): void {

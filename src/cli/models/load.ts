@@ -8,17 +8,26 @@ import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
-import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
+import { leaseDurationMaxMs } from "../../base/models/leases.ts";
+import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { knownModelPath, modelPath } from "../core/hub-path.ts";
-import { theModel, waitForDirectory, workerHere } from "../core/model-directory.ts";
+import {
+  leaseDirectory,
+  type ModelDirectory,
+  theModel,
+  waitForDirectory,
+  workerHere,
+} from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { parseCount } from "../fs/list.ts";
 
 const progressIntervalMs = 200;
+/** Long enough for an engine to start and read its weights. */
+const leaseDefault = "10m";
 const failuresShownMax = 20;
 /** Exit code for partial success. */
 const partlyDone = 5;
@@ -36,9 +45,14 @@ export function addLoad({ program, signal }: Commands): void {
     .option("--artifacts [for]", "Also load the model's compile caches: all, or those matching e.g. vllm-0.12,h100")
     .option("--detach", "Start the job and exit without waiting")
     .option("--path", "Load onto this machine's worker and print only the model's local directory")
+    .option(
+      "--lease <duration>",
+      `With --path: protect the directory from eviction and free for this long, or 0 (default ${leaseDefault})`,
+    )
     .run(signal, async (context, flags, word: string) => {
       const path = await modelPath(context, word);
       const wantsPath = flags["path"] === true;
+      const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);
       const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
       const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
       const client = context.client();
@@ -49,7 +63,7 @@ export function addLoad({ program, signal }: Commands): void {
         // An alias pins one version, whatever its store has now.
         if (mayHaveAlias(path) && model !== undefined && ready?.directory !== undefined) {
           const { directory, worker } = ready;
-          context.output.message({ worker, path: model.path, directory }, directory);
+          await showDirectory(context, { worker, path: model.path, directory }, leaseMs);
           return 0;
         }
       }
@@ -82,7 +96,7 @@ export function addLoad({ program, signal }: Commands): void {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
         const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)));
-        context.output.message(shown, shown.directory);
+        await showDirectory(context, shown, leaseMs);
         return 0;
       }
       if (wantsPath) {
@@ -94,14 +108,15 @@ export function addLoad({ program, signal }: Commands): void {
       return code === 0 && isPartly ? partlyDone : code;
     });
   leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
-    details: "The files stay in the under store. Pinned files and files being loaded are skipped.",
+    details:
+      "The files stay in the under store. Pinned files and files being loaded are skipped. Files that are leased or open are freed when that use ends.",
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
       const freed = await context.client().free(await knownModelPath(context, word), { signal });
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
-        const { skippedPinned, skippedLoading = 0, skippedInUse = 0 } = freed;
+        const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;
         const say = (count: number, one: string, many: string, more: string): void => {
           if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
         };
@@ -109,8 +124,30 @@ export function addLoad({ program, signal }: Commands): void {
         say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
         const more = "open on the machines of workers, or linked there: freed when that ends";
         say(skippedInUse, "file is", "files are", more);
+        say(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
       });
     });
+}
+
+function parseLease(text: string | undefined, wantsPath: boolean): number {
+  if (text !== undefined && !wantsPath)
+    throw new HeadpondError("invalid", "--lease needs --path; without it use --pin");
+  const durationMs = parseDurationMs(text ?? leaseDefault);
+  if (durationMs <= leaseDurationMaxMs) return durationMs;
+  throw new HeadpondError(
+    "invalid",
+    `--lease ${text} exceeds the maximum of ${formatDuration(leaseDurationMaxMs)}: use --pin`,
+  );
+}
+
+/** Prints the directory only once it is leased. */
+async function showDirectory(context: Context, shown: ModelDirectory, durationMs: number): Promise<void> {
+  const lease =
+    durationMs === 0
+      ? undefined
+      : await leaseDirectory(context, shown, { kind: "timed", durationMs, holder: "load --path" });
+  const leased = lease === undefined ? {} : { lease: { id: lease.id, expiresMs: lease.expiresMs } };
+  context.output.message({ ...shown, ...leased }, shown.directory);
 }
 
 /** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */

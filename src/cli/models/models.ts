@@ -2,6 +2,7 @@
 
 import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -11,6 +12,9 @@ import { modelHelp } from "../core/help.ts";
 import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type Question, queryClusters } from "../core/many-clusters.ts";
 import { theModel } from "../core/model-directory.ts";
+
+/** Holders of leases that `models ls` names in one row. */
+const holdersShownMax = 3;
 
 export function addModels({ program, signal }: Commands): void {
   const models = program.command("models").description("Show models and the workers that cache them");
@@ -98,6 +102,7 @@ function showModels(context: Context, models: readonly ModelStatus[]): void {
   const isNamed = models.some(({ aliases }) => aliases !== undefined);
   const isGoverned = models.some(({ policy }) => policy !== undefined);
   const isShown = rows.some(({ place }) => place?.directory !== undefined);
+  const isLeased = rows.some(({ place }) => place?.leases !== undefined);
   const filesOf = ({ place }: Row): string =>
     place?.directory === undefined ? "-" : `${place.directory}${place.inUse === undefined ? "" : " (in use)"}`;
   context.output.table(
@@ -112,9 +117,16 @@ function showModels(context: Context, models: readonly ModelStatus[]): void {
       { title: "STATE", value: ({ place }) => context.output.state(place?.state ?? "ABSENT") },
       { title: "HELD", value: ({ place }) => formatBytes(place?.bytes ?? 0), align: "right" },
       ...(isShown ? [{ title: "FILES", value: filesOf }] : []),
+      ...(isLeased ? [{ title: "LEASED BY", value: ({ place }: Row) => holdersOf(place?.leases) }] : []),
     ],
     "no model is known there: headpond fs ls and headpond load look into the under store",
   );
+}
+
+function holdersOf(leases: readonly LeaseStatus[] = []): string {
+  const holders = [...new Set(leases.map(({ holder }) => holder))];
+  const others = holders.length - holdersShownMax;
+  return holders.slice(0, holdersShownMax).join("; ") + (others > 0 ? ` and ${others} more` : "") || "-";
 }
 
 function aliasesOf({ aliases = [] }: Pick<ModelStatus, "aliases">): string {

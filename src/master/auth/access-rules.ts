@@ -14,14 +14,16 @@ import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { ChangeEvent, MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, Method, ReplyOf, RequestOf } from "../../rpc/method.ts";
-import type { TicketSubject } from "../../rpc/tickets.ts";
+import { rightFor, type TicketSubject } from "../../rpc/tickets.ts";
 import type { Requester } from "./access.ts";
 import {
   shownAlias,
   shownCluster,
   shownEgress,
   shownJob,
+  shownLease,
   shownMaster,
+  shownModel,
   shownMount,
   shownStatus,
 } from "./partial-views.ts";
@@ -256,9 +258,30 @@ export const rules: Rules = {
     names: ({ path }) => (path === undefined ? member.names({}) : `read ${path}`),
     asks: (request) => ({ ...request, limit: listedMax }),
     view: (requester, { limit }) => ({
-      show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)).slice(0, limit) }),
+      show: ({ models }) => ({
+        models: models
+          .filter(({ path }) => requester.may("read", path))
+          .slice(0, limit)
+          .map((model) => shownModel(model, requester)),
+      }),
     }),
   },
+
+  leases: {
+    ...member,
+    view: (requester) => ({
+      show: ({ leases }) => ({
+        leases: leases.filter(({ path }) => requester.may("read", path)).map((lease) => shownLease(lease, requester)),
+      }),
+    }),
+  },
+  prepareLease: {
+    allows: (requester, { path, isPermanent }) => requester.may(rightFor({ lease: path, isPermanent }), path),
+    names: ({ path, isPermanent }) => `${rightFor({ lease: path, isPermanent })} ${path}`,
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ lease: reply.path, isPermanent: reply.isPermanent }) }),
+  },
+  // services/leases.ts checks the lease's owner and path.
+  revokeLease: member,
 
   aliases: {
     ...member,

@@ -29,7 +29,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Policy, StoredCredential } from "../../namespace/policy.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import { encodeHolder, newTicketKey, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
+import { encodeHolder, newTicketKey, rightFor, signTicket, type TicketSubject, ticketMs } from "../../rpc/tickets.ts";
 import { type AccessMemory, EnforcedPolicy } from "./enforced-policy.ts";
 import { credentialBasis, grantBasis, Revocations } from "./revocations.ts";
 import { localGrantees } from "./stored-grants.ts";
@@ -262,7 +262,7 @@ export class Access {
     const { caller, grants, policy, source } = requester;
     // The policy that the ticket rests on must be known in order to detect its revocations.
     this.#noteRevocations();
-    const [right, at] = ["read" in subject ? "read" : "write", parsePath(path)] as const;
+    const [right, at] = [rightFor(subject), parsePath(path)];
     const grant = caller.isPart ? undefined : grants.find((each) => mayDo(caller, right, at, [each]));
     const bases = [
       ...(source.credentialId === undefined ? [] : [credentialBasis(source.credentialId)]),

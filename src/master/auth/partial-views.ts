@@ -1,10 +1,11 @@
 /** Replies as a caller sees them that may read only a part of the namespace. access-rules.ts assigns them to methods. */
 
 import { redactProblems, redactStatus, redactText, redactUri } from "../../base/auth/redaction.ts";
-import type { ClusterStatus, JobStatus, MasterStatus } from "../../base/cluster.ts";
+import type { ClusterStatus, JobStatus, MasterStatus, ModelStatus } from "../../base/cluster.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { Requester } from "./access.ts";
 
 export function shownStatus(status: FileStatus, requester: Requester): FileStatus {
@@ -49,6 +50,27 @@ export function shownJob(job: JobStatus, requester: Requester): JobStatus {
 }
 
 /** Omits the versions that the caller may not read. The caller may read the current target. */
+/** Whether the caller acquired the lease, or administers its model. */
+export function controlsLease(requester: Requester, { owner, path }: LeaseStatus): boolean {
+  return owner === requester.caller.name || requester.may("admin", path);
+}
+
+/** Readers of a shared model see that it is leased, but not by whom. */
+export function shownLease(lease: LeaseStatus, requester: Requester): LeaseStatus {
+  if (controlsLease(requester, lease)) return lease;
+  const { owner: _hidden, ...rest } = lease;
+  return { ...rest, holder: "(another caller)" };
+}
+
+export function shownModel(model: ModelStatus, requester: Requester): ModelStatus {
+  const places = model.places.map((place) =>
+    place.leases === undefined
+      ? place
+      : { ...place, leases: place.leases.map((lease) => shownLease(lease, requester)) },
+  );
+  return { ...model, places };
+}
+
 export function shownAlias({ next, heldAt, history, ...alias }: Alias, requester: Requester): Alias {
   const isShown = (version: ModelVersion | undefined): boolean =>
     version !== undefined && requester.may("read", version.path);

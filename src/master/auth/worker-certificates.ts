@@ -90,6 +90,8 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   jobs: true,
   job: true,
   watchJob: true,
+  leases: true,
+  prepareLease: true,
   ttl: true,
 
   rename: false,
@@ -98,6 +100,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   free: false,
   cancelJob: false,
   retryJob: false,
+  revokeLease: false,
   unmount: false,
   checkChain: false,
   drain: false,

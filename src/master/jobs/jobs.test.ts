@@ -389,7 +389,14 @@ describe("load jobs", () => {
     await ended(await load());
     await test.client.call(methods.pin, { path: "/m/model/a", pinned: true });
     const reply = await test.client.call(methods.free, { path: "/m/model" });
-    assert.deepEqual(reply, { files: 2, bytes: 200, skippedPinned: 1, skippedLoading: 0, skippedInUse: 0 });
+    assert.deepEqual(reply, {
+      files: 2,
+      bytes: 200,
+      skippedPinned: 1,
+      skippedLoading: 0,
+      skippedInUse: 0,
+      skippedLeased: 0,
+    });
     await eventually("one file is left", () => worker.held.size === 1 || undefined);
     assert.ok(worker.orders.some((order) => order.kind === "pin" && order.pinned));
     const { status } = await test.client.call(methods.stat, { path: "/m/model/b" });
@@ -405,10 +412,24 @@ describe("load jobs", () => {
     const id = await load("worker=w1");
     await eventually("two files are there", async () => (await job(id)).workers[0]?.filesDone === 2 || undefined);
     const free = () => test.client.call(methods.free, { path: "/m/model" });
-    assert.deepEqual(await free(), { files: 1, bytes: 100, skippedPinned: 0, skippedLoading: 2, skippedInUse: 0 });
+    assert.deepEqual(await free(), {
+      files: 1,
+      bytes: 100,
+      skippedPinned: 0,
+      skippedLoading: 2,
+      skippedInUse: 0,
+      skippedLeased: 0,
+    });
     await eventually("the other copy is gone", () => other.held.size === 0 || undefined);
     await test.client.call(methods.cancelJob, { id });
-    assert.deepEqual(await free(), { files: 2, bytes: 200, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0 });
+    assert.deepEqual(await free(), {
+      files: 2,
+      bytes: 200,
+      skippedPinned: 0,
+      skippedLoading: 0,
+      skippedInUse: 0,
+      skippedLeased: 0,
+    });
   });
 
   it("a plan counts what is there, and bounds the time by what must move", async () => {

@@ -185,12 +185,13 @@ function statusAt({ path, commit, bytes, files }: Model, places: Place[]): Model
 
 function placeOf(
   { path, commit, files }: Model,
-  { id, address, shown }: Pick<RegisteredWorker, "id" | "address" | "shown">,
+  { id, address, shown, leases: all = [] }: Pick<RegisteredWorker, "id" | "address" | "shown" | "leases">,
   { bytes, complete }: { readonly bytes: number; readonly complete: number },
 ): Place {
   const state = complete === files.length ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT";
   // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
   const there = shownAt(shown, path).find((model) => model.commit === commit || path.endsWith(model.commit));
+  const leases = all.filter((lease) => lease.path === path);
   return {
     worker: id,
     place: address.place,
@@ -198,6 +199,7 @@ function placeOf(
     bytes,
     ...(there === undefined ? {} : { directory: there.directory }),
     ...(there?.inUse === undefined ? {} : { inUse: there.inUse }),
+    ...(leases.length === 0 ? {} : { leases }),
   };
 }
 

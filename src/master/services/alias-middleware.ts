@@ -25,7 +25,7 @@ type Key = keyof MasterMethods;
 type Handler = (request: { readonly path: string }, context: RequestContext) => unknown;
 
 /** Methods that only need their path rewritten. */
-const followed = ["authorize", "confirm", "watch", "sync"] as const satisfies readonly Key[];
+const followed = ["authorize", "confirm", "watch", "sync", "prepareLease"] as const satisfies readonly Key[];
 const refused = [
   ...([
     "create",
@@ -125,6 +125,10 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
         path === undefined || found === undefined ? request : at({ ...request, path }, found),
         context,
       );
+    },
+    leases: (request, context) => {
+      const found = request.path === undefined ? undefined : find(request.path);
+      return handlers.leases(found === undefined ? request : { ...request, path: found.path }, context);
     },
     planLoad: (request, context) => {
       const found = find(request.path);

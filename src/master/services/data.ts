@@ -174,12 +174,13 @@ export class DataService {
     const { files, blockMap, jobs } = this.#deps;
     const all = await files.known(parsePath(request.path), filesMax, signal);
     const orders = new Map<WorkerId, FileVersionId[]>();
-    const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0 };
+    const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0, skippedLeased: 0 };
     for (const file of all) {
       let bytes = 0;
       let isHeld = false;
       let isLoading = false;
       let isInUse = false;
+      let isLeased = false;
       let isKept = false;
       const isPinned = file.pinned || this.#isPinned(file);
       blockMap.forEachHolder(file.inodeId, file.contentVersion, (id, coverage) => {
@@ -193,27 +194,31 @@ export class DataService {
           isLoading = true;
           return;
         }
-        if (this.#isInUse(id, file.path)) {
-          isInUse = true;
-          addTo(orders, id, file.id);
-          return;
-        }
-        bytes += coverageBytes(coverage, file.sizeBytes, file.blockSizeBytes);
+        // The worker defers the order until the use ends.
+        if (this.#isLeased(id, file.path)) isLeased = true;
+        else if (this.#isInUse(id, file.path)) isInUse = true;
+        else bytes += coverageBytes(coverage, file.sizeBytes, file.blockSizeBytes);
         addTo(orders, id, file.id);
       });
       if (!isHeld) continue;
-      if (isPinned || (isKept && bytes === 0 && !isLoading && !isInUse)) {
+      const isBusy = isLoading || isInUse || isLeased;
+      if (isPinned || (isKept && bytes === 0 && !isBusy)) {
         reply.skippedPinned++;
         continue;
       }
       if (isLoading) reply.skippedLoading++;
       if (isInUse) reply.skippedInUse++;
-      if (bytes === 0 && (isLoading || isInUse)) continue;
+      if (isLeased) reply.skippedLeased++;
+      if (bytes === 0 && isBusy) continue;
       reply.files++;
       reply.bytes += bytes;
     }
     this.#deps.orders.free(orders);
     return reply;
+  }
+
+  #isLeased(worker: WorkerId, path: Path): boolean {
+    return this.#deps.registry.get(worker)?.leases?.some((lease) => isWithin(path, lease.path)) === true;
   }
 
   /** Whether a program on the worker's machine has opened the model that contains the file. */

@@ -41,6 +41,7 @@ import { DataService } from "./data.ts";
 import { DeadVersions } from "./dead-versions.ts";
 import { EgressService } from "./egress.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
+import { LeaseService } from "./leases.ts";
 import { MemberService } from "./members.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceService } from "./namespace.ts";
@@ -175,6 +176,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     jobs,
     replication,
     models,
+    leases: new LeaseService({ registry, access, clock }),
     aliases: new AliasService({
       aliases,
       leadership,

@@ -20,6 +20,7 @@ import type {
 } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -89,6 +90,7 @@ export type Heartbeat = {
   readonly peerRate: number;
   readonly problems: readonly string[];
   readonly shown?: readonly ShownModel[];
+  readonly leases?: readonly LeaseStatus[];
   readonly limit?: WorkerLimit;
   readonly uploads?: StagedUploads;
 };
@@ -124,6 +126,8 @@ export type RegisteredWorker = {
   problems: readonly string[];
   /** Model commits that it exports as ordinary files. Undefined if it does not export. */
   shown: readonly ShownModel[] | undefined;
+  /** The leases on those. Absent until it has reported them. */
+  leases?: readonly LeaseStatus[] | undefined;
   /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
   /** Absent if it has no S3 gateway, or is of an older release. */
@@ -263,6 +267,7 @@ export class WorkerRegistry {
       known.originBytes = 0;
       known.problems = [];
       known.shown = undefined;
+      known.leases = undefined;
       return known;
     }
     if (this.#workers.size >= this.#limits.workersMax) {
@@ -348,6 +353,7 @@ export class WorkerRegistry {
     worker.limit = beat.limit;
     worker.uploads = beat.uploads;
     if (beat.shown !== undefined) worker.shown = beat.shown;
+    if (beat.leases !== undefined) worker.leases = beat.leases;
   }
 
   /** Returns the worker and records the contact. Throws `not-found` unless it is attached with this incarnation. */

@@ -118,6 +118,10 @@ export class SimulatedDataPort implements DataPort {
     this.#options = options;
   }
 
+  call(): Promise<never> {
+    return Promise.reject(new HeadpondError("unsupported", "the simulated worker has no RPC methods"));
+  }
+
   async put({ address, mountId, key, file, handle, body, signal }: ObjectPut): Promise<WrittenObject> {
     const { process, workers, stores, uriOf } = this.#options;
     const worker = workers.find(({ id }) => id === address);

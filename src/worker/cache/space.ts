@@ -26,6 +26,8 @@ const rememberedPerCost = 100;
 export interface CacheExports {
   /** Whether, as far as is known, evicting the version would free no space or would disturb a program that uses it. */
   isHeld(id: FileVersionId): boolean;
+  /** Whether a lease covers the version. It is then also held. */
+  isLeased(id: FileVersionId): boolean;
   /**
    * Removes all links to files that are about to be evicted (urgent) or freed on request (not urgent).
    * Returns the versions that are in use; their links stay.
@@ -158,9 +160,11 @@ export class CacheSpace {
     const files = [...this.#deps.files.values()];
     const paths = files.map(({ descriptor }) => descriptor.path);
     const roots = modelRoots(paths, this.#deps.hubRoot);
+    const exports = this.#deps.exports();
     return files.map((file) => ({
       id: file.id,
-      model: modelOf(file.descriptor.path, roots),
+      // A lease does not protect the other commits or weight formats at the same path.
+      model: exports?.isLeased(file.id) === true ? undefined : modelOf(file.descriptor.path, roots),
       reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
       lastAccessMs: file.lastAccessMs,
       complete: file.isComplete,

@@ -13,6 +13,7 @@ import { link, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { present } from "../../base/assert.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -20,6 +21,7 @@ import { NodeLinks } from "../../io/disk/links.ts";
 import { systemCalls } from "../../io/system/system-calls.ts";
 import { type TestCluster, type TestWorkerOptions, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
+import type { LeaseRequest } from "./lease-store.ts";
 import { type ModelCatalogue, modelFilesLimits } from "./model-files.ts";
 
 const hasLeases = (await systemCalls()) !== undefined;
@@ -449,5 +451,114 @@ test("a model that has just come does not wait until all others have been looked
     }
     const tookMs = performance.now() - beganMs;
     assert.ok(tookMs < 80 * 25, `three models took ${tookMs} ms, and a look at all others at least ${80 * 25}`);
+  });
+});
+
+/** Loads and exports a model, and returns a request to lease it. */
+async function exported(cluster: TestCluster, worker: Worker, catalogue: Catalogue, model: Version) {
+  await load(cluster, worker, model);
+  catalogue.models.push(model);
+  const find = () => worker.files?.shown().find(({ path, commit }) => path === model.path && commit === model.version);
+  await cluster.until("it is exported", () => find() !== undefined);
+  const { path, directory } = present(find(), "the export");
+  const request = { key: crypto.randomUUID(), path, directory, kind: "permanent", durationMs: 1, holder: "a test" };
+  return request as LeaseRequest;
+}
+
+function idsOf(model: Version): FileVersionId[] {
+  return [...model.files.values()].map(({ id }) => id);
+}
+
+test("a leased commit outlasts its replacement, free, eviction and a restart, and goes when it is released", async () => {
+  await withCluster(async (cluster) => {
+    const options = {
+      ...quick,
+      directories: [{ path: `${cluster.directory}/w1`, capacityBytes: 2 * sizeBytes + 1000 }],
+    };
+    const catalogue = new Catalogue();
+    const first = await cluster.startWorker("w1", options);
+    first.showModels(catalogue);
+    const old = addModel(cluster, "/models/org/name");
+    const content = rightContent(cluster, old);
+    const request = await exported(cluster, first, catalogue, old);
+    await first.files?.lease(request);
+    catalogue.models.pop();
+    await exported(cluster, first, catalogue, addModel(cluster, "/models/org/name", commits[1]));
+    const { ino } = lstatSync(request.directory);
+    await first.close();
+
+    const worker = await cluster.addWorker("w1", options);
+    worker.showModels(catalogue);
+    catalogue.models.pop();
+    await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/other"));
+    const large = cluster.addFile(2 * sizeBytes, { path: "/large" });
+    await assert.rejects(worker.cache.open(large.file), { code: "no-space" });
+    assert.equal(await worker.cache.free(idsOf(old)), 0);
+    assert.deepEqual([lstatSync(request.directory).ino, contentOf(request.directory)], [ino, content]);
+    assert.deepEqual(worker.status().problems, []);
+
+    await worker.files?.leases.release("another key");
+    assert.equal(worker.files?.leases.all.length, 1);
+    await worker.files?.leases.release(request.key);
+    await cluster.until("it is freed", () => idsOf(old).every((id) => worker.cache.get(id) === undefined));
+    assert.equal(existsSync(request.directory), false);
+    assert.deepEqual(readdirSync(join(cluster.directory, "w1/leases")), []);
+    await assert.rejects(present(worker.files, "exports").lease(request), { code: "not-found" });
+  });
+});
+
+test("only the exported directory of the named model can be leased", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1", quick);
+    const catalogue = new Catalogue();
+    worker.showModels(catalogue);
+    const request = await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/name"));
+    for (const wrong of [{ path: "/models/org/other" as Path }, { directory: `${request.directory}/..` }]) {
+      await assert.rejects(present(worker.files, "exports").lease({ ...request, ...wrong }), { code: "not-found" });
+    }
+  });
+});
+
+test("a leased directory that a crash has damaged is repaired in place, without a master", async () => {
+  await withCluster(async (cluster) => {
+    const catalogue = new Catalogue();
+    const first = await cluster.startWorker("w1", quick);
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(request);
+    await first.close();
+    const { ino } = lstatSync(request.directory);
+    writeFileSync(join(request.directory, "config.json"), "");
+    await rm(join(request.directory, "empty"));
+    await rm(join(cluster.directory, "w1/files/.trees"), { recursive: true });
+
+    const withoutExports = await cluster.startWorker("w1", { ...quick, showsModels: false });
+    await withoutExports.close();
+    const worker = await cluster.addWorker("w1", quick);
+    assert.equal(lstatSync(request.directory).ino, ino);
+    assert.deepEqual(contentOf(request.directory), rightContent(cluster, model));
+    assert.equal(worker.files?.shown().length, 1);
+  });
+});
+
+test("a leased directory stays when the cache loses one of its files, and is reported until the lease ends", async () => {
+  await withCluster(async (cluster) => {
+    const catalogue = new Catalogue();
+    const first = await cluster.startWorker("w1", quick);
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(request);
+    const dataPath = first.cache.get(idsOf(model)[0] as FileVersionId)?.dataPath ?? "";
+    await first.close();
+    await rm(dataPath);
+
+    const worker = await cluster.addWorker("w1", quick);
+    worker.showModels(new Catalogue());
+    assert.deepEqual(contentOf(request.directory), rightContent(cluster, model));
+    assert.match(worker.status().problems.join(), /org\/name: the files of lease \w+ are no longer all cached/);
+    await worker.files?.leases.release(request.key);
+    await cluster.until("it is removed", () => !existsSync(request.directory) && worker.status().problems.length === 0);
   });
 });

@@ -6,10 +6,11 @@
  * A directory never outlives its files: the cache calls `release` before it evicts one, and all links to it are removed
  * first. Files that are open or linked elsewhere stay cached, because evicting them would free no space. A replaced
  * commit stays for a while unless its space is needed, so that a program that started reading it finds its other files.
+ * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached.
  */
 
 import type { ShownModel } from "../../base/cluster.ts";
-import { errnoOf } from "../../base/errors.ts";
+import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -22,6 +23,7 @@ import { shownModelsMax } from "../../rpc/master-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { CacheExports } from "../cache/space.ts";
+import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
 import { ModelTrees, type TreeRecord } from "./model-tree.ts";
 
 export type ModelFilesLimits = {
@@ -62,7 +64,7 @@ type Tree = {
   readonly record: TreeRecord;
   readonly trees: ModelTrees;
   /** The cached files that it links to. */
-  readonly held: ReadonlyMap<FileVersionId, CachedFile>;
+  held: ReadonlyMap<FileVersionId, CachedFile>;
   /** Its namespace paths: several mounts may have the same commit. */
   readonly roots: Set<Path>;
   /** Names that point to it. */
@@ -85,6 +87,7 @@ export type ModelFilesDependencies = {
 };
 
 export class ModelFiles implements CacheExports {
+  readonly leases: LeaseStore;
   readonly #deps: ModelFilesDependencies;
   readonly #roots = new Map<string, ModelTrees>();
   /** By `name@commit`. */
@@ -101,6 +104,8 @@ export class ModelFiles implements CacheExports {
   readonly #linkedElsewhere = new Set<FileVersionId>();
   /** By subject. */
   readonly #problems = new Map<string, string>();
+  /** A lease on each directory that could not be repaired yet. */
+  readonly #damaged = new Map<string, Lease>();
   #shown: ShownModel[] | undefined;
   #onShown: () => void = () => {};
   #notifyTimer: Timer | undefined;
@@ -120,17 +125,26 @@ export class ModelFiles implements CacheExports {
   #timerMs = Number.POSITIVE_INFINITY;
   #isClosed = false;
 
-  private constructor(dependencies: ModelFilesDependencies) {
+  private constructor(dependencies: ModelFilesDependencies, leases: LeaseStore) {
     this.#deps = dependencies;
+    this.leases = leases;
+    leases.onChange = () => {
+      this.#notifyShown();
+      dependencies.cache.freeAgain();
+    };
   }
 
   /** Restores the exports of the previous run, as far as their files are still cached. */
   static async open(dependencies: ModelFilesDependencies): Promise<ModelFiles> {
-    const files = new ModelFiles(dependencies);
+    const files = new ModelFiles(dependencies, await openLeases(dependencies));
     for (const directory of dependencies.cache.directories) {
       if (directory.state !== "failed") await files.#recover(directory.path);
     }
-    const records = Array.from(files.#trees.values(), ({ record }) => record);
+    await files.#repairLeased();
+    const records = [
+      ...Array.from(files.#trees.values(), ({ record }) => record),
+      ...files.leases.all.map(({ tree }) => tree),
+    ];
     for (const trees of files.#roots.values()) {
       await trees.keepParts(records).catch((error: unknown) => {
         dependencies.logger.warn("could not remove leftover model parts: they still use disk space", {
@@ -143,14 +157,17 @@ export class ModelFiles implements CacheExports {
   }
 
   /** Removes the links of a previous run when exports are off; they would keep evicted files on disk. */
-  static async clear({
-    cache,
-    disk,
-    links,
-    logger,
-  }: Omit<ModelFilesDependencies, "hubRoot" | "limits">): Promise<void> {
+  static async clear(dependencies: Omit<ModelFilesDependencies, "hubRoot" | "limits">): Promise<void> {
+    const { cache, disk, links, logger } = dependencies;
+    const leases = await openLeases(dependencies);
+    await leases.close();
     for (const { path, state } of cache.directories) {
       if (state === "failed") continue;
+      if (leases.all.some(({ cacheDirectory }) => cacheDirectory === path)) {
+        const remedy = "set worker.files: ready until the leases have ended";
+        logger.warn(`leased model files stay on disk, outside the cache's capacity: ${remedy}`, { directory: path });
+        continue;
+      }
       await new ModelTrees(path, { disk, links }).clear().catch((error: unknown) => {
         logger.warn("could not remove leftover model files: they still use disk space", { directory: path, error });
       });
@@ -202,18 +219,45 @@ export class ModelFiles implements CacheExports {
       const why = use === "open" ? "a program has its files open" : "its files are linked from elsewhere";
       return [`${record.root}: to be freed, but ${why}`];
     });
-    return [...this.#problems.values(), ...unwanted];
+    const damaged = Array.from(
+      this.#damaged.values(),
+      ({ path, id }) => `${path}: the files of lease ${id} are no longer all cached: load the model again`,
+    );
+    return [...this.#problems.values(), ...damaged, ...unwanted];
+  }
+
+  /** Throws `not-found` unless the model is exported, complete, in the requested directory. */
+  lease(request: LeaseRequest): Promise<Lease> {
+    const { path, directory } = request;
+    return this.#work.run(async () => {
+      const tree = this.#treeAt(directory);
+      if (tree === undefined || !tree.roots.has(path) || !this.#isIntact(tree)) {
+        throw new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
+      }
+      const bytes = [...tree.held.values()].reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
+      const { clusterId } = this.#deps.cache;
+      return this.leases.add(request, {
+        cacheDirectory: tree.trees.cacheDirectory,
+        tree: tree.record,
+        bytes,
+        clusterId,
+      });
+    });
+  }
+
+  isLeased(id: FileVersionId): boolean {
+    return this.leases.hasFile(id);
   }
 
   isHeld(id: FileVersionId): boolean {
-    if (this.#linkedElsewhere.has(id)) return true;
+    if (this.isLeased(id) || this.#linkedElsewhere.has(id)) return true;
     for (const { use } of this.#byFile.get(id) ?? []) if (use !== undefined) return true;
     return false;
   }
 
   release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
     return this.#work.run(async () => {
-      const kept = new Set<FileVersionId>();
+      const kept = new Set(files.map(({ id }) => id).filter((id) => this.leases.hasFile(id)));
       const touched = new Set(files.flatMap(({ id }) => [...(this.#byFile.get(id) ?? [])]));
       for (const tree of touched) {
         tree.isUnwanted = true;
@@ -238,6 +282,7 @@ export class ModelFiles implements CacheExports {
     await this.#reconciling;
     await this.#checking;
     await this.#work.drained();
+    await this.leases.close();
   }
 
   #scheduleReconcile(delayMs: number): void {
@@ -281,6 +326,7 @@ export class ModelFiles implements CacheExports {
       // Existing exports are complete and stay, even without a master.
       logger.debug("could not get the READY models from the masters", { error });
     }
+    await this.#repairLeased();
     // Checking thousands of models takes a while, and must not delay a new one.
     if (clock.monotonicMs() < this.#checkDueMs) return;
     this.#checkDueMs = Number.POSITIVE_INFINITY;
@@ -372,8 +418,45 @@ export class ModelFiles implements CacheExports {
   /** Undefined if there is no such tree, or its files were dropped from the cache and fetched again. */
   async #known(name: string, commit: string): Promise<Tree | undefined> {
     const tree = this.#trees.get(keyOf(name, commit));
-    if (tree === undefined || [...tree.held].every(([id, file]) => this.#deps.cache.get(id) === file)) return tree;
+    if (tree === undefined || this.#isIntact(tree)) return tree;
     return (await this.#work.run(() => this.#removeTree(tree))) ? undefined : tree;
+  }
+
+  /** Whether the cache still has the very files that the tree links to. */
+  #isIntact({ held }: Tree): boolean {
+    return [...held].every(([id, file]) => this.#deps.cache.get(id) === file);
+  }
+
+  #treeAt(directory: string): Tree | undefined {
+    return [...this.#trees.values()].find(({ trees, record }) => trees.pathOf(record) === directory);
+  }
+
+  /**
+   * Relinks leased directories that a crash or a disk fault has damaged, once their files are cached again. Removes
+   * those whose leases have ended before that. Never rejects.
+   */
+  async #repairLeased(): Promise<void> {
+    if (this.leases.all.length === 0 && this.#damaged.size === 0) return;
+    await this.#work.run(async () => {
+      const exported = new Map(Array.from(this.#trees.values(), (tree) => [tree.trees.pathOf(tree.record), tree]));
+      const leased = new Map([...this.#damaged, ...this.leases.all.map((lease) => [lease.directory, lease] as const)]);
+      for (const [directory, lease] of leased) {
+        const { cacheDirectory, tree: record, clusterId } = lease;
+        const [tree, trees] = [exported.get(directory), this.#roots.get(cacheDirectory)];
+        if (!this.leases.hasDirectory(directory)) {
+          if (tree === undefined)
+            await trees?.remove(record, new Map()).catch((error) => this.#fail(record.root, error));
+        } else if (tree === undefined || !this.#isIntact(tree)) {
+          // After a restore of the masters, a file version id may name other content.
+          if (clusterId !== this.#deps.cache.clusterId || (await this.#make(record, trees)) === undefined) {
+            this.#damaged.set(directory, lease);
+            continue;
+          }
+          this.#notifyShown();
+        }
+        this.#damaged.delete(directory);
+      }
+    });
   }
 
   /** Undefined if the model is incomplete or cannot be exported; the latter is reported as a problem. */
@@ -387,7 +470,8 @@ export class ModelFiles implements CacheExports {
     return this.#work.run(() => this.#make({ format: 1, ...model, files }));
   }
 
-  async #make(record: TreeRecord): Promise<Tree | undefined> {
+  /** `at` defaults to the disk with the largest file. */
+  async #make(record: TreeRecord, at?: ModelTrees): Promise<Tree | undefined> {
     const { cache, logger } = this.#deps;
     const { files, root, commit } = record;
     const held = new Map<FileVersionId, CachedFile>();
@@ -397,15 +481,16 @@ export class ModelFiles implements CacheExports {
       held.set(id, file);
     }
     const largest = [...held.values()].reduce((a, b) => (b.descriptor.sizeBytes > a.descriptor.sizeBytes ? b : a));
-    const trees = this.#roots.get(largest.directory.path);
+    const trees = at ?? this.#roots.get(largest.directory.path);
     if (trees === undefined) return undefined;
+    const isLeased = this.leases.hasDirectory(trees.pathOf(record));
     for (const file of held.values()) file.acquire();
     try {
-      await trees.make(record, held);
+      await trees.make(record, held, isLeased);
       this.#problems.delete(root);
       // A file dropped meanwhile could not release a tree that did not exist yet.
       if ([...held.values()].some((file) => cache.get(file.id) !== file)) {
-        await trees.remove(record, held);
+        if (!isLeased) await trees.remove(record, held);
         return undefined;
       }
       logger.info("a model is there as files", { path: root, commit, directory: trees.pathOf(record) });
@@ -419,6 +504,11 @@ export class ModelFiles implements CacheExports {
   }
 
   #add(record: TreeRecord, trees: ModelTrees, held: Tree["held"]): Tree {
+    const repaired = this.#trees.get(keyOf(record.name, record.commit));
+    if (repaired?.trees === trees) {
+      repaired.held = held;
+      return repaired;
+    }
     const tree: Tree = {
       record,
       trees,
@@ -457,9 +547,10 @@ export class ModelFiles implements CacheExports {
     tree.names.add(name);
   }
 
-  /** False, with the tree unchanged, if a program has just opened it or the disk refuses. Never rejects. */
+  /** False, with the tree unchanged, if it is leased, a program has just opened it, or the disk refuses. Never rejects. */
   async #removeTree(tree: Tree): Promise<boolean> {
     const { record, trees } = tree;
+    if (this.leases.hasDirectory(trees.pathOf(record))) return false;
     const names = [...tree.names];
     try {
       for (const name of names) await trees.unpoint(name);
@@ -559,7 +650,8 @@ export class ModelFiles implements CacheExports {
     const { cache, logger } = this.#deps;
     const trees = new ModelTrees(directory, this.#deps);
     try {
-      for (const record of await trees.recover(cache)) {
+      const leased = this.leases.all.map((lease) => lease.directory);
+      for (const record of await trees.recover(cache, leased)) {
         const held = record.files.flatMap(([, id]) => cache.get(id) ?? []);
         this.#add(record, trees, new Map(held.map((file) => [file.id, file])));
       }
@@ -592,6 +684,16 @@ export class ModelFiles implements CacheExports {
       this.#onShown();
     });
   }
+}
+
+function openLeases({
+  cache,
+  disk,
+  clock,
+  logger,
+}: Pick<ModelFilesDependencies, "cache" | "disk" | "clock" | "logger">) {
+  const directories = cache.directories.filter(({ state }) => state !== "failed").map(({ path }) => path);
+  return LeaseStore.open(directories, { disk, clock, logger });
 }
 
 function keyOf(name: string, commit: string): string {

@@ -46,14 +46,14 @@ const parallelMax = 16;
 
 export class ModelTrees {
   readonly path: string;
-  readonly #directory: string;
+  readonly cacheDirectory: string;
   readonly #disk: Disk;
   readonly #links: Links;
   #made = 0;
 
   /** `directory`: a cache directory. */
   constructor(directory: string, { disk, links }: { readonly disk: Disk; readonly links: Links }) {
-    this.#directory = directory;
+    this.cacheDirectory = directory;
     this.path = `${directory}/files`;
     this.#disk = disk;
     this.#links = links;
@@ -65,9 +65,10 @@ export class ModelTrees {
   }
 
   /**
-   * Keeps the trees of a previous run that are still cached, and removes the rest. Throws disk errors, such as `EXDEV`.
+   * Returns the trees of a previous run that are still cached. Removes the rest, except for the `leased` directories,
+   * which a program may be reading. Throws disk errors, such as `EXDEV`.
    */
-  async recover(cache: Pick<BlockCache, "get">): Promise<TreeRecord[]> {
+  async recover(cache: Pick<BlockCache, "get">, leased: readonly string[] = []): Promise<TreeRecord[]> {
     await this.#disk.removeTree(this.#staging);
     await this.#disk.makeDirectory(this.#staging);
     await this.#tryLink();
@@ -78,7 +79,8 @@ export class ModelTrees {
       if (record !== undefined && (await this.#isRight(record, cache))) right.push(record);
       else await this.#disk.unlink(`${this.#records}/${file}`);
     }
-    await this.#removeOthers(`${this.path}/.versions`, new Set(right.map((record) => this.pathOf(record))));
+    const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
+    await this.#removeOthers(`${this.path}/.versions`, kept);
     await this.#removeStrayNames(this.path, nameDepth);
     return right;
   }
@@ -101,8 +103,11 @@ export class ModelTrees {
     }
   }
 
-  /** `files` must be complete, and protected from eviction until this resolves. Throws disk errors. */
-  async make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
+  /**
+   * `files` must be complete, and protected from eviction until this resolves. A leased directory is repaired file by
+   * file, because a bind mount would not follow its replacement. Throws disk errors.
+   */
+  async make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isLeased: boolean): Promise<void> {
     const staged = `${this.#staging}/${++this.#made}`;
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
@@ -120,12 +125,15 @@ export class ModelTrees {
       };
       await Promise.all(Array.from({ length: parallelMax }, run));
       await this.#writeRecord(record);
-      await this.#disk.removeTree(path);
-      await this.#disk.makeDirectory(parentOf(path));
-      await this.#disk.rename(staged, path);
+      if (isLeased && (await this.#links.look(path)) !== undefined) await this.#moveFiles(record, staged, path);
+      else {
+        await this.#disk.removeTree(path);
+        await this.#disk.makeDirectory(parentOf(path));
+        await this.#disk.rename(staged, path);
+      }
     } catch (error) {
       await this.#disk.removeTree(staged).catch(() => {});
-      await this.#removeParts(record, files.values()).catch(() => {});
+      if (!isLeased) await this.#removeParts(record, files.values()).catch(() => {});
       throw error;
     }
     const hub = this.#hubDirectory(record.name);
@@ -201,7 +209,7 @@ export class ModelTrees {
 
   /** Two mounts of one file system look alike, but hard links cannot cross them. */
   async #tryLink(): Promise<void> {
-    const probe = `${this.#directory}/versions/.probe`;
+    const probe = `${this.cacheDirectory}/versions/.probe`;
     await this.#unlink(probe);
     await this.#write(probe, new Uint8Array(0));
     try {
@@ -212,10 +220,18 @@ export class ModelTrees {
     }
   }
 
+  async #moveFiles({ files }: TreeRecord, from: string, to: string): Promise<void> {
+    for (const [name] of files) {
+      await this.#disk.makeDirectory(parentOf(`${to}/${name}`));
+      await this.#disk.rename(`${from}/${name}`, `${to}/${name}`);
+    }
+    await this.#disk.removeTree(from);
+  }
+
   /** Parts on a failed disk are skipped. */
   async #removeParts(record: TreeRecord, files: Iterable<CachedFile>): Promise<void> {
     const others = new Set(
-      Array.from(files, ({ directory }) => directory).filter(({ path }) => path !== this.#directory),
+      Array.from(files, ({ directory }) => directory).filter(({ path }) => path !== this.cacheDirectory),
     );
     for (const { path, state } of others) {
       if (state !== "failed") await this.#disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
@@ -229,7 +245,7 @@ export class ModelTrees {
       try {
         return await this.#links.link(file.dataPath, path);
       } catch (error) {
-        if (errnoOf(error) === "EXDEV" && file.directory.path !== this.#directory) {
+        if (errnoOf(error) === "EXDEV" && file.directory.path !== this.cacheDirectory) {
           await this.#disk.makeDirectory(parentOf(part));
           await this.#unlink(part);
           await this.#links.link(file.dataPath, part);
@@ -281,7 +297,7 @@ export class ModelTrees {
       if (held === undefined || !held.isComplete) return false;
       let path = `${this.pathOf(record)}/${name}`;
       const part = partOf(record, held, name);
-      if (held.directory.path !== this.#directory && (await this.#links.target(path)) === part) path = part;
+      if (held.directory.path !== this.cacheDirectory && (await this.#links.target(path)) === part) path = part;
       const found = await this.#links.look(path);
       if (found?.kind !== "file" || found.sizeBytes !== held.descriptor.sizeBytes) return false;
       if (held.hasDataFile && (await this.#links.look(held.dataPath))?.inode === found.inode) continue;

@@ -138,6 +138,8 @@ export class MasterLink {
   #beatSoon = new AbortController();
   /** Callers that wait until everything is reported. */
   #unreported: (() => void)[] = [];
+  /** Callers that wait for the next heartbeat. */
+  #awaitingBeat: (() => void)[] = [];
 
   constructor(dependencies: MasterLinkDependencies) {
     this.#deps = dependencies;
@@ -188,6 +190,15 @@ export class MasterLink {
   /** Sends the next heartbeat early. */
   beat(): void {
     this.#beatSoon.abort();
+  }
+
+  /** Sends a heartbeat now. Resolves when it has been answered or has failed, or as soon as the link is not attached. */
+  beaten(): Promise<void> {
+    if (!this.#attached) return Promise.resolve();
+    return new Promise((resolve) => {
+      this.#awaitingBeat.push(resolve);
+      this.beat();
+    });
   }
 
   /** Resolves when the master has acknowledged all earlier changes, or as soon as it is not attached. */
@@ -285,6 +296,7 @@ export class MasterLink {
     } finally {
       this.#attached = false;
       this.#leads = false;
+      for (const resolve of this.#awaitingBeat.splice(0)) resolve();
       this.#notifyReported();
       attachment.abort(attachment.signal.aborted ? attachment.signal.reason : new Error("detached"));
       this.#wakeReporter();
@@ -294,11 +306,15 @@ export class MasterLink {
 
   async #beat(signal: AbortSignal): Promise<void> {
     const { master, worker, clock, random, limits } = this.#deps;
-    let told: HeartbeatRequest["shown"];
+    let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
     while (!signal.aborted) {
       const { id: workerId, incarnation } = worker;
-      const { shown, ...beat } = worker.heartbeat();
-      const news = shown === undefined || shown === told ? {} : { shown };
+      const { shown, leases, ...beat } = worker.heartbeat();
+      const changed = {
+        ...(shown === undefined || shown === sent.shown ? {} : { shown }),
+        ...(leases === undefined || leases === sent.leases ? {} : { leases }),
+      };
+      const awaiting = this.#awaitingBeat.length;
       const {
         nextMs = 0,
         access,
@@ -308,13 +324,14 @@ export class MasterLink {
         workerId,
         incarnation,
         ...beat,
-        ...news,
+        ...changed,
         wallMs: clock.wallMs(),
       });
       this.#deps.onAccess?.(access);
       if (prices !== undefined) this.#deps.onPrices?.(prices);
       if (aliases !== undefined) this.#deps.onAliases?.(aliases);
-      told = shown;
+      sent = { ...sent, ...changed };
+      for (const resolve of this.#awaitingBeat.splice(0, awaiting)) resolve();
       // Jitter, so that workers that attached together do not stay synchronized.
       const restMs = nextMs <= limits.heartbeatMs ? 0 : Math.min(nextMs, heartbeatMsMax) - limits.heartbeatMs;
       const pauseMs = limits.heartbeatMs + (restMs === 0 ? 0 : Math.round(restMs * (0.5 + random.float() / 2)));

@@ -45,6 +45,8 @@ type Client = { readonly worker: WorkerView; readonly obey: (order: Order, from:
 
 /** A longer member list is ignored as implausible. */
 const linksMax = 16;
+/** How long a change of leases waits for the leader to learn of it. */
+const beatWaitMaxMs = 2000;
 
 export class MasterLinks {
   readonly #deps: MasterLinksDependencies;
@@ -108,6 +110,15 @@ export class MasterLinks {
   /** All masters get a heartbeat now. */
   beat(): void {
     for (const link of this.#links.values()) link.beat();
+  }
+
+  /** Sends heartbeats now. Resolves when the leader, if there is one, has answered, or after a timeout. */
+  async beaten(): Promise<void> {
+    this.beat();
+    const answered = new AbortController();
+    const timeout = this.#deps.clock.sleep(beatWaitMaxMs, answered.signal).catch(() => {});
+    await Promise.race([this.inCharge()?.beaten(), timeout]);
+    answered.abort();
   }
 
   /**

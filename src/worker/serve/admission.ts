@@ -32,8 +32,8 @@ export type Redact = (error: unknown) => unknown;
 export type AdmittedRequest<T> = {
   readonly shown: Shown;
   readonly subject: TicketSubject | undefined;
-  /** `redact` prepares an error that `serve` sends itself. */
-  readonly serve: (redact: Redact) => Promise<T>;
+  /** `redact` prepares an error that `serve` sends itself. `caller` is the holder of the ticket, if one was checked. */
+  readonly serve: (redact: Redact, caller?: string) => Promise<T>;
   /** Closes the connection when the client loses access. Absent for requests that are always short. */
   readonly cut?: () => void;
 };
@@ -87,7 +87,7 @@ export class Admission {
     const transfer = cut === undefined ? undefined : { holder, cut };
     if (transfer !== undefined) this.#transfers.add(transfer);
     try {
-      return await serve(redact);
+      return await serve(redact, holder?.name);
     } catch (error) {
       throw redact(error);
     } finally {

@@ -26,7 +26,7 @@ export function workerHandlers({
   readonly buffers: FillBuffers;
   readonly reader: Reader;
   readonly descriptors: Descriptors;
-}): Handlers<WorkerMethods> {
+}): Pick<Handlers<WorkerMethods>, "read" | "free" | "verify"> {
   const forNodes = async <T>(
     method: string,
     { certificate, peer }: RequestContext,

@@ -1,0 +1,212 @@
+/** SDK for leases, which keep an exported model directory on its worker while a program uses it. */
+
+import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import type { WorkerId } from "../base/ids.ts";
+import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
+import { formatDuration } from "../base/units.ts";
+import type { Clock, Timer } from "../io/clock.ts";
+import { masterService } from "../rpc/master-service.ts";
+import { workerService } from "../rpc/worker-service.ts";
+import type { DataPort } from "./data-port.ts";
+import type { CallOptions, MasterCalls } from "./master-calls.ts";
+
+const { methods } = masterService;
+const { acquireLease, renewLease, releaseLease } = workerService.methods;
+
+const durationMsDefault = 5 * 60_000;
+/** Several renewals in a row may fail before the lease expires. */
+const renewalsPerDuration = 5;
+const timeoutMsDefault = 30_000;
+/** Timeout of one request to the worker, and of asking the masters for its new address. */
+const attemptMs = 10_000;
+const retryMs = 250;
+
+/** Options of `Leases.acquire`. */
+export type AcquireLeaseOptions = CallOptions & {
+  readonly worker: WorkerId;
+  /** The model's namespace path, or an alias of it. */
+  readonly path: string;
+  /** The directory in which the worker exports the model: `directory` in `ModelStatus.places`. */
+  readonly directory: string;
+  /** Describes the holder to operators, e.g. `vllm, pid 4711 on gpu-7`. */
+  readonly holder: string;
+  /** Default `renewed`: the client renews the lease until it is released or the client is closed. */
+  readonly kind?: LeaseKind;
+  /** The length of a timed lease, or how long a renewed one outlives its last renewal. Default 5 minutes. */
+  readonly durationMs?: number;
+  /**
+   * The secret with which `Leases.release` ends the lease, at least 16 characters. To release a lease from another
+   * process, store a key of your own before you acquire it. The same key replaces the earlier lease. Default: random.
+   */
+  readonly key?: string;
+  /** Called once if a renewed lease has ended without `release`: it expired, or an operator released it. */
+  readonly onLost?: (error: HeadpondError) => void;
+  /**
+   * The worker's data port. With it no master is asked, so `path` must not be an alias, and with access control on the
+   * client must have the certificate of a cluster node.
+   * @internal
+   */
+  readonly address?: string;
+};
+
+/** Identifies a lease to its worker. */
+export type LeaseKey = {
+  readonly worker: WorkerId;
+  readonly key: string;
+  /** The worker's last known data port. If it does not respond, the masters are asked for the current one. */
+  readonly address?: string;
+};
+
+/** An acquired lease. Disposing of it releases it. */
+export type Lease = LeaseStatus &
+  AsyncDisposable & {
+    /** Ends the lease. Needs no master, and does nothing if the lease has ended. */
+    release(options?: CallOptions): Promise<void>;
+  };
+
+type Parts = { readonly masters: MasterCalls; readonly dataPort: DataPort; readonly clock: Clock };
+type Contact = { readonly worker: WorkerId; readonly key: string; address?: string | undefined };
+
+/**
+ * Leases on exported models.
+ *
+ * @example
+ * await using lease = await client.leases.acquire({ worker, path, directory, holder: "my engine" });
+ */
+export class Leases {
+  readonly #parts: Parts;
+  /** The next renewal of each renewed lease, by key. */
+  readonly #renewals = new Map<string, Timer>();
+
+  /** @internal */
+  constructor(parts: Parts) {
+    this.#parts = parts;
+  }
+
+  /**
+   * Returns once the lease is durable on the worker. Throws `not-found` if the worker does not export the model in that
+   * directory, e.g. because it was just evicted, and `unsupported` if the worker or the masters predate leases. With
+   * access control on it needs `read` on the model, or `load` for a permanent lease.
+   */
+  async acquire(options: AcquireLeaseOptions): Promise<Lease> {
+    const { worker, directory, kind = "renewed", durationMs = durationMsDefault, key = crypto.randomUUID() } = options;
+    if (!(durationMs >= 1 && durationMs <= leaseDurationMaxMs)) {
+      const longest = formatDuration(leaseDurationMaxMs);
+      throw new HeadpondError("invalid", `a lease cannot last ${durationMs} ms: choose between 1 ms and ${longest}`);
+    }
+    const holder = options.holder.slice(0, holderLengthMax).toWellFormed();
+    const contact: Contact = { worker, key };
+    const status = await this.#retrying(options, async (call) => {
+      const { path, address, ticket } = await this.#prepare(options, kind, call);
+      contact.address = address;
+      const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder };
+      const ticketed = ticket === undefined ? request : { ...request, ticket };
+      return this.#parts.dataPort.call(address, acquireLease, ticketed, call);
+    });
+    this.#stopRenewing(key);
+    if (kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, options.onLost);
+    const release = (call: CallOptions = {}): Promise<void> => this.#release(contact, call);
+    return { ...status, release, [Symbol.asyncDispose]: () => release() };
+  }
+
+  /** Ends a lease by its key. Does nothing if it has ended. */
+  release(lease: LeaseKey, options: CallOptions = {}): Promise<void> {
+    return this.#release({ ...lease }, options);
+  }
+
+  /** Lists the leases of the attached workers, oldest first: all, or those at or below `path`, or on one worker. */
+  async list(
+    options: CallOptions & { readonly path?: string; readonly worker?: WorkerId } = {},
+  ): Promise<readonly LeaseStatus[]> {
+    const { path, worker } = options;
+    const request = { ...(path === undefined ? {} : { path }), ...(worker === undefined ? {} : { worker }) };
+    return (await this.#parts.masters.call(methods.leases, request, { ...options, readOnly: true })).leases;
+  }
+
+  /**
+   * Ends a lease by its id, and returns it. Its files can then be evicted, even if its holder still reads them. Needs
+   * `admin` on the model, unless the caller acquired the lease. Throws `not-found`.
+   */
+  revoke(id: string, options: CallOptions = {}): Promise<LeaseStatus> {
+    return this.#parts.masters.call(methods.revokeLease, { id }, options);
+  }
+
+  /**
+   * Stops all renewals, so that the renewed leases expire.
+   * @internal
+   */
+  close(): void {
+    for (const key of this.#renewals.keys()) this.#stopRenewing(key);
+  }
+
+  async #prepare({ worker, path, address }: AcquireLeaseOptions, kind: LeaseKind, call: CallOptions) {
+    if (address !== undefined) return { path: path as LeaseStatus["path"], address, ticket: undefined };
+    const request = { path, worker, isPermanent: kind === "permanent" };
+    return this.#parts.masters.call(methods.prepareLease, request, { ...call, readOnly: true });
+  }
+
+  async #release(contact: Contact, options: CallOptions): Promise<void> {
+    this.#stopRenewing(contact.key);
+    await this.#retrying(options, (call) => this.#send(releaseLease, contact, call));
+  }
+
+  #renewEvery(intervalMs: number, contact: Contact, onLost: AcquireLeaseOptions["onLost"]): void {
+    const renew = async (): Promise<void> => {
+      const error = await this.#send(renewLease, contact, { timeoutMs: attemptMs }).catch(toHeadpondError);
+      if (this.#renewals.get(contact.key) !== timer) return;
+      // An unreachable worker keeps the lease, so only its own answer ends the renewals.
+      if (error?.code !== "not-found") return this.#renewEvery(intervalMs, contact, onLost);
+      this.#stopRenewing(contact.key);
+      onLost?.(error);
+    };
+    const timer = this.#parts.clock.timer(intervalMs, () => void renew());
+    this.#renewals.set(contact.key, timer);
+  }
+
+  #stopRenewing(key: string): void {
+    this.#renewals.get(key)?.clear();
+    this.#renewals.delete(key);
+  }
+
+  /** Tries the last known address first, so that no master is needed unless the worker has moved. */
+  async #send(method: typeof renewLease, contact: Contact, call: CallOptions): Promise<undefined> {
+    const { masters, dataPort } = this.#parts;
+    const { worker, key, address: known } = contact;
+    let failure: unknown = new HeadpondError("unavailable", `worker ${worker} is not attached`);
+    if (known !== undefined) {
+      try {
+        return void (await dataPort.call(known, method, { worker, key }, call));
+      } catch (error) {
+        if (!isTemporary(error)) throw error;
+        failure = error;
+      }
+    }
+    const list = await masters.call(methods.workers, {}, { ...call, readOnly: true }).catch(() => undefined);
+    const address = list?.workers.find(({ id }) => id === worker)?.data;
+    if (address === undefined || address === known) throw failure;
+    contact.address = address;
+    return void (await dataPort.call(address, method, { worker, key }, call));
+  }
+
+  /** All lease requests are idempotent. */
+  async #retrying<T>(options: CallOptions, attempt: (call: CallOptions) => Promise<T>): Promise<T> {
+    const { clock } = this.#parts;
+    const { signal, timeoutMs = timeoutMsDefault } = options;
+    const untilMs = clock.monotonicMs() + timeoutMs;
+    for (;;) {
+      const leftMs = Math.max(1, Math.ceil(untilMs - clock.monotonicMs()));
+      try {
+        return await attempt({ timeoutMs: Math.min(leftMs, attemptMs), ...(signal === undefined ? {} : { signal }) });
+      } catch (error) {
+        if (!isTemporary(error) || signal?.aborted === true || clock.monotonicMs() + retryMs >= untilMs) throw error;
+      }
+      await clock.sleep(retryMs, signal);
+    }
+  }
+}
+
+/** Includes a ticket from a master whose signing key the worker has not received yet. */
+function isTemporary(error: unknown): boolean {
+  const { code, details } = toHeadpondError(error);
+  return details?.["ticket"] === true || ["unavailable", "timeout", "unknown-outcome"].includes(code);
+}

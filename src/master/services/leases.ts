@@ -1,0 +1,81 @@
+/**
+ * The leader's part in leases: it lists what the workers report, authorizes new leases, and forwards revocations.
+ * The leases themselves are stored on the workers (worker/files/lease-store.ts).
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
+import { isWithin, parsePath, rootPath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Access } from "../auth/access.ts";
+import { controlsLease } from "../auth/partial-views.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+/** How long a revocation waits for the worker's confirmation. */
+const confirmMaxMs = 10_000;
+const confirmPollMs = 20;
+
+type Dependencies = {
+  readonly registry: WorkerRegistry;
+  readonly access: Pick<Access, "policy" | "requesterOf">;
+  readonly clock: Clock;
+};
+
+export class LeaseService {
+  readonly #deps: Dependencies;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  list(request: Request<"leases">): Reply<"leases"> {
+    const path = request.path === undefined ? rootPath : parsePath(request.path);
+    const leases = this.#all().filter(
+      (lease) => isWithin(lease.path, path) && (request.worker ?? lease.worker) === lease.worker,
+    );
+    return { leases: leases.sort((a, b) => a.createdMs - b.createdMs) };
+  }
+
+  /** The access rules add the ticket. */
+  prepare({ path, worker, isPermanent }: Request<"prepareLease">): Reply<"prepareLease"> {
+    const found = this.#deps.registry.get(worker);
+    if (found === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not attached`);
+    return { path: parsePath(path), address: found.address.data, isPermanent };
+  }
+
+  async revoke({ id }: Request<"revokeLease">, context: RequestContext): Promise<LeaseStatus> {
+    const { registry, access, clock } = this.#deps;
+    const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
+    const lease = this.#all().find((each) => each.id === id);
+    if (lease === undefined || requester?.may("read", lease.path) === false) {
+      throw new HeadpondError("not-found", `there is no lease ${id}: see headpond leases ls`);
+    }
+    if (requester !== undefined && !controlsLease(requester, lease)) {
+      const { name } = requester.caller;
+      throw new HeadpondError("denied", `${name} may not release lease ${id} of another caller: that needs admin`);
+    }
+    const sink = registry.get(lease.worker)?.sink;
+    if (sink === undefined) {
+      throw new HeadpondError("unavailable", `lease ${id} is stored on worker ${lease.worker}, which is not attached`);
+    }
+    sink.push({ kind: "revoke-lease", id });
+    const untilMs = clock.monotonicMs() + confirmMaxMs;
+    while (registry.get(lease.worker)?.leases?.some((each) => each.id === id) !== false) {
+      if (clock.monotonicMs() >= untilMs) {
+        throw new HeadpondError("unknown-outcome", `worker ${lease.worker} has not confirmed the end of lease ${id}`);
+      }
+      await clock.sleep(confirmPollMs, context.signal);
+    }
+    return lease;
+  }
+
+  #all(): LeaseStatus[] {
+    return this.#deps.registry.serving().flatMap(({ leases = [] }) => leases);
+  }
+}

@@ -1,0 +1,52 @@
+/**
+ * The lease methods of the data port. Acquiring needs a master's ticket while access control is on. Renewing and
+ * releasing need only the lease's secret key, so they work without a master.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Handlers } from "../../rpc/server.ts";
+import type { WorkerMethods } from "../../rpc/worker-service.ts";
+import { leaseStatus } from "../files/lease-store.ts";
+import type { ModelFiles } from "../files/model-files.ts";
+import type { Admission } from "./admission.ts";
+
+type LeaseHandlers = Pick<Handlers<WorkerMethods>, "acquireLease" | "renewLease" | "releaseLease">;
+
+type Dependencies = {
+  readonly id: WorkerId;
+  readonly admission: Admission;
+  readonly files: ModelFiles | undefined;
+  /** Resolves when the leader knows the current leases, or cannot be waited for. */
+  readonly report: () => Promise<void>;
+};
+
+export function leaseHandlers({ id, admission, files, report }: Dependencies): LeaseHandlers {
+  /** An address can pass to another worker, which must not claim that a lease has ended. */
+  const filesOf = (worker: WorkerId): ModelFiles => {
+    if (worker !== id) throw new HeadpondError("unavailable", `worker ${id} now has the address of worker ${worker}`);
+    if (files !== undefined) return files;
+    throw new HeadpondError("unsupported", `worker ${id} does not export models: set worker.files: ready there`);
+  };
+  return {
+    acquireLease: ({ worker, ticket, ...request }, { certificate, peer }) =>
+      admission.admit({
+        shown: { certificate, part: peer.token, ticket },
+        subject: { lease: request.path, isPermanent: request.kind === "permanent" },
+        serve: async (_redact, owner) => {
+          const lease = await filesOf(worker).lease({ ...request, owner });
+          await report();
+          return leaseStatus(lease, id);
+        },
+      }),
+    renewLease: ({ worker, key }) => {
+      filesOf(worker).leases.renew(key);
+      return {};
+    },
+    releaseLease: async ({ worker, key }) => {
+      await filesOf(worker).leases.release(key);
+      await report();
+      return {};
+    },
+  };
+}
