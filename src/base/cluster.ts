@@ -2,6 +2,7 @@
 
 import type { Static } from "typebox";
 import { EgressBudget } from "./egress/budget.ts";
+import { UnpricedLink } from "./egress/egress.ts";
 import { FileDescriptor } from "./file.ts";
 import { MasterList } from "./masters.ts";
 import { LeaseIdSchema, LeaseStatus } from "./models/leases.ts";
@@ -36,6 +37,8 @@ export const WorkerAddress = Type.Object({
   draining: Type.Optional(Type.Boolean()),
   /** `host:port` of the data port on additional network interfaces. Transfers use all of them. */
   cards: Type.Optional(Type.Array(Type.String())),
+  /** Set by the leader: the worker shares blocks within its zone instead of its region (egress/domains.ts). */
+  zoned: Type.Optional(Type.Boolean()),
 });
 export type WorkerAddress = Static<typeof WorkerAddress>;
 
@@ -50,6 +53,7 @@ export const ListedWorker = Type.Object({
   data: WorkerAddress.properties.data,
   draining: WorkerAddress.properties.draining,
   cards: WorkerAddress.properties.cards,
+  zoned: WorkerAddress.properties.zoned,
 });
 export type ListedWorker = Static<typeof ListedWorker>;
 
@@ -293,7 +297,7 @@ export const LoadPlan = Type.Object({
         Type.Object({
           from: Type.String(),
           to: Type.String(),
-          /** The source is the under store at `from`, not its workers. */
+          /** The source is the under store at `from`. Otherwise, equal ends mean traffic between a region's zones. */
           store: Type.Boolean(),
           bytes: Count,
           dollars: Type.Number(),
@@ -305,6 +309,8 @@ export const LoadPlan = Type.Object({
   exceeded: Type.Optional(
     Type.Array(Type.Object({ budget: Type.String(), hard: Type.Boolean(), message: Type.String() })),
   ),
+  /** Links that the load uses and that have no known price, if any. `egress` leaves out their cost. */
+  unpriced: Type.Optional(Type.Array(UnpricedLink)),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 

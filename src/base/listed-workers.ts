@@ -130,11 +130,18 @@ export class ListedWorkers {
 }
 
 /** Keeps only the listed fields; a `WorkerAddress` has more. */
-function entryOf({ id, place, data, draining, cards }: ListedWorker): Entry {
+function entryOf({ id, place, data, draining, cards, zoned }: ListedWorker): Entry {
   const isDraining = draining === true;
   const more = { ...(isDraining ? { draining } : {}), ...(cards === undefined ? {} : { cards }) };
-  const worker = { id, place, data, ...more };
-  const fields = [id, place, data, isDraining ? "draining" : "", ...(cards ?? [])];
+  const worker = { id, place, data, ...more, ...(zoned === true ? { zoned } : {}) };
+  const fields = [
+    id,
+    place,
+    data,
+    isDraining ? "draining" : "",
+    ...(cards ?? []),
+    ...(zoned === true ? ["zoned"] : []),
+  ];
   // Strings that collide under one seed tend to collide under others, so the second hash uses another string.
   const sums = [hashText(fields.join("\n"), sumSeeds[0]), hashText(fields.reverse().join("\n"), sumSeeds[1])] as const;
   return { worker, part: hashText(id, partSeed) % partCount, sums };

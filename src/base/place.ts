@@ -17,7 +17,7 @@ export function parsePlace(text: string): Place {
   return text as Place;
 }
 
-/** The region, within which traffic is free by default. A block has one owner per region. */
+/** The region of a location, such as `gcp/us-central1`. */
 export function egressDomain(place: Place): string {
   return place.split("/").slice(0, 2).join("/");
 }

@@ -15,6 +15,7 @@ import type { ServerInfo } from "../rpc/master-service.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
+import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { version } from "./version.ts";
 
 type Finding = {
@@ -92,7 +93,7 @@ async function checkCluster(context: Context): Promise<Finding[]> {
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
     findings.push(...(await checkPolicies(context)));
     findings.push(...(await checkHooks(context)));
-    findings.push(...(await checkBudgets(context)));
+    findings.push(...(await checkBudgets(context)), ...(await checkPrices(context)));
     for (const worker of status.workers) {
       for (const problem of worker.problems)
         findings.push({ check: `worker ${worker.id}`, state: "problem", message: problem });
@@ -242,6 +243,19 @@ async function checkBudgets(context: Context): Promise<Finding[]> {
     const message = budget.state === "ok" ? spent : `${budget.state}: ${budget.reason ?? spent}`;
     return { check: `budget ${budget.name}`, state: budget.state === "ok" ? "ok" : "warning", message };
   });
+}
+
+/** Reports stores that are read at an unknown price, if the caller may see prices. */
+async function checkPrices(context: Context): Promise<Finding[]> {
+  const state = await context
+    .client()
+    .prices.state({ signal: context.signal })
+    .catch(() => undefined);
+  return (state?.unpriced ?? []).map((one) => ({
+    check: "prices",
+    state: "warning",
+    message: describeUnpricedMount(one),
+  }));
 }
 
 /** Reports failing webhook receivers, if the caller may see them. */

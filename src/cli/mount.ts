@@ -9,6 +9,7 @@ import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
+import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { parsePairs } from "./fs/change.ts";
 
 const storesHelp = `Under stores:
@@ -73,6 +74,12 @@ export function addMount({ program, signal }: Commands): void {
       });
       context.output.message(mount, `${mount.path} shows ${mount.uri}`);
       if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);
+      const prices = await context
+        .client()
+        .prices.state({ signal })
+        .catch(() => undefined);
+      const unpriced = prices?.unpriced?.find((one) => one.mount === mount.path);
+      if (unpriced !== undefined) context.output.note(`warning: ${describeUnpricedMount(unpriced)}`);
     });
   leaf(program, "unmount", "Remove a mount", "headpond unmount /models", { details: "The under store is not changed." })
     .argument("<path>", "Mount point")

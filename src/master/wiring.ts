@@ -102,6 +102,7 @@ export function makeMaster(context: MasterContext) {
       jobs.workerLost(worker);
       replication.manager.workerLost();
     },
+    onRezoned: () => orders.pushListSoon(),
   });
   sync.onMoved(() => replication.manager.resendPins());
   const self = { software: version, role: "master" as const, name: id, clusterId };

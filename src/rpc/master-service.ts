@@ -805,6 +805,8 @@ export const masterService = service("headpond.master", 1, {
       takesChanges: Type.Optional(Type.Boolean()),
       /** The worker can store `workers://` files, and reports whether each cached file is pinned. */
       keeps: Type.Optional(Type.Boolean()),
+      /** The worker understands `zoned` in the worker list. */
+      takesZones: Type.Optional(Type.Boolean()),
     }),
     WorkerOrder,
   ),

@@ -61,7 +61,10 @@ function planOf(regions: readonly string[], sizeBytes: number): LoadPlan {
 /** The cost with an independent cache in each region, which reads the store once. */
 function eachRegionOnce(regions: readonly string[], sizeBytes: number): number {
   const prices = new Prices(defaultTable);
-  return regions.reduce((sum, to) => sum + (sizeBytes / 1e9) * prices.dollarsPerGb(store, to as PriceLocation), 0);
+  return regions.reduce(
+    (sum, to) => sum + (sizeBytes / 1e9) * prices.dollarsPerGb(store, to as PriceLocation, "store"),
+    0,
+  );
 }
 
 function caseTable(): string {

@@ -79,6 +79,8 @@ export class FakeMaster {
   keepers: (writer: WorkerId) => Keepers = () => ({ workers: [], needed: 0, wanted: 0 });
   clusterId = "cluster-1" as ClusterId;
   prices = defaultTable;
+  /** Lists each zone as a domain of its own. */
+  zoned = false;
   reachable = true;
   describes = 0;
   heartbeats = 0;
@@ -179,7 +181,10 @@ export class FakeMaster {
     });
     this.#list = {
       version: this.#list.version + 1,
-      workers: [...this.#list.workers.filter((worker) => worker.id !== id), address],
+      workers: [
+        ...this.#list.workers.filter((worker) => worker.id !== id),
+        this.zoned ? { ...address, zoned: true } : address,
+      ],
     };
     this.push({ kind: "workers", list: this.#list });
     while (!signal.aborted && !ended) {

@@ -181,3 +181,35 @@ test("of two regions that would take a block from each other one reads the origi
     assert.ok(originBytes < 1.1 * file.sizeBytes, `${originBytes} of ${file.sizeBytes} bytes were read`);
   });
 });
+
+test("zones read a free origin separately, and copy from each other only when it has lost the file", async () => {
+  await withCluster(async (cluster) => {
+    cluster.master.zoned = true;
+    const workers: Worker[] = [];
+    for (const zone of ["a", "b", "c"]) {
+      const place = `aws/us-east-1/${zone}/h` as Place;
+      workers.push(await cluster.addWorker(zone, { place, limits: { peer: patient } }));
+    }
+    const [a = assert.fail(), b = assert.fail(), c = assert.fail()] = workers;
+    await cluster.until("all know each other", () =>
+      workers.every(({ members }) => members.version === cluster.master.list.version),
+    );
+    const { file, bytes } = cluster.addFile(6 * testBlockBytes);
+    for (const worker of [a, b]) {
+      assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+      await cluster.until(
+        "the master knows",
+        () => cluster.master.holdings.get(worker.id)?.get(file.id)?.complete === true,
+      );
+    }
+    assert.equal(cluster.origin.originBytes(), 2 * file.sizeBytes);
+    await cluster.memory.remove(file.key);
+    assert.ok((await cluster.getBytes(c, file.id)).equals(bytes));
+    const { counts = [] } = (await c.egress.report()) ?? {};
+    const paid = [...cluster.master.egress.flatMap((report) => report.counts), ...counts].find(
+      ({ way }) => way === "region",
+    );
+    assert.deepEqual([paid?.from, paid?.to], ["aws/us-east-1", "aws/us-east-1"]);
+    assert.ok((paid?.microDollars ?? 0) > 0);
+  });
+});

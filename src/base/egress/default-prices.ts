@@ -18,9 +18,14 @@ export type PriceList = {
   readonly links: readonly PublicPrice[];
 };
 
-/** Google bills per GiB. */
-const perGib = (dollars: number): number => Math.round((dollars / 1.073741824) * 1e4) / 1e4;
+/** In place of a source location: traffic between the zones of a region, and through its NAT gateway. */
+export const zonesSource = "zones";
+export const natSource = "nat";
+
 const link = (from: string, to: string, dollarsPerGb: number): PublicPrice => ({ from, to, dollarsPerGb });
+/** AWS, Google and Azure bill per 2^30 bytes, whether they call that a GB or a GiB. */
+const perGib = (from: string, to: string, dollars: number): PublicPrice =>
+  link(from, to, Math.round((dollars / 1.073741824) * 1e4) / 1e4);
 
 const snapshot = "https://github.com/Adiraj-kashyap/p5-egress-placement/tree/main/snapshots/2026-09-21";
 
@@ -41,15 +46,20 @@ const aws: PriceList = {
   page: "https://aws.amazon.com/ec2/pricing/on-demand/",
   readIn: `${snapshot}/aws_egress.json; regions that it lacks: https://github.com/skyplane-project/skyplane/blob/main/skyplane/data/aws_transfer_costs.csv (2023)`,
   readOn: "2026-09-21",
-  note: "the first 10 TB a month; the first 100 GB to the internet are free",
+  note: "the first 10 TB a month; the first 100 GB to the internet are free; regions that the sources lack get the highest price",
   links: [
-    link("aws/us-*|ca-*|eu-*", "aws/*", 0.02),
-    link("aws/us-east-1", "aws/us-east-2", 0.01),
-    link("aws/us-east-2", "aws/us-east-1", 0.01),
-    link("aws/us-*|ca-*|eu-*", "*", 0.09),
+    // $0.01 at each end.
+    perGib(zonesSource, "aws/*", 0.02),
+    // Regions that are not listed below get the highest listed price.
+    perGib("aws/*", "aws/*", 0.147),
+    perGib("aws/*", "*", 0.154),
+    perGib("aws/us-*|ca-*|eu-*", "aws/*", 0.02),
+    perGib("aws/us-east-1", "aws/us-east-2", 0.01),
+    perGib("aws/us-east-2", "aws/us-east-1", 0.01),
+    perGib("aws/us-*|ca-*|eu-*", "*", 0.09),
     ...awsByRegion.flatMap(([region, between, outside]) => [
-      link(`aws/${region}`, "aws/*", between),
-      link(`aws/${region}`, "*", outside),
+      perGib(`aws/${region}`, "aws/*", between),
+      perGib(`aws/${region}`, "*", outside),
     ]),
   ],
 };
@@ -64,27 +74,28 @@ const google: PriceList = {
   page: "https://cloud.google.com/vpc/network-pricing",
   readIn: `${snapshot}/gcp_egress.json`,
   readOn: "2026-09-21",
-  note: "premium tier, the first TiB a month; Google's prices are for a GiB",
+  note: "premium tier, the first TiB a month",
   links: [
-    link("gcp/*", "gcp/*", perGib(0.08)),
-    link(`${googleAmerica}|europe-*`, `${googleAmerica}|europe-*`, perGib(0.05)),
-    link(googleAmerica, googleAmerica, perGib(0.02)),
-    link(googleEurope, googleEurope, perGib(0.02)),
-    link(googleOceania, "gcp/*", perGib(0.1)),
-    link("gcp/*", googleOceania, perGib(0.1)),
-    link(googleOceania, googleOceania, perGib(0.08)),
-    link("gcp/me-*|africa-*", "gcp/*", perGib(0.11)),
-    link("gcp/*", "gcp/me-*|africa-*", perGib(0.11)),
-    link("gcp/me-*", "gcp/me-*", perGib(0.08)),
-    link("gcp/africa-*", "gcp/africa-*", perGib(0.08)),
-    link("gcp/africa-*", googleOceania, perGib(0.14)),
-    link(googleOceania, "gcp/africa-*", perGib(0.14)),
-    link(googleSouth, "gcp/*", perGib(0.14)),
-    link("gcp/*", googleSouth, perGib(0.14)),
-    link("gcp/*", "*", perGib(0.12)),
-    link("gcp/*", "aws/ap-northeast-2|ap-southeast-2|ap-southeast-3|ap-southeast-4|sa-east-1", perGib(0.19)),
-    link("gcp/*", "azure/australia*|korea*|indonesia*|brazil*|chile*", perGib(0.19)),
-    link(googleSouth, "*", perGib(0.19)),
+    perGib(zonesSource, "gcp/*", 0.01),
+    perGib("gcp/*", "gcp/*", 0.08),
+    perGib(`${googleAmerica}|europe-*`, `${googleAmerica}|europe-*`, 0.05),
+    perGib(googleAmerica, googleAmerica, 0.02),
+    perGib(googleEurope, googleEurope, 0.02),
+    perGib(googleOceania, "gcp/*", 0.1),
+    perGib("gcp/*", googleOceania, 0.1),
+    perGib(googleOceania, googleOceania, 0.08),
+    perGib("gcp/me-*|africa-*", "gcp/*", 0.11),
+    perGib("gcp/*", "gcp/me-*|africa-*", 0.11),
+    perGib("gcp/me-*", "gcp/me-*", 0.08),
+    perGib("gcp/africa-*", "gcp/africa-*", 0.08),
+    perGib("gcp/africa-*", googleOceania, 0.14),
+    perGib(googleOceania, "gcp/africa-*", 0.14),
+    perGib(googleSouth, "gcp/*", 0.14),
+    perGib("gcp/*", googleSouth, 0.14),
+    perGib("gcp/*", "*", 0.12),
+    perGib("gcp/*", "aws/ap-northeast-2|ap-southeast-2|ap-southeast-3|ap-southeast-4|sa-east-1", 0.19),
+    perGib("gcp/*", "azure/australia*|korea*|indonesia*|brazil*|chile*", 0.19),
+    perGib(googleSouth, "*", 0.19),
   ],
 };
 
@@ -101,14 +112,14 @@ const azure: PriceList = {
   readOn: "2026-09-21",
   note: "over Microsoft's network, the first 10 TB a month; the first 100 GB to the internet are free",
   links: [
-    link("azure/*", "azure/*", 0.08),
-    link(azureWest, "azure/*", 0.05),
-    link(azureAmerica, azureAmerica, 0.02),
-    link(azureEurope, azureEurope, 0.02),
-    link(azureSouth, "azure/*", 0.16),
-    link("azure/*", "*", 0.12),
-    link(azureWest, "*", 0.087),
-    link(azureSouth, "*", 0.181),
+    perGib("azure/*", "azure/*", 0.08),
+    perGib(azureWest, "azure/*", 0.05),
+    perGib(azureAmerica, azureAmerica, 0.02),
+    perGib(azureEurope, azureEurope, 0.02),
+    perGib(azureSouth, "azure/*", 0.16),
+    perGib("azure/*", "*", 0.12),
+    perGib(azureWest, "*", 0.087),
+    perGib(azureSouth, "*", 0.181),
   ],
 };
 

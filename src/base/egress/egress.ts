@@ -1,6 +1,6 @@
 /**
  * Schemas for traffic between regions, as workers count it and the ledger stores it. Money is in whole micro-dollars,
- * so that totals stay exact. A GB is 10^9 bytes, as clouds bill it.
+ * so that totals stay exact. A GB is 10^9 bytes.
  */
 
 import type { Static } from "typebox";
@@ -23,7 +23,10 @@ export type EgressAmounts = {
 };
 export const egressAmountNames = ["bytes", "microDollars", "copyBytes", "copyMicroDollars"] as const;
 
-/** `store`: read from an under store; `region`: from a worker in another region; `upload`: into an under store. */
+/**
+ * `store`: read from an under store; `region`: from a worker in another region or, if both ends are the same region,
+ * in another zone; `upload`: into an under store.
+ */
 export const EgressWay = oneOf("store", "region", "upload");
 export type EgressWay = Static<typeof EgressWay>;
 
@@ -93,6 +96,10 @@ export const EgressSums = Type.Object({
 });
 export type EgressSums = Static<typeof EgressSums>;
 
+/** Traffic over a link whose price is not known. */
+export const UnpricedLink = Type.Object({ from: Type.String(), to: Type.String(), bytes: Sum });
+export type UnpricedLink = Static<typeof UnpricedLink>;
+
 export const EgressStatement = Type.Object({
   /** Rounded to hours, and to days or months for old data, so the range may be wider than requested. */
   sinceMs: TimeMs,
@@ -115,5 +122,7 @@ export const EgressStatement = Type.Object({
   /** Number of omitted rows. `total` includes them. */
   cutRows: Type.Optional(Count),
   total: EgressSums,
+  /** Traffic that has no known price, if any. The sums include its bytes but not its cost. */
+  unpriced: Type.Optional(Type.Array(UnpricedLink)),
 });
 export type EgressStatement = Static<typeof EgressStatement>;

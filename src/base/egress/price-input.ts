@@ -2,6 +2,7 @@
 
 import { HeadpondError } from "../errors.ts";
 import { parseSizeBytes } from "../units.ts";
+import { natSource, zonesSource } from "./default-prices.ts";
 import { internet, type PriceLocation } from "./prices.ts";
 
 /** No provider charges more. A higher value is probably per TB or in another currency. */
@@ -67,6 +68,13 @@ export function parseLocationPattern(text: string, known: readonly string[] = []
   const owner = regionNames.find(([, name]) => name.test(first))?.[0];
   if (owner === undefined) throw refuse(`specify the cloud, e.g. aws/${first}`);
   return `${owner}/${first}`;
+}
+
+/** Parses the source of a price: a location pattern, `zones` or `nat`. Throws `invalid`. */
+export function parsePriceSource(text: string, known: readonly string[] = []): string {
+  const typed = text.trim().toLowerCase();
+  if (typed === zonesSource || typed === "zone") return zonesSource;
+  return typed === natSource ? natSource : parseLocationPattern(text, known);
 }
 
 /** `0.02`, `$0.02/GB`, `2 cents`, `20 USD/TB` → dollars per GB. Throws `invalid`. */

@@ -25,10 +25,12 @@ test("the most specific link sets the price, whatever the order of the table", (
   }
 });
 
-test("bytes are free inside a domain and where nothing is known", () => {
+test("traffic inside a domain is free, and a missing price is unknown", () => {
   const prices = new Prices({ version: 1, links: [{ from: "aws/*", to: "*", dollarsPerGb: 0.09 }] }, []);
   assert.equal(prices.dollarsPerGb(virginia, virginia), 0);
-  assert.equal(prices.dollarsPerGb(iowa, virginia), 0);
+  assert.equal(prices.price(iowa, virginia, "region"), undefined);
+  assert.equal(prices.routingCost(iowa, virginia, "region"), Number.POSITIVE_INFINITY, "it never relays");
+  assert.equal(prices.routingCost(iowa, virginia, "store"), 0, "such a store is read directly");
   assert.equal(prices.dollarsPerGb(virginia, iowa), 0.09);
 });
 
@@ -48,6 +50,24 @@ test("a pattern names several regions, and a dot in it is a dot", () => {
   assert.equal(price("azure/northeurope", "my.cloud/a"), 0.02);
   assert.equal(price("azure/northeurope2", "my.cloud/a"), 0);
   assert.equal(price("azure/westeurope", "myxcloud/a"), 0);
+});
+
+test("zone and NAT prices apply only to their own traffic", () => {
+  const links = [
+    { from: "*", to: "*", dollarsPerGb: 0.5 },
+    { from: "zones", to: "aws/*", dollarsPerGb: 0.02 },
+    { from: "nat", to: "aws/us-east-1", dollarsPerGb: 0.25 },
+  ];
+  const prices = new Prices({ version: 1, links }, []);
+  const zone = (region: string, name: string) => `${region}/${name}` as PriceLocation;
+  assert.equal(prices.price(zone(virginia, "a"), zone(virginia, "b"), "region"), 0.02);
+  assert.equal(prices.price(zone(virginia, "a"), zone(virginia, "a"), "region"), 0);
+  assert.equal(prices.price(zone(iowa, "a"), zone(iowa, "b"), "region"), 0, "* does not match zones");
+  assert.equal(prices.price(virginia, zone(virginia, "b"), "store"), 0, "a bucket in the region");
+  assert.equal(prices.price(ohio, zone(virginia, "b"), "store"), 0.75);
+  assert.equal(prices.price(virginia, ohio, "upload"), 0.75);
+  assert.equal(prices.price(zone(ohio, "a"), virginia, "region"), 0.5, "peers bypass the NAT gateway");
+  assert.equal(prices.price(virginia, ohio, "store"), 0.5);
 });
 
 test("money is whole micro-dollars", () => {

@@ -1,6 +1,7 @@
 /**
  * Routes each block from the origin to all regions that load it, along the cheapest spanning tree. The computation is
- * deterministic, so every worker finds the same tree without coordination.
+ * deterministic, so every worker finds the same tree without coordination. Where a cloud charges for traffic between
+ * zones, each zone counts as a region here (domains.ts). The tree never costs more than direct reads, which are a tree too.
  *
  * Ties go to the tree with the fewest origin reads, then to the relay region that carried the least for earlier blocks.
  * This spreads the load over all cross-region links.
@@ -9,7 +10,7 @@
 import { BoundedMap } from "../bounded-map.ts";
 import { getOrCreate } from "../maps.ts";
 import { hashText } from "../rendezvous.ts";
-import { microDollars, type PriceLocation, type Prices } from "./prices.ts";
+import type { PriceLocation, Prices } from "./prices.ts";
 
 export type BlockSource = PriceLocation | "origin";
 
@@ -77,7 +78,7 @@ type Tree = {
 /** The trees of one set of regions, computed on first use. */
 class Trees {
   readonly #domains: readonly PriceLocation[];
-  /** Micro-dollars per GB, at `from * nodes + to`. */
+  /** Micro-dollars per GB, at `from * nodes + to`. Infinite for links that must not relay. */
   readonly #costs: Float64Array;
   /** Relative transfer time of a block on each link. */
   readonly #efforts: Float64Array;
@@ -89,8 +90,10 @@ class Trees {
   constructor(domains: readonly PriceLocation[], origin: PriceLocation, prices: Prices) {
     this.#domains = domains;
     const locations = [origin, ...domains];
-    const links = locations.flatMap((from) => locations.map((to) => ({ from, to })));
-    this.#costs = Float64Array.from(links, ({ from, to }) => microDollars(1e9, prices.dollarsPerGb(from, to)));
+    const links = locations.flatMap((from, node) => locations.map((to) => ({ from, to, isStore: node === 0 })));
+    this.#costs = Float64Array.from(links, ({ from, to, isStore }) =>
+      prices.routingCost(from, to, isStore ? "store" : "region"),
+    );
     this.#efforts = Float64Array.from(links, ({ from, to }) => usualBytesPerSecond / rateOf(prices, from, to));
     this.#loads = locations.map(() => 0);
   }

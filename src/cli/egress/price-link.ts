@@ -1,6 +1,6 @@
 /** Changes one custom price with optimistic concurrency, and formats prices. */
 
-import { formatDollars, parseLocationPattern } from "../../base/egress/price-input.ts";
+import { formatDollars, parseLocationPattern, parsePriceSource } from "../../base/egress/price-input.ts";
 import type { LinkPrice } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { PriceChange, PriceList, PriceState } from "../../client/connect.ts";
@@ -26,7 +26,7 @@ export async function changeLink(
   let seen: { readonly text: string | undefined } | undefined;
   for (let attempt = 1; ; attempt++) {
     const state = await prices.state({ signal });
-    const link = { from: parseLocationPattern(from, state.places), to: parseLocationPattern(to, state.places) };
+    const link = { from: parsePriceSource(from, state.places), to: parseLocationPattern(to, state.places) };
     const before = state.links.find((one) => one.from === link.from && one.to === link.to);
     const text = before && describePrice(before);
     if (seen !== undefined && seen.text !== text) {

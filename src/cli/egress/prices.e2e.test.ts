@@ -20,7 +20,7 @@ test("prices are set as people type them, shown as they count, and taken back", 
       run("set", "aws/us-esat-1", "*", "1c"),
       run("set", "aws", "gcp", "90"),
     ]);
-    assert.match(publicPrice.stdout, /aws\/us-east-1 +gcp\/us-central1 +\$0\.09 +public price/);
+    assert.match(publicPrice.stdout, /aws\/us-east-1 +gcp\/us-central1 +\$0\.0838 +public price/);
     assert.match(typo.stderr, /no worker and no under store .* in aws\/us-esat-1; do you mean aws\/us-east-1\?/);
     assert.equal(nonsense.code, 2);
     assert.match(nonsense.stderr, /is this a price per TB\?/);
@@ -40,8 +40,10 @@ test("prices are set as people type them, shown as they count, and taken back", 
         ["gcp/us-central1", 0.1118],
       ],
     );
+    assert.match((await run("set", "NAT", "gcp", "$0.045/GiB")).stdout, /^nat > gcp\/\*: \$0\.0419 a GB/);
+    assert.match((await run()).stdout, /nat +gcp\/us-central1 +\$0\.0419 +you/);
     assert.equal((await run("rm", "aws", "azure")).code, 3);
-    assert.match((await run("reset")).stdout, /^2 prices of yours are gone/);
+    assert.match((await run("reset")).stdout, /^3 prices of yours are gone/);
   } finally {
     await worker.close();
     await master.close();

@@ -2,9 +2,16 @@
 
 import type { Command } from "commander";
 import { nearestName } from "../../base/config.ts";
-import { defaultPrices, priceLists } from "../../base/egress/default-prices.ts";
+import { defaultPrices, natSource, priceLists, zonesSource } from "../../base/egress/default-prices.ts";
 import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/price-input.ts";
-import { internet, type LinkPrice, matchesLocation, type PriceLocation, Prices } from "../../base/egress/prices.ts";
+import {
+  internet,
+  isTrafficKind,
+  type LinkPrice,
+  matchesLocation,
+  type PriceLocation,
+  Prices,
+} from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { PriceState } from "../../client/connect.ts";
 import { leaf } from "../core/command.ts";
@@ -14,7 +21,9 @@ import { changeLink, describePrice, type Ends, formatRate } from "./price-link.t
 const patternShownMax = 44;
 
 const examples =
-  "\nLocations: aws/us-east-1, aws/us-*, aws/*, internet, or * for all. The most specific matching price applies.\n";
+  "\nLocations: aws/us-east-1, aws/us-*, aws/*, internet, or * for all. The most specific matching price applies.\n" +
+  "<from> can also be `zones`, for traffic between the zones of a region, or `nat`, for the charge of its NAT gateway:\n" +
+  "  headpond egress prices set nat 'aws/*' '$0.045/GiB'\n";
 
 export function addEgressPrices(egress: Command, signal: AbortSignal): void {
   const prices = egress.command("prices").description("Manage the transfer prices between locations");
@@ -25,7 +34,7 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
     .run(signal, async (context, flags) => {
       const state = await context.client().prices.state({ signal });
       const counted = pricesBetween(state);
-      const document = { ...state, between: counted, defaults: defaultPrices };
+      const document = { ...state, between: counted, inside: pricesInside(state), defaults: defaultPrices };
       context.output.result(document, () => show(context, state, counted, flags["all"] === true));
     });
   leaf(
@@ -74,6 +83,23 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
         `${link.from} > ${link.to} has no price of yours any more`,
       );
     });
+  leaf(egress, "routing", "Show or set whether loads prefer low cost or speed", "headpond egress routing speed", {
+    details:
+      "With `cost`, the default, each zone reads the origin where that is cheaper than traffic between zones. " +
+      "With `speed`, the zones of a region share one origin read, which helps if the origin is the bottleneck.",
+  })
+    .argument("[preference]", "cost or speed")
+    .run(signal, async (context, _flags, text: string | undefined) => {
+      const { prices: list } = context.client();
+      const state = await (text === undefined
+        ? list.state({ signal })
+        : list.change({ routing: parseRouting(text) }, { signal }));
+      const { routing = "cost" } = state;
+      if (text !== undefined && routing !== parseRouting(text)) {
+        throw new HeadpondError("unsupported", "the leader is of a release without this setting: upgrade the masters");
+      }
+      context.output.message({ routing }, `loads prefer ${routing === "cost" ? "low cost" : "speed"}`);
+    });
   leaf(prices, "reset", "Remove all custom prices", "headpond egress prices reset").run(signal, async (context) => {
     const { links, version } = await context.client().prices.state({ signal });
     const state = await context.client().prices.change({ reset: true, ifVersion: version }, { signal });
@@ -84,17 +110,32 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
   });
 }
 
+function parseRouting(text: string): "cost" | "speed" {
+  const typed = text.trim().toLowerCase();
+  if (typed === "cost" || typed === "speed") return typed;
+  throw new HeadpondError(
+    "invalid",
+    `${JSON.stringify(text.slice(0, 80))} is not a routing preference: use cost or speed`,
+  );
+}
+
 /** A pattern that matches no location is accepted, since one may be added later, but it may be a typo. */
 function warnOfUnknownLocations(context: Context, { from, to }: Ends, places: readonly string[]): void {
   for (const pattern of [from, to]) {
-    if (pattern === internet || places.some((place) => matchesLocation(pattern, place as PriceLocation))) continue;
+    if (
+      pattern === internet ||
+      isTrafficKind(pattern) ||
+      places.some((place) => matchesLocation(pattern, place as PriceLocation))
+    )
+      continue;
     const nearest = nearestName(pattern, places);
     const hint = nearest === undefined ? "" : `; do you mean ${nearest}?`;
     context.output.note(`no worker and no under store of this cluster is in ${pattern}${hint}`);
   }
 }
 
-type Counted = LinkPrice & { readonly own: boolean };
+/** `unknown`: the table has no price, and `dollarsPerGb` is 0. */
+type Counted = LinkPrice & { readonly own: boolean; readonly unknown?: true };
 
 /** Returns the effective price between each pair of the cluster's locations. */
 function pricesBetween({ version, links, places }: PriceState): readonly Counted[] {
@@ -112,25 +153,41 @@ function pricesBetween({ version, links, places }: PriceState): readonly Counted
           dollarsPerGb: prices.dollarsPerGb(a, b),
           ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
           own: links.some((link) => link.from === source?.from && link.to === source.to),
+          ...(prices.price(a, b, "region") === undefined ? { unknown: true as const } : {}),
         },
       ];
     }),
   );
 }
 
+/** Returns the zone and NAT prices that apply to the cluster's regions. */
+function pricesInside({ version, links, places, zoned = [] }: PriceState): readonly Counted[] {
+  const prices = new Prices({ version, links });
+  const pairs = [...zoned.map((to) => ({ from: zonesSource, to })), ...places.map((to) => ({ from: natSource, to }))];
+  return pairs.flatMap(({ from, to }) => {
+    const link = prices.linkOf(from, to as PriceLocation);
+    return link === undefined ? [] : [{ ...link, to, own: links.includes(link) }];
+  });
+}
+
 function show(context: Context, state: PriceState, counted: readonly Counted[], isAll: boolean): void {
   const { output } = context;
-  const table = (rows: readonly (LinkPrice & { readonly by: string })[]): void =>
+  const table = (rows: readonly (LinkPrice & { readonly by: string; readonly unknown?: true })[]): void =>
     output.table(rows, [
       { title: "FROM", value: ({ from }) => shortened(from) },
       { title: "TO", value: ({ to }) => shortened(to) },
-      { title: "A GB", value: ({ dollarsPerGb }) => formatDollars(dollarsPerGb), align: "right" },
+      {
+        title: "A GB",
+        value: ({ dollarsPerGb, unknown }) => (unknown ? "unknown" : formatDollars(dollarsPerGb)),
+        align: "right",
+      },
       { title: "RATE", value: ({ bytesPerSecond }) => formatRate(bytesPerSecond), align: "right" },
       { title: "BY", value: ({ by }) => by },
     ]);
   const own = state.links.map((link) => ({ ...link, by: "you" }));
-  const notable = counted.filter(
-    ({ dollarsPerGb, bytesPerSecond }) => dollarsPerGb > 0 || bytesPerSecond !== undefined,
+  const notable = [...counted, ...pricesInside(state)].filter(
+    ({ from, dollarsPerGb, bytesPerSecond, unknown }) =>
+      dollarsPerGb > 0 || bytesPerSecond !== undefined || (unknown && from !== internet),
   );
   if (isAll) {
     const listed = priceLists.flatMap(({ cloud, readOn, links }) =>
@@ -145,11 +202,11 @@ function show(context: Context, state: PriceState, counted: readonly Counted[], 
       output.line();
       output.line("between the places of this cluster:");
     }
-    table(notable.map((link) => ({ ...link, by: link.own ? "you" : "public price" })));
+    table(notable.map((link) => ({ ...link, by: link.own ? "you" : link.unknown ? "-" : "public price" })));
   }
   if (state.places.includes(internet)) {
     output.note(
-      "the location of some under stores is unknown (`headpond mounts`): their traffic counts as free until the mount has the option place=",
+      "the location of some under stores is unknown (`headpond mounts`): their traffic has no price until the mount has the option place=",
     );
   }
   if (own.length + notable.length === 0) {

@@ -17,6 +17,7 @@ import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
+import { describeUnpricedLink } from "./unpriced.ts";
 
 type Row = EgressStatement["rows"][number];
 
@@ -147,6 +148,7 @@ function showStatement(output: Output, statement: EgressStatement, by: readonly 
     ["moved", `${formatBytes(total.bytes)} for ${money(total.dollars)}`],
     ["copies on machines", `${formatBytes(total.copyBytes)}, from the store ${money(total.copyDollars)}${saved}`],
   ]);
+  for (const link of statement.unpriced ?? []) output.line(describeUnpricedLink(link));
 }
 
 function minute(timeMs: number): string {

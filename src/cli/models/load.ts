@@ -5,6 +5,7 @@
  */
 
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
@@ -23,6 +24,7 @@ import {
   workerHere,
 } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
+import { describeUnpricedLink } from "../egress/unpriced.ts";
 import { parseCount } from "../fs/list.ts";
 
 const progressIntervalMs = 200;
@@ -208,30 +210,53 @@ export function showPlan(context: Context, plan: LoadPlan): void {
         ? "nothing to move"
         : `${formatDuration(plan.boundSeconds * 1000)} (${plan.rates.source})`,
     ],
-    ...(plan.egress === undefined ? [] : [["price", priceOf(plan.egress)] as const]),
+    ...(plan.egress === undefined && plan.unpriced === undefined ? [] : [["price", priceOf(plan)] as const]),
   ]);
   if (plan.inexpressible !== undefined) {
     output.line(
       `left out: ${plan.inexpressible} objects, by their names or as links out of the mount; the leader's log names them`,
     );
   }
-  if (plan.egress !== undefined) showLinks(context, plan.egress);
+  if (plan.egress !== undefined) showLinks(context, plan.egress, plan.unpriced ?? []);
+  for (const link of plan.unpriced ?? []) output.line(describeUnpricedLink(link));
   for (const { message } of plan.exceeded ?? []) output.line(message);
   for (const problem of plan.problems) output.line(`cannot: ${problem}`);
 }
 
-function priceOf({ dollars, copiesDollars }: NonNullable<LoadPlan["egress"]>): string {
+function priceOf({ egress, unpriced }: LoadPlan): string {
+  const { dollars = 0, copiesDollars = 0 } = egress ?? {};
+  if (unpriced !== undefined) return dollars === 0 ? "unknown" : `unknown, at least ${formatDollars(dollars)}`;
   return `${formatDollars(dollars)}; a copy for each worker from the origin: ${formatDollars(copiesDollars)}`;
 }
 
-function showLinks({ output }: Context, { links }: NonNullable<LoadPlan["egress"]>): void {
+function showLinks(
+  { output }: Context,
+  { links }: NonNullable<LoadPlan["egress"]>,
+  unpriced: readonly UnpricedLink[],
+): void {
   if (links.length === 0) return;
   output.table(links, [
-    { title: "FROM", value: ({ from, store }) => (store ? `${from} (origin)` : from) },
+    {
+      title: "FROM",
+      value: ({ from, to, store }) => (store ? `${from} (origin)` : from === to ? `${from} (other zones)` : from),
+    },
     { title: "TO", value: ({ to }) => to },
     { title: "BYTES", value: ({ bytes }) => formatBytes(bytes), align: "right" },
-    { title: "PRICE", value: ({ dollars }) => formatDollars(dollars), align: "right" },
+    {
+      title: "PRICE",
+      value: ({ from, to, dollars }) =>
+        unpriced.some((link) => link.from === from && link.to === to) ? "unknown" : formatDollars(dollars),
+      align: "right",
+    },
   ]);
+}
+
+/** `originAmplification` compares with the plan, which has several origin reads where regions or zones read separately. */
+function describeOriginReads({ originBytes, originAmplification, uniqueBytes }: JobStatus): string {
+  const read = `${formatBytes(originBytes)} read from the under store`;
+  const plannedCopies = originBytes / originAmplification / uniqueBytes;
+  if (!(plannedCopies > 1.005)) return `${originAmplification.toFixed(2)} (${read})`;
+  return `${(originBytes / uniqueBytes).toFixed(2)} (${read}; ${plannedCopies.toFixed(2)} planned, as the cheapest route)`;
 }
 
 export function showJob(context: Context, job: JobStatus): void {
@@ -252,10 +277,7 @@ export function showJob(context: Context, job: JobStatus): void {
   output.line();
   output.facts([
     ["job", `${job.id} ${output.state(job.state)}${job.reason === undefined ? "" : ` (${job.reason})`}`],
-    [
-      "origin / unique bytes",
-      `${job.originAmplification.toFixed(2)} (${formatBytes(job.originBytes)} read from the under store)`,
-    ],
+    ["origin / unique bytes", describeOriginReads(job)],
     ...(job.finishedMs === undefined
       ? []
       : [["time", `${formatDuration(seconds * 1000)}, ${formatBytes(job.bytesDone / seconds)}/s in all`] as const]),

@@ -37,7 +37,9 @@ export function makeEgress(
     workerCount: () => registry.size,
     clock,
   });
-  return { prices: new PriceStore({ namespace, clock }), budgets, totals, recorder };
+  const prices = new PriceStore({ namespace, clock });
+  registry.followPrices(prices);
+  return { prices, budgets, totals, recorder };
 }
 
 export function addBudgetMetrics(metrics: Metrics, statuses: EgressBudgets["statuses"]): void {

@@ -8,8 +8,11 @@ import {
   type EgressSums,
   egressAmountNames,
   otherSubjects,
+  type UnpricedLink,
 } from "../../base/egress/egress.ts";
 import { type PeriodKind, periodAt, periodName, periodStartMs } from "../../base/egress/periods.ts";
+import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import type { LedgerRow } from "../../namespace/ledger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -32,9 +35,11 @@ type Group = { readonly names: Omit<EgressStatement["rows"][number], keyof Egres
 export function egressStatement(
   { ledger }: Pick<Namespace, "ledger">,
   { by, sinceMs, untilMs, path }: EgressQuery,
+  prices?: Pick<Prices, "price">,
 ): EgressStatement {
   const groups = new Map<string, Group>();
   const total = noSums();
+  const unpriced = new Map<string, UnpricedLink>();
   const [first] = by;
   const unit = isPeriod(first) ? first : undefined;
   /** The range actually covered. Whole periods may extend beyond the requested range. */
@@ -49,6 +54,10 @@ export function egressStatement(
     const group = groups.get(key) ?? { names, sums: noSums() };
     groups.set(key, group);
     for (const sums of [group.sums, total]) addTo(sums, row);
+    const { from, to, bytes } = row;
+    if (bytes > 0 && prices !== undefined && isUnpriced(row, prices)) {
+      getOrCreate(unpriced, `${from}>${to}`, () => ({ from, to, bytes: 0 })).bytes += bytes;
+    }
   }
   if (unit !== undefined && by.length === 1) addEmpty(groups, unit, fromMs, untilMs);
   const rows = [...groups.values()].sort((a, b) => compare(a, b, unit));
@@ -58,7 +67,13 @@ export function egressStatement(
     rows: rows.slice(0, statementRowsMax).map(({ names, sums }) => ({ ...names, ...shown(sums) })),
     ...(rows.length > statementRowsMax ? { cutRows: rows.length - statementRowsMax } : {}),
     total: shown(total),
+    ...(unpriced.size === 0 ? {} : { unpriced: [...unpriced.values()] }),
   };
+}
+
+/** The ledger does not record whether a price was known, so this goes by the current table. */
+function isUnpriced({ from, to, way }: LedgerRow, prices: Pick<Prices, "price">): boolean {
+  return from !== otherSubjects && prices.price(from as PriceLocation, to as PriceLocation, way) === undefined;
 }
 
 function isPeriod(grouping: EgressGrouping | undefined): grouping is PeriodKind {

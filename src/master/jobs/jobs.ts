@@ -12,7 +12,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { egressDomain, parsePlaceSelector } from "../../base/place.ts";
+import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -496,7 +496,7 @@ export class Jobs {
     }
   }
 
-  /** Regions of all workers that are loading this job's files, for any job. */
+  /** Domains of all workers that are loading this job's files, for any job. */
   #domainsOf(run: JobRun): readonly string[] {
     const [first] = run.files;
     const domains = new Set<string>();
@@ -504,7 +504,7 @@ export class Jobs {
       if (other !== run && (ending || first === undefined || !other.hasFile(first.id))) continue;
       for (const id of other.document.plan.workers) {
         const place = this.#deps.registry.get(id)?.address.place;
-        if (place !== undefined) domains.add(egressDomain(place));
+        if (place !== undefined) domains.add(this.#deps.registry.domains.of(place));
       }
     }
     return [...domains].sort();

@@ -2,18 +2,19 @@
  * Plans a load: the target workers, the bytes already cached, the origin traffic and the minimum load time. Pure; files
  * are added one by one so that a large model can be planned in time slices.
  *
- * A region fetches once the bytes that none of its live workers has. Prices determine the source (load-price.ts).
+ * A domain (a region, or a zone) fetches once the bytes that none of its live workers has. Prices determine the source (load-price.ts).
  */
 
 import { blockCount } from "../../base/blocks.ts";
 import type { LoadPlan } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
+import { Domains } from "../../base/egress/domains.ts";
 import { defaultTable, ownNetwork, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { egressDomain, matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
+import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import { exceededBudgets } from "./load-budgets.ts";
@@ -52,8 +53,9 @@ export class LoadPlanner {
   readonly #live: ReadonlyMap<WorkerId, PlannedWorker>;
   /** Bytes of the model cached on each live worker. */
   readonly #cachedBytes = new Map<WorkerId, number>();
-  /** Per region: its live workers and the distinct bytes that they cache. */
-  readonly #domains = new Map<string, { readonly workers: Set<WorkerId>; cachedBytes: number }>();
+  readonly #domainOf: (place: Place) => PriceLocation;
+  /** Per domain: its live workers and the distinct bytes that they cache. */
+  readonly #domains = new Map<PriceLocation, { readonly workers: Set<WorkerId>; cachedBytes: number }>();
   readonly #price: LoadPrice;
   readonly #budgets: readonly BudgetStatus[];
   readonly #versions = new Set<FileVersionId>();
@@ -74,6 +76,8 @@ export class LoadPlanner {
     readonly rates?: LoadRates;
     /** If absent, all traffic is free. */
     readonly prices?: LoadPrices;
+    /** If absent, every domain is a region. */
+    readonly domains?: Domains;
   }) {
     parsePlaceSelector(dependencies.to);
     this.#path = dependencies.path;
@@ -83,10 +87,12 @@ export class LoadPlanner {
     this.#price = new LoadPrice(dependencies.prices ?? freeOfCharge);
     this.#budgets = dependencies.prices?.budgets ?? [];
     this.#live = new Map(dependencies.live.map((worker) => [worker.id, worker]));
+    const { domains = Domains.regions } = dependencies;
+    this.#domainOf = (place) => domains.of(place);
     for (const { id, place } of dependencies.live) {
-      const domain = this.#domains.get(egressDomain(place)) ?? { workers: new Set<WorkerId>(), cachedBytes: 0 };
+      const domain = this.#domains.get(domains.of(place)) ?? { workers: new Set<WorkerId>(), cachedBytes: 0 };
       domain.workers.add(id);
-      this.#domains.set(egressDomain(place), domain);
+      this.#domains.set(domains.of(place), domain);
     }
   }
 
@@ -105,11 +111,11 @@ export class LoadPlanner {
       this.#cachedBytes.set(id, (this.#cachedBytes.get(id) ?? 0) + bytes);
     });
     const missing = new Map<PriceLocation, number>();
-    for (const [region, domain] of this.#domains) {
+    for (const [name, domain] of this.#domains) {
       const union = cached ? this.#blockMap.union(inodeId, contentVersion, domain.workers) : undefined;
       const bytes = union === undefined ? 0 : coverageBytes(union, sizeBytes, blockSizeBytes);
       domain.cachedBytes += bytes;
-      missing.set(region as PriceLocation, sizeBytes - bytes);
+      missing.set(name, sizeBytes - bytes);
     }
     this.#price.add(file, missing);
   }
@@ -135,16 +141,16 @@ export class LoadPlanner {
       this.#obstacle ??= "no-space";
       problems.push(lack);
     }
-    const domains = [...new Set(chosen.map(({ place }) => egressDomain(place)))] as PriceLocation[];
+    const domains = [...new Set(chosen.map(({ place }) => this.#domainOf(place)))];
     const originMax = Math.max(
       0,
       ...domains.map((domain) => this.#bytes - (this.#domains.get(domain)?.cachedBytes ?? 0)),
     );
     const copies = chosen.map((worker) => ({
-      domain: egressDomain(worker.place) as PriceLocation,
+      domain: this.#domainOf(worker.place),
       missingBytes: this.#bytes - this.#cachedOn(worker),
     }));
-    const { originBytes, slowest, egress, moved } = this.#price.of(domains, copies);
+    const { originBytes, slowest, egress, moved, unpriced } = this.#price.of(domains, copies);
     const exceeded = exceededBudgets(this.#path, moved, this.#budgets);
     const rates = this.#ratesOf();
     const { originBudgetBytesPerSecond = Number.POSITIVE_INFINITY } = this.#rates;
@@ -168,6 +174,7 @@ export class LoadPlanner {
       ...(leftOut > 0 ? { inexpressible: leftOut } : {}),
       ...(egress === undefined ? {} : { egress }),
       ...(exceeded.length === 0 ? {} : { exceeded }),
+      ...(unpriced.length === 0 ? {} : { unpriced }),
     };
   }
 

@@ -1,12 +1,13 @@
 /**
- * Estimates a load's bytes and cost per link, from under stores to regions and between regions. It uses the same
+ * Estimates a load's bytes and cost per link, from under stores to regions, and between regions and zones. It uses the same
  * routing trees as the workers (base/egress/routes.ts), so the plan predicts their choices. Pure.
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
-import { microDollars, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
+import type { UnpricedLink } from "../../base/egress/egress.ts";
+import { microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
@@ -32,12 +33,21 @@ export type PricedLoad = {
   readonly moved: readonly PlannedMovement[];
   /** Absent if all traffic is free. */
   readonly egress?: NonNullable<LoadPlan["egress"]>;
+  readonly unpriced: UnpricedLink[];
   readonly originBytes: number;
   /** Among the links with a known rate. */
   readonly slowest?: { readonly name: string; readonly seconds: number };
 };
 
-type Link = { readonly from: PriceLocation; readonly to: PriceLocation; readonly store: boolean; bytes: number };
+/** Traffic between two regions, or between the zones of one. */
+type Link = {
+  readonly from: PriceLocation;
+  readonly to: PriceLocation;
+  readonly store: boolean;
+  /** Two domains that the link joins, which determine its price and rate. */
+  readonly ends: readonly [from: PriceLocation, to: PriceLocation];
+  bytes: number;
+};
 
 export class LoadPrice {
   readonly #given: LoadPrices;
@@ -72,13 +82,13 @@ export class LoadPrice {
     const all = [...links.values()].filter(({ bytes }) => bytes >= 1);
     all.sort((a, b) => Number(b.store) - Number(a.store) || compareText(a.from, b.from) || compareText(a.to, b.to));
     const { prices } = this.#given;
-    const priced = all.map(({ from, to, store, bytes }) => {
+    const priced = all.map(({ from, to, store, ends, bytes }) => {
       const whole = Math.round(bytes);
-      return { from, to, store, bytes: whole, micros: microDollars(whole, prices.dollarsPerGb(from, to)) };
+      return { from, to, store, bytes: whole, micros: microDollars(whole, prices.dollarsPerGb(...ends, wayOf(store))) };
     });
     const slowest = all
-      .flatMap(({ from, to, bytes }) => {
-        const rate = prices.bytesPerSecond(from, to);
+      .flatMap(({ from, to, ends, bytes }) => {
+        const rate = prices.bytesPerSecond(...ends);
         return rate === undefined ? [] : [{ name: `${from} > ${to}`, seconds: bytes / rate }];
       })
       .sort((a, b) => b.seconds - a.seconds)[0];
@@ -87,6 +97,9 @@ export class LoadPrice {
     const originBytes = all.reduce((sum, { store, bytes }) => (store ? sum + bytes : sum), 0);
     return {
       moved: priced.map(({ from, to, bytes, micros: cost }) => ({ from, to, bytes, microDollars: cost })),
+      unpriced: all
+        .filter(({ ends, store }) => prices.price(...ends, wayOf(store)) === undefined)
+        .map(({ from, to, bytes }) => ({ from, to, bytes: Math.round(bytes) })),
       originBytes: Math.round(originBytes),
       ...(slowest === undefined ? {} : { slowest }),
       ...(micros + copiesMicros === 0
@@ -106,17 +119,17 @@ export class LoadPrice {
     for (const to of domains) {
       const bytes = missing.get(to) ?? 0;
       if (bytes === 0) continue;
-      const cost = (from: BlockSource): number => prices.dollarsPerGb(from === "origin" ? store : from, to);
-      const nearest = holders.toSorted((a, b) => cost(a) - cost(b))[0];
+      const cost = (from: BlockSource): number =>
+        from === "origin" ? prices.routingCost(store, to, "store") : prices.routingCost(from, to, "region");
+      const nearest = holders.filter((from) => Number.isFinite(cost(from))).sort((a, b) => cost(a) - cost(b))[0];
       for (const [first, share] of sharesOfSources({ to, domains, origin: store, prices })) {
         // A region that already caches the file can supply it without another origin read.
-        const isHeld = nearest !== undefined && cost(store) > 0 && cost(nearest) <= cost(first);
+        const isHeld = nearest !== undefined && cost("origin") > 0 && cost(nearest) <= cost(first);
         const from = isHeld ? nearest : first;
         const isStore = from === "origin";
-        const key = `${from}>${to}>${isStore ? store : ""}`;
-        const link = links.get(key) ?? { from: isStore ? store : from, to, store: isStore, bytes: 0 };
-        link.bytes += bytes * share;
-        links.set(key, link);
+        const ends = [isStore ? store : from, to] as const;
+        const link = { from: regionOf(ends[0]), to: regionOf(to), store: isStore, ends, bytes: 0 };
+        getOrCreate(links, `${link.from}>${link.to}>${isStore}`, () => link).bytes += bytes * share;
       }
     }
   }
@@ -128,8 +141,12 @@ export class LoadPrice {
     if (main === undefined) return 0;
     return copies.reduce(
       (sum, { domain, missingBytes }) =>
-        sum + microDollars(missingBytes, this.#given.prices.dollarsPerGb(main.store, domain)),
+        sum + microDollars(missingBytes, this.#given.prices.dollarsPerGb(main.store, domain, "store")),
       0,
     );
   }
+}
+
+function wayOf(isStore: boolean): "store" | "region" {
+  return isStore ? "store" : "region";
 }

@@ -163,7 +163,16 @@ export class JobPlanner {
     const budget = this.#deps.originBudgetOf?.(path);
     const rates = { ...this.#deps.rates, ...(budget === undefined ? {} : { originBudgetBytesPerSecond: budget }) };
     const prices = this.#deps.prices?.();
-    const planner = new LoadPlanner({ path, to, live, blockMap, rates, ...(prices === undefined ? {} : { prices }) });
+    const { domains } = this.#deps.registry;
+    const planner = new LoadPlanner({
+      path,
+      to,
+      live,
+      blockMap,
+      rates,
+      domains,
+      ...(prices === undefined ? {} : { prices }),
+    });
     await slices.forEach(files, (file) => planner.add(file), signal);
     const plan = planner.finish(this.#deps.files.leftOutBelow(path));
     if (accept !== undefined) {

@@ -4,7 +4,6 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
-import { egressDomain } from "../../base/place.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -253,7 +252,7 @@ export class DataService {
     const { blockMap, registry } = this.#deps;
     const domainOf = (worker: WorkerId): string | undefined => {
       const place = registry.get(worker)?.address.place;
-      return place === undefined ? undefined : egressDomain(place);
+      return place === undefined ? undefined : registry.domains.of(place);
     };
     return [...namedHolders(blockMap.holders(inodeId, contentVersion), domainOf, this.#answers++)];
   }

@@ -4,6 +4,7 @@ import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import { periodAt, periodStartMs } from "../../base/egress/periods.ts";
 import { parseLocationPattern } from "../../base/egress/price-input.ts";
+import type { PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -20,6 +21,7 @@ type Mutation = Parameters<typeof stampOf>[0];
 export type EgressServiceDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "barrier" | "proposer" | "mountOf" | "mounts" | "clock">;
   readonly budgets: EgressBudgets;
+  readonly prices: PriceView;
   /** The model at or above a directory. */
   readonly modelAt: (path: Path) => Promise<Path | undefined>;
   /** Called after a budget changes, to notify the workers. */
@@ -49,7 +51,11 @@ export class EgressService {
     const { clock } = leadership;
     const startMs = clock.monotonicMs();
     if (this.#last?.key === key && startMs < this.#last.untilMs) return this.#last.statement;
-    const statement = egressStatement(leadership.namespace, { by, sinceMs, untilMs, path: parsePath(path) });
+    const statement = egressStatement(
+      leadership.namespace,
+      { by, sinceMs, untilMs, path: parsePath(path) },
+      this.#deps.prices.current,
+    );
     const endMs = clock.monotonicMs();
     this.#last = { key, statement, untilMs: endMs + cacheTimeFactor * (endMs - startMs) };
     return statement;

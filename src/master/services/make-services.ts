@@ -211,6 +211,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     egress: new EgressService({
       leadership,
       budgets,
+      prices,
       modelAt: async (path) => (await models.holding(path))?.path,
       onBudgets: () => orders.pushMounts(),
     }),

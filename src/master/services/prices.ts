@@ -2,8 +2,8 @@
  * Reads and changes the price table. The leader serializes changes, so concurrent edits of different links both apply.
  */
 
-import { checkDollarsPerGb, parseLocationPattern } from "../../base/egress/price-input.ts";
-import { type LinkPrice, locationOfPlace, type PriceTable } from "../../base/egress/prices.ts";
+import { checkDollarsPerGb, parseLocationPattern, parsePriceSource } from "../../base/egress/price-input.ts";
+import { type LinkPrice, locationOfPlace, ownNetwork, type PriceTable } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -18,7 +18,7 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 export type PriceServiceDependencies = {
   readonly leadership: Pick<Leadership, "barrier" | "mounts" | "proposer">;
-  readonly registry: Pick<WorkerRegistry, "all">;
+  readonly registry: Pick<WorkerRegistry, "all" | "domains">;
   readonly book: PriceStore;
 };
 
@@ -41,7 +41,8 @@ export class PriceService {
     await leadership.proposer.alone(async (propose) => {
       const table = book.table();
       const links = changedLinks(table.links, change);
-      if (JSON.stringify(links) === JSON.stringify(table.links)) return;
+      const routing = request.routing ?? table.routing ?? "cost";
+      if (JSON.stringify(links) === JSON.stringify(table.links) && routing === (table.routing ?? "cost")) return;
       if (change.ifVersion !== undefined && change.ifVersion !== table.version) {
         throw new HeadpondError(
           "version-mismatch",
@@ -55,7 +56,7 @@ export class PriceService {
           `${links.length} links have a price, more than ${priceLinksMax}: use patterns`,
         );
       }
-      const next: PriceTable = { version: table.version + 1, links };
+      const next: PriceTable = { version: table.version + 1, links, ...(routing === "cost" ? {} : { routing }) };
       const timeMs = leadership.proposer.nowMs();
       await propose({ kind: "set-setting", key: pricesSetting, value: JSON.stringify(next), timeMs });
     });
@@ -64,12 +65,23 @@ export class PriceService {
 
   #state(): Reply<"prices"> {
     const { leadership, registry, book } = this.#deps;
-    const places = new Set<string>([
-      ...[...registry.all()].map(({ address }) => locationOfPlace(address.place)),
-      ...leadership.mounts().map(locationOfMount),
-    ]);
-    const { version, links } = book.table();
-    return { version, links: [...links], places: [...places].sort() };
+    const regions = new Set([...registry.all()].map(({ address }) => locationOfPlace(address.place)));
+    const stores = leadership.mounts().map((mount) => ({ mount: mount.path, from: locationOfMount(mount) }));
+    const { version, links, routing } = book.table();
+    const zoned = [...registry.domains.zoned];
+    // A cluster without configured locations has no use for prices.
+    const located = [...regions].filter((region) => region !== ownNetwork);
+    const unpriced = stores.filter(({ from }) =>
+      located.some((to) => book.current.price(from, to, "store") === undefined),
+    );
+    return {
+      version,
+      links: [...links],
+      places: [...new Set([...regions, ...stores.map(({ from }) => from)])].sort(),
+      ...(routing === undefined ? {} : { routing }),
+      ...(zoned.length === 0 ? {} : { zoned }),
+      ...(unpriced.length === 0 ? {} : { unpriced }),
+    };
   }
 }
 
@@ -89,13 +101,13 @@ function checked({
         );
       }
       return {
-        from: parseLocationPattern(from),
+        from: parsePriceSource(from),
         to: parseLocationPattern(to),
         dollarsPerGb: checkDollarsPerGb(dollarsPerGb),
         ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
       };
     }),
-    remove: remove.map(({ from, to }) => ({ from: parseLocationPattern(from), to: parseLocationPattern(to) })),
+    remove: remove.map(({ from, to }) => ({ from: parsePriceSource(from), to: parseLocationPattern(to) })),
     ...(reset === undefined ? {} : { reset }),
     ...(ifVersion === undefined ? {} : { ifVersion }),
   };

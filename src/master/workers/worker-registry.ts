@@ -18,6 +18,8 @@ import type {
   WorkerState,
   WorkerStatus,
 } from "../../base/cluster.ts";
+import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
+import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
@@ -62,6 +64,7 @@ export type Attach = {
   readonly version: string;
   readonly takesChanges?: boolean;
   readonly keeps?: boolean;
+  readonly takesZones?: boolean;
 };
 
 export type Welcome = Extract<WorkerOrder, { readonly kind: "welcome" }>;
@@ -107,6 +110,8 @@ export type RegisteredWorker = {
   takesChanges: boolean;
   /** It can store `workers://` files. */
   keeps: boolean;
+  /** It understands `zoned` in the worker list. */
+  takesZones: boolean;
   /** Monotonic time of the last contact, or when the stream broke. */
   seenMonotonicMs: number;
   seenWallMs: number;
@@ -141,6 +146,8 @@ export type RegistryEvents = {
    */
   readonly onLive: (worker: RegisteredWorker) => void;
   readonly onLost: (worker: RegisteredWorker) => void;
+  /** A price change has split a region into zones, or joined them. The list has changed. */
+  readonly onRezoned?: () => void;
 };
 
 export class WorkerRegistry {
@@ -154,6 +161,9 @@ export class WorkerRegistry {
   #draining: ReadonlySet<WorkerId> = new Set();
   #listVersion = 0;
   #list: WorkerList | undefined;
+  #prices: PriceView | undefined;
+  /** The domains of the current list, and the regions that a price change could split. */
+  #zones: { readonly candidates: readonly PriceLocation[]; readonly domains: Domains } | undefined;
 
   constructor(dependencies: {
     readonly blockMap: BlockMap;
@@ -169,6 +179,11 @@ export class WorkerRegistry {
 
   listen(events: RegistryEvents): void {
     this.#events = events;
+  }
+
+  /** Splits regions into zones according to these prices. Until it is called, every domain is a region. */
+  followPrices(prices: PriceView): void {
+    this.#prices = prices;
   }
 
   /** Starts the range of list versions for a new term. */
@@ -190,13 +205,35 @@ export class WorkerRegistry {
   /** The serving workers and the list's version. Returns the same object until it changes. */
   get list(): WorkerList {
     if (this.#list === undefined) {
-      const workers = [...this.#workers.values()]
-        .filter(({ state }) => isServing(state))
-        .map(({ address, state }): WorkerAddress => (state === "draining" ? { ...address, draining: true } : address));
+      const { zoned } = this.domains;
+      const workers = this.serving().map(
+        ({ address: { zoned: _claimed, ...address }, state }): WorkerAddress => ({
+          ...address,
+          ...(state === "draining" ? { draining: true } : {}),
+          ...(zoned.size > 0 && zoned.has(locationOfPlace(address.place)) ? { zoned: true } : {}),
+        }),
+      );
       workers.sort((a, b) => (a.id < b.id ? -1 : 1));
       this.#list = { version: this.#listVersion, workers };
     }
     return this.#list;
+  }
+
+  /** The sharing domains of `list`. While a worker of an older release serves, all of them are regions. */
+  get domains(): Domains {
+    if (this.#zones === undefined) {
+      const serving = this.serving();
+      const isUnderstood = serving.every(({ takesZones }) => takesZones);
+      const candidates = isUnderstood ? regionsWithZones(serving.map(({ address }) => address.place)) : [];
+      this.#zones = { candidates, domains: this.#priced(candidates) };
+    }
+    return this.#zones.domains;
+  }
+
+  #priced(regions: readonly PriceLocation[]): Domains {
+    return regions.length === 0 || this.#prices === undefined
+      ? Domains.regions
+      : Domains.priced(regions, this.#prices.current);
   }
 
   get(id: WorkerId): RegisteredWorker | undefined {
@@ -245,6 +282,7 @@ export class WorkerRegistry {
       known.version = attach.version;
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
+      known.takesZones = attach.takesZones === true;
       known.isReporting = true;
       const { nextSequence } = known;
       sink.push(sameIncarnation && nextSequence !== undefined ? { ...welcome, nextSequence } : welcome);
@@ -283,6 +321,7 @@ export class WorkerRegistry {
       version: attach.version,
       takesChanges: attach.takesChanges === true,
       keeps: attach.keeps === true,
+      takesZones: attach.takesZones === true,
       seenMonotonicMs: this.#clock.monotonicMs(),
       seenWallMs: this.#clock.wallMs(),
       nextSequence: undefined,
@@ -374,8 +413,12 @@ export class WorkerRegistry {
     return this.#seen(id, incarnation);
   }
 
-  /** Detects lost workers. Call a few times per `lossTimeoutMs`. */
+  /** Detects lost workers, and price changes that affect the domains. Call a few times per `lossTimeoutMs`. */
   tick(): void {
+    if (this.#zones?.domains.equals(this.#priced(this.#zones.candidates)) === false) {
+      this.#changeList();
+      this.#events.onRezoned?.();
+    }
     const now = this.#clock.monotonicMs();
     for (const worker of this.#workers.values()) {
       const silentMs = now - worker.seenMonotonicMs;
@@ -450,6 +493,7 @@ export class WorkerRegistry {
   #changeList(): void {
     this.#listVersion++;
     assert(Number.isSafeInteger(this.#listVersion), "versions of the list of workers are safe integers");
+    this.#zones = undefined;
     this.#list = undefined;
   }
 }

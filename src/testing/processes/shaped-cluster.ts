@@ -143,7 +143,7 @@ export class ShapedCluster {
       worker: {
         id: name,
         masters: [...this.masters.addresses],
-        place: `${regions?.[region] ?? `shaped/region-${region}`}/zone/${name}`,
+        place: placeIn(regions?.[region] ?? `shaped/region-${region}`, name),
         advertise: address,
         dirs: [{ path: join(directory, name), capacity }],
         data: `${address}:${dataPort}`,
@@ -274,4 +274,9 @@ export async function until(what: string, timeoutMs: number, holds: () => Promis
     if (performance.now() > endMs) throw new Error(`no ${what} after ${timeoutMs / 1000} s`);
     await sleep(50);
   }
+}
+
+/** A network of the testbed can stand for a region, or for one zone: `aws/us-east-1/a`. */
+function placeIn(network: string, host: string): string {
+  return network.split("/").length === 3 ? `${network}/${host}` : `${network}/zone/${host}`;
 }

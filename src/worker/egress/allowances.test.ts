@@ -38,7 +38,7 @@ test("what was reserved for a read that broke off is free at once, also while ot
   for (let i = 0; i < 10; i++) {
     const read = {};
     const leave = await enter(allowances, read, 40);
-    allowances.moved(file, store, self, 1, read);
+    allowances.moved(file, { from: store, to: self, way: "store" }, 1, read);
     leave();
   }
   await enter(allowances, {}, 50);
@@ -55,7 +55,7 @@ test("a read that is whole leaves what others of its file have reserved", async 
   await enter(allowances, {}, 40);
   const read = {};
   const leave = await enter(allowances, read, 40);
-  allowances.moved(file, store, self, 40, read);
+  allowances.moved(file, { from: store, to: self, way: "store" }, 40, read);
   leave();
   const tooMuch = enter(allowances, {}, 21);
   await Promise.resolve();

@@ -11,7 +11,8 @@ import {
   countsFor,
   type EgressBudget,
 } from "../../base/egress/budget.ts";
-import type { PriceLocation, PriceView } from "../../base/egress/prices.ts";
+import type { EgressWay } from "../../base/egress/egress.ts";
+import { type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -78,6 +79,8 @@ type Found = {
   readonly accounts: readonly Account[];
 };
 
+type Transfer = { readonly from: PriceLocation; readonly to: PriceLocation; readonly way: EgressWay };
+
 export type Entry = {
   readonly file: CountedFile;
   readonly from: PriceLocation;
@@ -131,10 +134,10 @@ export class Allowances {
   }
 
   /** Charges transferred bytes; `read` identifies a read that has entered. */
-  moved(file: CountedFile, from: PriceLocation, to: PriceLocation, bytes: number, read?: object): void {
+  moved(file: CountedFile, { from, to, way }: Transfer, bytes: number, read?: object): void {
     if (this.#accounts.length === 0) return;
     for (const account of this.#of(file, from, to)) {
-      const amount = this.#amount(account, from, to, bytes);
+      const amount = charge(account, bytes, this.#deps.prices.current.dollarsPerGb(from, to, way));
       account.left -= amount;
       if (read !== undefined) useReserved(account, read, amount);
       account.movedSince += amount;
@@ -199,7 +202,7 @@ export class Allowances {
     for (;;) {
       const accounts = this.#of(file, from, self);
       const nowMs = clock.monotonicMs();
-      const short = accounts.filter((account) => this.#freeOf(account) < this.#amount(account, from, self, bytes));
+      const short = accounts.filter((account) => this.#freeOf(account) < this.#amount(account, from, bytes));
       const goesOn = priority() === readerPriority && short.every(({ budget }) => budget.readers === "continue");
       if (short.length === 0 || goesOn) return this.#reserve(accounts, read, from, bytes);
       for (const { budget, refusal } of short) {
@@ -213,7 +216,7 @@ export class Allowances {
           `budget ${name}: no master has granted this worker an allowance: check that the cluster has a leader`,
         );
       }
-      for (const account of short) account.least = Math.max(account.least, this.#amount(account, from, self, bytes));
+      for (const account of short) account.least = Math.max(account.least, this.#amount(account, from, bytes));
       onDemand();
       const late = new AbortController();
       const timer = clock.timer(deadlineMs - nowMs, () => late.abort());
@@ -226,7 +229,7 @@ export class Allowances {
 
   #reserve(accounts: readonly Account[], key: object, from: PriceLocation, bytes: number): () => void {
     const reads = accounts.map((account) => {
-      const read: Read = { left: this.#amount(account, from, this.#deps.self, bytes) };
+      const read: Read = { left: this.#amount(account, from, bytes) };
       account.reads.set(key, read);
       account.reserved += read.left;
       account.usedMs = this.#deps.clock.monotonicMs();
@@ -256,13 +259,18 @@ export class Allowances {
 
   #find({ mountId, path }: CountedFile, from: PriceLocation, to: PriceLocation): readonly Account[] {
     const directory = path.slice(0, Math.max(1, path.lastIndexOf("/")));
-    const moved = { directory, mount: this.#deps.mountPath(mountId), from, to };
+    const moved = { directory, mount: this.#deps.mountPath(mountId), from: regionOf(from), to };
     return this.#accounts.filter(({ budget }) => countsFor(budget, moved));
   }
 
-  #amount({ budget }: Account, from: PriceLocation, to: PriceLocation, bytes: number): number {
-    const { current } = this.#deps.prices;
-    return amountOf(budget, { bytes, microDollars: (bytes / 1000) * current.dollarsPerGb(from, to) });
+  /** The most that a read can cost, whether `from` is a store or a worker. */
+  #amount(account: Account, from: PriceLocation, bytes: number): number {
+    const { prices, self } = this.#deps;
+    const [store, peer] = [
+      prices.current.dollarsPerGb(from, self, "store"),
+      prices.current.dollarsPerGb(from, self, "region"),
+    ];
+    return charge(account, bytes, Math.max(store, peer));
   }
 
   #wake(): void {
@@ -287,4 +295,8 @@ function useReserved(account: Account, key: object, amount: number): void {
 
 function overBudget(budget: string, message: string): HeadpondError {
   return new HeadpondError("denied", message, { details: { budget } });
+}
+
+function charge({ budget }: Account, bytes: number, dollarsPerGb: number): number {
+  return amountOf(budget, { bytes, microDollars: (bytes / 1000) * dollarsPerGb });
 }

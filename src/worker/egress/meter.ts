@@ -1,5 +1,5 @@
 /**
- * Counts every byte that enters this worker from outside its region, on arrival, including failed, repeated and aborted
+ * Counts every byte that enters this worker from outside its domain, on arrival, including failed, repeated and aborted
  * reads. Counting a chunk costs one addition.
  *
  * The persisted value of a row is an upper bound: the count, a margin, and the outstanding bytes of running reads,
@@ -11,7 +11,7 @@
 
 import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
-import { microDollars, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
+import { microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
@@ -24,9 +24,9 @@ type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
 export type Movement = {
   readonly file: CountedFile;
-  /** A region (`aws/us-east-1`), or the location of a store. */
+  /** Another domain (a region or a zone), or the location of a store. */
   readonly from: PriceLocation;
-  /** True if the bytes came from the file's under store, false if from a worker in another region. */
+  /** True if the bytes came from the file's under store, false if from a worker in another domain. */
   readonly store: boolean;
   readonly bytes: number;
   /** The read passed to `begin`; absent for bytes that no read requested. */
@@ -191,21 +191,22 @@ export class EgressMeter {
   /** Counts received bytes. */
   moved({ file, from, store, bytes, read }: Movement): void {
     this.#totalBytes += bytes;
-    this.#deps.allowances.moved(file, from, this.#deps.self, bytes, read);
+    const way = store ? "store" : "region";
+    this.#deps.allowances.moved(file, { from, to: this.#deps.self, way }, bytes, read);
     const open = read === undefined ? undefined : this.#reads.get(read);
     if (open !== undefined) {
       const cameBytes = Math.min(bytes, open.leftBytes);
       open.leftBytes -= cameBytes;
       open.row.openBytes -= cameBytes;
     }
-    void this.#add(this.#row(file, from, store ? "store" : "region"), bytes);
+    void this.#add(this.#row(file, from, way), bytes);
   }
 
   /** Announces an upload to the under store, which must await the result, if any. Rejects like `begin`. */
   uploaded(file: CountedFile, bytes: number): Promise<void> | undefined {
     const { stores, self, allowances } = this.#deps;
     const to = stores.spot(file.mountId);
-    allowances.moved(file, self, to, bytes);
+    allowances.moved(file, { from: self, to, way: "upload" }, bytes);
     return this.#add(this.#row(file, to, "upload"), bytes);
   }
 
@@ -341,10 +342,10 @@ export class EgressMeter {
       mount: named(mount?.path ?? "/"),
       store: named(mount?.uri ?? ""),
       directory: named(path.slice(0, Math.max(1, path.lastIndexOf("/")))),
-      from,
+      from: regionOf(from),
       to,
       way,
-      dollarsPerGb: prices.current.dollarsPerGb(from, to),
+      dollarsPerGb: prices.current.dollarsPerGb(from, to, way),
     };
     const known = this.#rows.get(keyOf(about));
     if (known !== undefined) return known;

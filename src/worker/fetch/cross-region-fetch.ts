@@ -93,7 +93,7 @@ export async function fetchFromOutside(
     // This region may be the one that is cut off. A reader gets the error; a load keeps waiting.
     const nowMs = clock.monotonicMs();
     const isRegionAway = sources.some(({ from }) => from !== "origin" && pace.isPassedOver(from, nowMs));
-    const mayPass = error.retryable && (isRegionAway || originFailuresOf(error) === 0);
+    const mayPass = !isFinal(error) && (isRegionAway || originFailuresOf(error) === 0);
     const isHopeful = mayPass && nowMs - hopefulMs < loadPatienceMs;
     if (fill.priority === readerPriority || !isHopeful) throw error;
     makeRoom(resources);
@@ -114,6 +114,8 @@ async function fromEach(
   let originError: HeadpondError | undefined;
   for (const source of order) {
     const { from, holders } = source;
+    // After a final error of the under store, only a cached copy can help.
+    if (originError !== undefined && isFinal(originError) && holders.length === 0) continue;
     // A holder does not wait, so it cannot form a cycle.
     if (holders.length === 0 && fill.waits.domains.has(from)) continue;
     const attempt = new AbortController();
@@ -127,10 +129,10 @@ async function fromEach(
     } catch (thrown) {
       if (signal.aborted || fill.phase !== "filling") throw thrown;
       const error = toHeadpondError(thrown);
-      if (from === "origin" && isFinal(error)) throw error;
       const { awayMs, slowMs } = outsideFetchLimits;
       if (thrown === slow) pace.passOver(from, clock.monotonicMs() + slowMs);
-      else if (awayCodes.has(error.code)) pace.passOver(from, clock.monotonicMs() + awayMs);
+      else if (awayCodes.has(error.code) && !(from === "origin" && isFinal(error)))
+        pace.passOver(from, clock.monotonicMs() + awayMs);
       if (from === "origin") originError = error;
       const { file, block } = fill;
       logger.debug("a block comes from the next source", { id: file.id, block, from, error: error.message });

@@ -1,10 +1,11 @@
 /**
  * Ranks the sources from which a block can enter a region, cheapest first: workers of other regions, and the under
- * store. If the under store is free, it is the only source and no other worker is queried.
+ * store. A region that is split into zones is several domains here. If the under store is free, it is the first source,
+ * and only the other zones of the region stand in for it. Links with an unknown price relay nothing that has a store.
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
-import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
+import { type PriceLocation, type Prices, regionOf } from "../../base/egress/prices.ts";
 import { sourcesOfBlock } from "../../base/egress/routes.ts";
 import type { BlockIndex, MountId, WorkerId } from "../../base/ids.ts";
 import { hashText } from "../../base/rendezvous.ts";
@@ -62,16 +63,23 @@ export class CrossRegionSources {
     const { current } = prices;
     if (!isAlone && !this.#deps.hasStore(file.descriptor.mountId)) {
       const held = [...(await this.#holders(file, block))].map(([from, workers]) => ({ from, holders: workers }));
-      const cost = ({ from }: OutsideSource): number => (from === "origin" ? 0 : current.dollarsPerGb(from, to));
+      const cost = ({ from }: OutsideSource): number =>
+        from === "origin" ? 0 : Math.min(Number.MAX_VALUE, current.routingCost(from, to, "region"));
       // If no holder delivers, the placeholder store supplies the error.
       return [...held.sort((a, b) => cost(a) - cost(b)), origin];
     }
-    if (isAlone || current.dollarsPerGb(store, to) === 0) return onlyOrigin;
+    const cost = (from: PriceLocation | "origin"): number =>
+      from === "origin" ? current.routingCost(store, to, "store") : current.routingCost(from, to, "region");
+    const isFree = cost("origin") === 0;
+    if (isAlone || (isFree && to === regionOf(to))) return onlyOrigin;
+    const holders = await this.#holders(file, block);
+    const sourceOf = (from: PriceLocation | "origin"): OutsideSource =>
+      from === "origin" ? origin : { from, holders: holders.get(from) ?? [] };
+    const otherZones = [...holders.keys()].filter((from) => regionOf(from) === regionOf(to));
+    if (isFree) return [origin, ...otherZones.map(sourceOf)];
     const domains = loading.of(file.id);
     const tree =
       domains.length > 1 ? sourcesOfBlock({ to, domains, origin: store, block, prices: current }) : ["origin" as const];
-    const holders = await this.#holders(file, block);
-    const cost = (from: PriceLocation | "origin"): number => current.dollarsPerGb(from === "origin" ? store : from, to);
     const [first = "origin"] = tree;
     // A cached block needs no wait and causes no further cost.
     const held = [...holders.keys()].filter((from) => cost(from) <= cost("origin"));
@@ -81,9 +89,10 @@ export class CrossRegionSources {
       ...(first === "origin" ? [] : [first]),
       ...held,
       ...tree,
-      ...domains.filter((from) => from !== to),
+      ...otherZones,
+      ...domains.filter((from) => from !== to && Number.isFinite(cost(from))),
     ]);
-    return [...order].map((from) => ({ from, holders: from === "origin" ? [] : (holders.get(from) ?? []) }));
+    return [...order].map(sourceOf);
   }
 
   /**
@@ -111,8 +120,8 @@ export class CrossRegionSources {
   isCheap(file: OutsideFile, from: PriceLocation): boolean {
     const { members, prices, placeOf } = this.#deps;
     const { current } = prices;
-    const originCost = current.dollarsPerGb(placeOf(file.descriptor.mountId), members.domain);
-    return originCost > 0 && current.dollarsPerGb(from, members.domain) <= originCost;
+    const originCost = current.routingCost(placeOf(file.descriptor.mountId), members.domain, "store");
+    return originCost > 0 && current.routingCost(from, members.domain, "region") <= originCost;
   }
 
   async #holders(file: OutsideFile, block: BlockIndex): Promise<ReadonlyMap<PriceLocation, readonly WorkerId[]>> {

@@ -263,6 +263,7 @@ export class MasterLink {
       version: worker.software,
       takesChanges: true,
       keeps: true,
+      takesZones: true,
     };
     const background: Promise<void>[] = [];
     const guard = (work: Promise<void>): void => {

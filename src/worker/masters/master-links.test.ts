@@ -361,11 +361,11 @@ test("a worker counts by public prices until a master tells it others, and by th
   const [from, to] = ["aws/us-east-1" as PriceLocation, "gcp/us-central1" as PriceLocation];
   master.welcome(true, 1);
   await worker.settle(2000);
-  assert.deepEqual([worker.prices.current.version, worker.prices.current.dollarsPerGb(from, to)], [0, 0.09]);
+  assert.deepEqual([worker.prices.current.version, worker.prices.current.dollarsPerGb(from, to)], [0, 0.0838]);
   master.prices = { version: 3, links: [{ from: "aws/*", to: "gcp/*", dollarsPerGb: 0.01 }] };
   await worker.settle(2000);
   assert.deepEqual([worker.prices.current.version, worker.prices.current.dollarsPerGb(from, to)], [3, 0.01]);
   master.prices = { ...defaultTable, version: 4 };
   await worker.settle(2000);
-  assert.equal(worker.prices.current.dollarsPerGb(from, to), 0.09);
+  assert.equal(worker.prices.current.dollarsPerGb(from, to), 0.0838);
 });

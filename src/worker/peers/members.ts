@@ -1,9 +1,10 @@
-/** The live workers, from the masters' versioned list, and their ownership order within each region. */
+/** The live workers, from the masters' versioned list, and their ownership order within each domain: a region, or a zone. */
 
 import type { ListedWorker } from "../../base/cluster.ts";
-import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
+import { Domains } from "../../base/egress/domains.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
-import { egressDomain, type Place } from "../../base/place.ts";
+import type { Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
 import type { Clock } from "../../io/clock.ts";
 
@@ -19,8 +20,9 @@ const ordersMax = 2000;
 
 export class Members {
   readonly self: WorkerId;
-  /** This worker's region. */
-  readonly domain: PriceLocation;
+  readonly #place: Place;
+  #domains = Domains.regions;
+  #domain: PriceLocation;
   readonly #clock: Clock;
   #list: MemberList = { version: 0, workers: [] };
   #changedMs = 0;
@@ -38,8 +40,14 @@ export class Members {
 
   constructor(options: { readonly self: WorkerId; readonly place: Place; readonly clock: Clock }) {
     this.self = options.self;
-    this.domain = locationOfPlace(options.place);
+    this.#place = options.place;
+    this.#domain = this.#domains.of(options.place);
     this.#clock = options.clock;
+  }
+
+  /** This worker's domain. It can change with the list. */
+  get domain(): PriceLocation {
+    return this.#domain;
   }
 
   get version(): number {
@@ -59,6 +67,8 @@ export class Members {
       this.#suspectedUntilMs.clear();
     }
     this.#list = list;
+    this.#domains = Domains.listed(list.workers);
+    this.#domain = this.#domains.of(this.#place);
     this.#byId.clear();
     this.#brokenUntilMs.clear();
     this.#orders.clear();
@@ -100,12 +110,12 @@ export class Members {
   }
 
   #workersIn(domain: PriceLocation): readonly ListedWorker[] {
-    return this.#list.workers.filter(({ place }) => egressDomain(place) === domain);
+    return this.#list.workers.filter(({ place }) => this.#domains.of(place) === domain);
   }
 
   domainOf(worker: WorkerId): PriceLocation | undefined {
     const place = this.place(worker);
-    return place === undefined ? undefined : locationOfPlace(place);
+    return place === undefined ? undefined : this.#domains.of(place);
   }
 
   /** All workers are in this region. */
