@@ -219,8 +219,11 @@ function parseDirectoryText(entry: string): { path: string; capacity?: string } 
 
 /** Token issuers; in string form `https://login.example=headpond` (issuer and audience), separated by commas. */
 export function issuers(help: string): Setting<readonly TokenIssuer[]> {
-  const known = ["issuer", "audience", "keys", "name", "groups", "prefix"];
+  const files = ["keysFile", "tokenFile", "ca"];
+  const known = ["issuer", "audience", "keys", ...files, "name", "groups", "prefix"];
   const parse = (raw: unknown): readonly TokenIssuer[] => {
+    if (typeof raw === "string" && /^\s*[[{]/.test(raw))
+      throw wrong(raw, "valid JSON: put keys and values in double quotes");
     const items: unknown = typeof raw === "string" ? raw.split(",").map(parseIssuerText) : raw;
     if (!Array.isArray(items)) throw wrong(raw, "a list of { issuer, audience }");
     const all = items.map((item: unknown) => {
@@ -235,13 +238,16 @@ export function issuers(help: string): Setting<readonly TokenIssuer[]> {
       if (typeof name !== "string" || name === "") throw wrong(name, "the name of one claim");
       if (typeof groups !== "string") throw wrong(groups, "the name of one claim");
       if (typeof prefix !== "string") throw wrong(prefix, 'a prefix: write it in quotes, e.g. "sso:"');
-      const parsed = { issuer, audience, name, groups, prefix };
+      const paths = Object.entries(given).filter(([key]) => files.includes(key));
+      for (const [key, path] of paths)
+        if (typeof path !== "string" || path === "") throw wrong(path, `a path for ${key}`);
+      const parsed = { issuer, audience, name, groups, prefix, ...Object.fromEntries(paths) };
       return keys === undefined ? parsed : { ...parsed, keys: String(keys) };
     });
     checkIssuers(all);
     return all;
   };
-  return { kind: "list of { issuer, audience, keys, name, groups, prefix }", initial: [], help, parse };
+  return { kind: `list of { ${known.join(", ")} }`, initial: [], help, parse };
 }
 
 function parseIssuerText(entry: string): { issuer: string; audience: string } {

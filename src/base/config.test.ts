@@ -186,3 +186,25 @@ test("docs/configuration.md is what the settings say", () => {
   const file = readFileSync(new URL("../../docs/configuration.md", import.meta.url), "utf8");
   assert.equal(file, configurationReference(), "run: node bin/headpond config docs > docs/configuration.md");
 });
+
+test("the variables that Kubernetes sets for a Service named like a section are ignored, and typos are not", () => {
+  const links = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_HTTP", "PORT", "PORT_7071_TCP", "PORT_7071_TCP_PORT"];
+  const environment = Object.fromEntries(
+    ["MASTER", "WORKER_METRICS"].flatMap((service) => links.map((link) => [`HEADPOND_${service}_${link}`, "1"])),
+  );
+  loadConfig({ environment });
+  assert.throws(() => loadConfig({ environment: { ...environment, HEADPOND_MASTER_DRI: "x" } }), /unknown variable/);
+  assert.throws(() => loadConfig({ environment: { HEADPOND_MASTER_PORT: "7070" } }), /unknown variable/);
+});
+
+test("a variable can give a list as JSON", () => {
+  const issuer = { issuer: "https://k.test", audience: "headpond", prefix: "pod:", tokenFile: "/token", ca: "/ca" };
+  const read = (text: string): unknown =>
+    loadConfig({ environment: { HEADPOND_ACCESS_ISSUERS: text, HEADPOND_WORKER_MASTERS: "[::1]:7070" } }).config[
+      "access.issuers"
+    ];
+  assert.deepEqual(read(JSON.stringify([issuer])), [{ ...issuer, name: "sub", groups: "groups" }]);
+  assert.throws(() => read("[{ issuer: x }]"), /valid JSON/);
+  assert.throws(() => read(JSON.stringify([{ ...issuer, keysFile: "/keys" }])), /keysFile replaces/);
+  assert.throws(() => read(JSON.stringify([{ ...issuer, ca: 1 }])), /a path for ca/);
+});

@@ -104,12 +104,17 @@ export class TcpConnection implements Connection {
 
 /** Whether the peer's address is a loopback address. */
 export function isFromLoopback(socket: net.Socket): boolean {
-  const host = socket.remoteAddress?.replace(/^::ffff:/i, "");
+  const host = peerHost(socket);
   return host !== undefined && isLoopback({ host, port: 0 });
 }
 
 /** `host:port` of the peer, IPv6 in brackets; `local` for unix sockets. */
 export function socketAddress(socket: net.Socket): string {
-  const { remoteAddress: host, remotePort: port = 0 } = socket;
-  return host === undefined ? "local" : formatAddress({ host, port });
+  const host = peerHost(socket);
+  return host === undefined ? "local" : formatAddress({ host, port: socket.remotePort ?? 0 });
+}
+
+/** A listener on `::` sees IPv4 peers as `::ffff:a.b.c.d`. */
+function peerHost(socket: net.Socket): string | undefined {
+  return socket.remoteAddress?.replace(/^::ffff:(?=\d+\.)/i, "");
 }

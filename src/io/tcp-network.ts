@@ -6,6 +6,7 @@
 import net from "node:net";
 import type tls from "node:tls";
 import { type Address, formatAddress } from "../base/address.ts";
+import { errnoOf } from "../base/errors.ts";
 import type { AddressGuard } from "./address-guard.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { type Refused, TcpConnection } from "./tcp-connection.ts";
@@ -135,8 +136,20 @@ export function established(
   });
 }
 
-/** Resolves when `server` listens; rejects with Node's `code` (`EADDRINUSE`, ...). */
-export function listenOn(server: net.Server, options: net.ListenOptions): Promise<void> {
+/**
+ * Resolves when `server` listens; rejects with Node's `code` (`EADDRINUSE`, ...). `::` stands for both families, or
+ * for IPv4 alone if the kernel has no IPv6.
+ */
+export async function listenOn(server: net.Server, options: net.ListenOptions): Promise<void> {
+  try {
+    await listenOnce(server, options);
+  } catch (error) {
+    if (options.host !== "::" || errnoOf(error) !== "EAFNOSUPPORT") throw error;
+    await listenOnce(server, { ...options, host: "0.0.0.0" });
+  }
+}
+
+function listenOnce(server: net.Server, options: net.ListenOptions): Promise<void> {
   return new Promise((resolve, reject) => {
     server.once("error", reject);
     server.listen({ backlog: 4096, ...options }, () => {

@@ -53,6 +53,12 @@ export type TokenIssuer = {
   readonly audience: string;
   /** URL of its keys. Default: from the issuer's discovery document. */
   readonly keys?: string;
+  /** A local file with its keys, instead of a URL. */
+  readonly keysFile?: string;
+  /** A file with a bearer token for fetching its keys. */
+  readonly tokenFile?: string;
+  /** A file with more CAs to trust when fetching its keys. */
+  readonly ca?: string;
   /** The claim that holds the caller's name. */
   readonly name: string;
   /** The claim that holds the caller's groups, if present. */

@@ -32,11 +32,16 @@ export function isTrustedKeysUrl(url: string): boolean {
 
 /** Throws `invalid` for settings that could never work, or that would let one issuer name another's users. */
 export function checkIssuers(issuers: readonly TokenIssuer[]): void {
-  for (const [index, { issuer, keys = issuer, prefix }] of issuers.entries()) {
+  for (const [index, { issuer, keys, keysFile, tokenFile, ca, prefix }] of issuers.entries()) {
     const refuse = (why: string): never => {
       throw new HeadpondError("invalid", `${issuer}: ${why}`);
     };
-    if (!isTrustedKeysUrl(keys)) refuse(`its keys must come from an https:// address, not from ${keys}`);
+    if (keysFile !== undefined && (keys ?? tokenFile ?? ca) !== undefined) {
+      refuse("keysFile replaces keys, tokenFile and ca: leave those out");
+    }
+    if (keysFile === undefined && !isTrustedKeysUrl(keys ?? issuer)) {
+      refuse(`its keys must come from an https:// address, not from ${keys ?? issuer}`);
+    }
     if (!isPrintableName(`${prefix}a`) || prefix.startsWith("group:")) {
       refuse(`a name cannot begin with the prefix ${JSON.stringify(prefix)}`);
     }

@@ -2,12 +2,13 @@
 
 import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
-import { parseAddressSetting } from "../../base/address.ts";
+import { formatAddress, parseAddressSetting } from "../../base/address.ts";
 import type { LoadedConfig, SettingKey } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalType, MoveSettings } from "../../journal/migration.ts";
 import type { Context } from "../core/context.ts";
 import { parsePairs } from "../fs/change.ts";
+import { wildcardHost } from "../roles/listen-family.ts";
 import { MoveDriver, type MoveTargetMaster } from "./move-driver.ts";
 
 export async function migrateOnline(context: Context, flags: Readonly<Record<string, unknown>>): Promise<number> {
@@ -82,7 +83,7 @@ function settingsFor({ raw, sources }: LoadedConfig, to: JournalType, address: s
   }
   if (to === "raft" && settings["journal.raft.listen"] === undefined) {
     const { host, port } = parseAddressSetting(address);
-    settings["journal.raft.listen"] = `${isIP(host) === 0 ? "0.0.0.0" : host}:${port}`;
+    settings["journal.raft.listen"] = formatAddress({ host: isIP(host) === 0 ? wildcardHost() : host, port });
   }
   return settings;
 }

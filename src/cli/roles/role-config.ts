@@ -5,6 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { readConfigFile } from "../core/config-file.ts";
 import type { Context } from "../core/context.ts";
 import { type Role, storedForRole } from "../core/stored-tls.ts";
+import { withListenFamily } from "./listen-family.ts";
 
 /** The configuration file, the environment and `--set`. */
 export function configInput({ flags, settings }: Pick<Context, "flags" | "settings">): ConfigInput {
@@ -16,7 +17,7 @@ export function loadRoleConfig(input: ConfigInput, role: Role, isJoining = false
   const loaded = loadConfig({ ...input, stored: (config) => storedForRole(config, role, isJoining) });
   const problems = ineffective(loaded.config, role);
   if (problems.length > 0) throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
-  return loaded;
+  return { ...loaded, config: withListenFamily(loaded.config) };
 }
 
 /**

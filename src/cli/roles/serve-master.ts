@@ -5,6 +5,7 @@
 
 import { join } from "node:path";
 import { formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
+import type { TokenIssuer } from "../../base/auth/access.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
 import { issuerWarnings } from "../../base/auth/issuers.ts";
 import { type Config, withSettings } from "../../base/config.ts";
@@ -17,7 +18,7 @@ import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Metrics } from "../../io/metrics.ts";
-import { readOutboundSettings } from "../../io/outbound/settings.ts";
+import { readOutboundSettings, withAuthority } from "../../io/outbound/settings.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { readBootId } from "../../journal/directory.ts";
 import type { JournalPlace } from "../../journal/move/moving-journal.ts";
@@ -84,14 +85,20 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const namespace = await openNamespace(config, runtime);
     closers.push(() => namespace.close());
     const outbound = readOutboundSettings(process.env);
-    const outside = new HttpClient({ clock, outbound });
-    closers.push(() => outside.close());
     // Guarded, because users who create webhooks choose where this machine connects.
     const receivers = new HttpClient({ clock, outbound, guard: given.storeGuard });
     closers.push(() => receivers.close());
     const record = await readAccessRecord(disk, directory);
     const trusted = config["access.issuers"];
-    const issuers = trusted.length === 0 ? undefined : new TokenIssuers({ issuers: trusted, http: outside, clock });
+    const issuerClients = new Map<string | undefined, HttpClient>();
+    closers.push(async () => void (await Promise.all([...issuerClients.values()].map((client) => client.close()))));
+    const httpFor = ({ ca }: TokenIssuer): HttpClient => {
+      const client =
+        issuerClients.get(ca) ?? new HttpClient({ clock, outbound: withAuthority(outbound, "the issuer's ca", ca) });
+      issuerClients.set(ca, client);
+      return client;
+    };
+    const issuers = trusted.length === 0 ? undefined : new TokenIssuers({ issuers: trusted, httpFor, clock });
     // The journal announces this master's addresses as soon as it listens.
     const made: { master?: Master } = {};
     const journal = await makeMovingJournal({

@@ -11,6 +11,7 @@ import { readAuthority } from "../core/certificate-files.ts";
 import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
+import { wildcardHost } from "../roles/listen-family.ts";
 import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
 
 export function addInvite(certs: Command, signal: AbortSignal): void {
@@ -47,7 +48,8 @@ async function invite(
   const invited = parseRole(flags["role"], ["master", "worker"]);
   const days = parseDays(flags["days"]);
   const goodForMs = parseDurationMs(String(flags["for"]));
-  const listen = parseAddressSetting(flags["listen"]);
+  const named = parseAddressSetting(flags["listen"]);
+  const listen = named.host === "0.0.0.0" ? { ...named, host: wildcardHost() } : named;
   const [{ issueTo, makeAuthority }, { Invitation }] = await Promise.all([
     import("../../io/tls/authority.ts"),
     import("../../io/tls/invitation.ts"),

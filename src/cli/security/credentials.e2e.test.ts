@@ -43,7 +43,7 @@ before(async () => {
   const intermediate = new Authority(directory, "intermediate");
   const signed = new Authority(directory, "root").signAuthority("middle");
   await save("intermediate.key", signed.key);
-  const trusted = await save("intermediate.pem", signed.certificate);
+  const ca = await save("intermediate.pem", signed.certificate);
   const { certificate: cert, key } = intermediate.sign("issuer");
   const pair = await generateKeyPair("ES256");
   const keys = JSON.stringify({ keys: [await exportJWK(pair.publicKey)] });
@@ -64,11 +64,12 @@ before(async () => {
     },
     access: {
       tokenFile: await save("node-secret", windowsText(nodeSecret)),
-      issuers: [{ issuer, audience: "headpond", keys: `${issuer}/keys`, groups: "realm_access.roles", prefix: "sso:" }],
+      issuers: [
+        { issuer, audience: "headpond", keys: `${issuer}/keys`, ca, groups: "realm_access.roles", prefix: "sso:" },
+      ],
     },
   };
-  const environment = { ...process.env, NODE_EXTRA_CA_CERTS: trusted };
-  master = await startConfiguredRole("master", "master", directory, config, { environment });
+  master = await startConfiguredRole("master", "master", directory, config);
   await ok(["login"], {}, windowsText(await ok(["access", "on"])));
 });
 after(async () => {

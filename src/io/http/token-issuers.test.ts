@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { after, before, test } from "node:test";
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
 import type { TokenIssuer } from "../../base/auth/access.ts";
@@ -19,6 +21,7 @@ let second: Pair;
 let published: JWK[];
 let questions = 0;
 let isAway = false;
+let requiredLogin: string | undefined;
 const clock = new ManualClock();
 
 const published1 = async ({ publicKey }: Pair, kid: string): Promise<JWK> => ({
@@ -36,6 +39,7 @@ before(async () => {
     handler: async (request, response) => {
       questions++;
       if (isAway) return response.empty(503);
+      if (request.headers["authorization"] !== requiredLogin) return response.empty(401);
       response.json(
         200,
         request.path === "/keys" ? { keys: published } : { issuer: address, jwks_uri: `${address}/keys` },
@@ -60,7 +64,7 @@ const settings = (more: Partial<TokenIssuer> = {}): TokenIssuer => ({
   ...more,
 });
 const issuersWith = (more?: Partial<TokenIssuer>): TokenIssuers =>
-  new TokenIssuers({ issuers: [settings(more)], http, clock });
+  new TokenIssuers({ issuers: [settings(more)], httpFor: () => http, clock });
 
 function sign({ privateKey }: Pair, kid: string, claims: Record<string, unknown> = {}): Promise<string> {
   const nowSeconds = Math.floor(clock.wallMs() / 1000);
@@ -133,9 +137,34 @@ test("keys are not fetched over plain HTTP", async () => {
   };
   const issuers = new TokenIssuers({
     issuers: [settings({ keys: "http://keys.example/jwks" })],
-    http: { request } as unknown as HttpClient,
+    httpFor: () => ({ request }) as unknown as HttpClient,
     clock,
   });
   await assert.rejects(issuers.check(await sign(second, "2")), { code: "unavailable", message: /https/ });
   assert.equal(asked, 0);
+});
+
+test("keys are fetched with the current token of tokenFile, or read from keysFile", async (t) => {
+  const directory = mkdtempSync(`${tmpdir()}/headpond-issuer-`);
+  t.after(() => {
+    rmSync(directory, { recursive: true });
+    requiredLogin = undefined;
+  });
+  [isAway, requiredLogin, published] = [false, "Bearer second", [await published1(first, "1")]];
+  const token = await sign(first, "1");
+  const [tokenFile, keysFile] = [`${directory}/token`, `${directory}/keys.json`];
+  await assert.rejects(issuersWith().check(token), /status 401: give the issuer a tokenFile/);
+  const withToken = issuersWith({ tokenFile });
+  writeFileSync(tokenFile, "first\n");
+  await assert.rejects(withToken.check(token), /status 401: check the token in /);
+  writeFileSync(tokenFile, "second\n");
+  assert.equal((await withToken.check(token)).name, "ann");
+
+  const withKeys = issuersWith({ keysFile });
+  await assert.rejects(withKeys.check(token), /keys\.json: ENOENT/);
+  writeFileSync(keysFile, "hidden");
+  await assert.rejects(withKeys.check(token), /keys\.json: it is not JSON$/);
+  writeFileSync(keysFile, JSON.stringify({ keys: published }));
+  assert.equal((await withKeys.check(token)).name, "ann");
+  await assert.rejects(withKeys.check(await sign(second, "1")), { code: "unauthenticated" });
 });

@@ -1,17 +1,19 @@
 /**
  * Verifies JWTs from external issuers: OpenID Connect for users, Kubernetes for pods. Keys (JWKS, RFC 7517) come from
- * the configured URL or from OpenID Connect Discovery.
+ * the configured URL or file, or from OpenID Connect Discovery.
  *
  * A token is accepted only with an asymmetric signature of its issuer, for this cluster's audience, and until it
  * expires. Rotated keys are picked up within 30 s. While an issuer is unreachable, its cached keys remain in use.
  * Opaque and encrypted tokens are not supported.
  */
 
+import { readFile } from "node:fs/promises";
 import type { JSONWebKeySet, JWTPayload } from "jose";
 import type { TokenIssuer } from "../../base/auth/access.ts";
 import { isTrustedKeysUrl, ownerOf, type TokenOwner } from "../../base/auth/issuers.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import type { Clock } from "../clock.ts";
 import { digestHex } from "../hash/hash.ts";
 import type { HttpClientRequest } from "./client.ts";
@@ -52,18 +54,23 @@ const accept = "application/jwk-set+json, application/json";
 
 export class TokenIssuers {
   readonly #issuers: Map<string, TokenIssuer>;
-  readonly #http: Requester;
+  readonly #httpFor: (issuer: TokenIssuer) => Requester;
   readonly #clock: Clock;
   readonly #keys = new Map<string, Keys>();
   readonly #fetching = new Map<string, Promise<Keys>>();
   /** Verified tokens, by hash. */
   readonly #owners = new BoundedMap<string, TokenOwner>({ entriesMax: ownersMax });
 
-  constructor(parts: { readonly issuers: readonly TokenIssuer[]; readonly http: Requester; readonly clock: Clock }) {
+  /** `httpFor` returns a client that trusts the issuer's `ca`. */
+  constructor(parts: {
+    readonly issuers: readonly TokenIssuer[];
+    readonly httpFor: (issuer: TokenIssuer) => Requester;
+    readonly clock: Clock;
+  }) {
     this.#issuers = new Map(parts.issuers.map((issuer) => [issuer.issuer, issuer]));
     const google = this.#issuers.get(`https://${googleIssuer}`);
     if (google !== undefined) this.#issuers.set(googleIssuer, google);
-    this.#http = parts.http;
+    this.#httpFor = parts.httpFor;
     this.#clock = parts.clock;
   }
 
@@ -141,28 +148,48 @@ export class TokenIssuers {
   async #fetchKeys(issuer: TokenIssuer): Promise<Keys> {
     const atMs = this.#clock.monotonicMs();
     const discovery = `${issuer.issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
-    const at = issuer.keys ?? String((await this.#read(discovery))["jwks_uri"]);
-    const set = (await this.#read(at)) as unknown as JSONWebKeySet;
+    const at = issuer.keysFile ?? issuer.keys ?? String((await this.#read(discovery, issuer))["jwks_uri"]);
+    const set = (await this.#read(at, issuer)) as unknown as JSONWebKeySet;
     if (!Array.isArray(set?.keys)) throw new HeadpondError("unavailable", `${at} is not a JSON Web Key Set`);
     const keys = { set, atMs };
     this.#keys.set(issuer.issuer, keys);
     return keys;
   }
 
-  async #read(url: string): Promise<Readonly<Record<string, unknown>>> {
-    const problem = (why: string, cause?: unknown): HeadpondError =>
-      new HeadpondError("unavailable", `cannot fetch the token issuer's keys from ${url}: ${why}`, {
-        cause,
-      });
-    if (!isTrustedKeysUrl(url)) throw problem("it must be an https:// address");
+  /** `source` is a URL or the issuer's `keysFile`. */
+  async #read(source: string, issuer: TokenIssuer): Promise<Readonly<Record<string, unknown>>> {
     try {
-      const signal = AbortSignal.timeout(requestTimeoutMs);
-      const answer = await this.#http.request({ method: "GET", url, headers: { accept }, signal });
-      const text = await answer.text(documentBytesMax);
-      if (answer.status === 200) return JSON.parse(text) as Readonly<Record<string, unknown>>;
-      throw problem(`status ${answer.status}`);
+      const text = issuer.keysFile === undefined ? await this.#download(source, issuer) : await readText(source);
+      return parseDocument(text);
     } catch (error) {
-      throw isHeadpondError(error) && error.message.includes(url) ? error : problem((error as Error).message, error);
+      const message = `cannot fetch the token issuer's keys from ${source}: ${(error as Error).message}`;
+      throw new HeadpondError("unavailable", message, { cause: error });
     }
+  }
+
+  async #download(url: string, issuer: TokenIssuer): Promise<string> {
+    if (!isTrustedKeysUrl(url)) throw new Error("it must be an https:// address");
+    const { tokenFile } = issuer;
+    // Read each time, because the kubelet replaces the token.
+    const login = tokenFile === undefined ? {} : { authorization: `Bearer ${await readText(tokenFile)}` };
+    const signal = AbortSignal.timeout(requestTimeoutMs);
+    const response = await this.#httpFor(issuer).request({ method: "GET", url, headers: { accept, ...login }, signal });
+    const text = await response.text(documentBytesMax);
+    if (response.status === 200) return text;
+    const remedy = tokenFile === undefined ? "give the issuer a tokenFile" : `check the token in ${tokenFile}`;
+    throw new Error(`status ${response.status}${[401, 403].includes(response.status) ? `: ${remedy}` : ""}`);
+  }
+}
+
+async function readText(path: string): Promise<string> {
+  return decodeTextFile(await readFile(path), path).trim();
+}
+
+/** The parser's own message would quote the text to unauthenticated callers. */
+function parseDocument(text: string): Readonly<Record<string, unknown>> {
+  try {
+    return { ...(JSON.parse(text) as object) };
+  } catch {
+    throw new Error("it is not JSON");
   }
 }

@@ -39,7 +39,7 @@ export class Senders {
       groups: "groups",
       prefix: "",
     };
-    this.#google = new TokenIssuers({ issuers: [issuer], http: outside, clock });
+    this.#google = new TokenIssuers({ issuers: [issuer], httpFor: () => outside, clock });
   }
 
   /** `token` is a bearer token sent besides the secret. Throws `invalid` for a malformed or badly signed message. */
