@@ -31,7 +31,7 @@ const packFirst = 'npm install --global "$(npm pack --silent GIT_URL)"';
 /** Where the program begins, and its threads, which it looks for beside itself. */
 const entries = ["src/cli/main.ts", "src/io/**/*-thread.ts"];
 /** Packages with compiled code: they are looked for in node_modules. */
-const native = ["koffi", "lmdb"];
+const native = ["@node-rs/crc32", "koffi", "lmdb"];
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) await main();
 

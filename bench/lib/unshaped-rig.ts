@@ -66,6 +66,8 @@ export class Rig {
     const environment = {
       ...process.env,
       HEADPOND_WORKER_THREADS: String(threads),
+      // Reading ahead does the engine's read early: it is not a cost of the load, and would count as read back.
+      HEADPOND_WORKER_READ_AHEAD: "off",
       ...(tls === undefined ? {} : tlsEnvironment(tls)),
       ...more,
     };

@@ -155,6 +155,16 @@ export const settings = {
     ["claims", "owners"],
     "Distribution strategy for loads. `claims`: faster workers fetch more blocks and pass them round a ring. `owners`: each block comes from its owner (docs/internals/distribution.md).",
   ),
+  "worker.digests": choice(
+    "shared",
+    ["shared", "local"],
+    "Which workers compute a file's SHA-256 or CRC-64. `shared`: one worker per region, and the others compare their block checksums with it. `local`: this worker computes every digest itself (docs/internals/worker.md).",
+  ),
+  "worker.readAhead": choice(
+    "auto",
+    ["auto", "off"],
+    "With `auto`, the worker reads each loaded file into the page cache while memory is available, so that an engine's first read does not wait for the disk.",
+  ),
   "worker.files": choice(
     "off",
     ["off", "ready"],

@@ -4,11 +4,12 @@ import { parentPort } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { readSmallFiles } from "./disk/file-reads.ts";
+import { endSha256, scanBlocks } from "./hash/scan-blocks.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
 import { joinMemory } from "./system/shared-buffers.ts";
 import { systemCalls } from "./system/system-calls.ts";
 
-const operations: readonly Operation<never, unknown, unknown, never>[] = [readSmallFiles];
+const operations: readonly Operation<never, unknown, unknown, never>[] = [scanBlocks, endSha256, readSmallFiles];
 
 const port = present(parentPort, "the main thread");
 const calls = new Map<number, ThreadCall>();

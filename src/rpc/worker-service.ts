@@ -12,6 +12,7 @@
  *   `x-headpond-descriptor` (JSON, base64url) describes the version for a worker that cannot reach a master.
  * - `POST /v1/groups`, for peers: many complete small files in one response (docs/formats/blocks.md).
  * - `GET /v1/holdings/<fileVersionId>`: the bitmap of cached blocks.
+ * - `GET /v1/digests/<fileVersionId>`, for peers: the result of the file's digest check (docs/formats/blocks.md).
  * - `HEAD /v1/alive`: liveness probe, `204`. With `awaits=<fileVersionId>`, the response has `x-headpond-awaits` while
  *   the worker is fetching blocks of that file.
  * - `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>`: writes the body atomically to the under store and returns `{

@@ -29,6 +29,7 @@ import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
 import { WorkersUnderStore } from "../under-store/workers.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 import type { DescribeReply, Keepers, LoadReport, MasterConnection } from "./masters/master-link.ts";
+import type { WorkerOptions } from "./wiring.ts";
 import { Worker } from "./worker.ts";
 
 /** For caches that hold no files of another cluster: their masters are not asked what they know. */
@@ -235,6 +236,8 @@ export type TestWorkerOptions = {
   readonly lanes?: Lanes;
   readonly links?: Links;
   readonly showsModels?: boolean;
+  /** Overrides any other option. */
+  readonly worker?: Partial<WorkerOptions>;
 };
 
 export const testLimits: WorkerLimits = {
@@ -356,6 +359,7 @@ export class TestCluster {
       sender: options.sender,
       lanes: options.lanes,
       limits: { ...testLimits, ...options.limits },
+      ...options.worker,
     });
   }
 

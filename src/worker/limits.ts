@@ -19,6 +19,8 @@ import { type OriginSharesLimits, originSharesLimits } from "./origin/shares.ts"
 import { type OriginLimits, originLimits } from "./origin/source.ts";
 import { type ReaderLimits, readerLimits } from "./serve/reader.ts";
 import { type ScrubLimits, scrubLimits } from "./verify/background-scrub.ts";
+import { type PeerDigestLimits, peerDigestLimits } from "./verify/peer-digests.ts";
+import { type ReadAheadLimits, readAheadLimits } from "./verify/read-ahead.ts";
 
 export type WorkerLimits = {
   readonly cache: BlockCacheLimits;
@@ -57,8 +59,8 @@ export type WorkerLimits = {
   readonly peerControlConnectionsMax: number;
   readonly readerStreamsMax: number;
   readonly peerStreamsMax: number;
-  /** File digests computed concurrently, one thread each. */
-  readonly digestThreadsMax: number;
+  readonly digests: PeerDigestLimits;
+  readonly readAhead: ReadAheadLimits;
   /** Objects written through at once. */
   readonly writesMax: number;
   /** How long `close` lets readers finish. */
@@ -98,7 +100,8 @@ export const workerLimits: WorkerLimits = {
   peerControlConnectionsMax: 8,
   readerStreamsMax: 2048,
   peerStreamsMax: 256,
-  digestThreadsMax: 4,
+  digests: peerDigestLimits,
+  readAhead: readAheadLimits,
   writesMax: 32,
   closeGraceMs: 5000,
 };

@@ -28,6 +28,9 @@ export class WorkerMetrics {
   readonly filled: (source: "origin" | "peer" | "region") => void;
   readonly evicted: () => void;
   readonly damaged: (where: "disk" | "peer" | "file") => void;
+  readonly digestChecked: (method: "computed" | "peer") => void;
+  readonly digestReadBack: (bytes: number) => void;
+  readonly readAhead: (bytes: number, result: "read" | "skipped") => void;
   readonly stale: () => void;
   readonly sentOn: () => void;
   readonly #originBytesOf = new Map<FileVersionId, number>();
@@ -86,6 +89,22 @@ export class WorkerMetrics {
       this.damagedBlocks++;
       damaged(1, { where });
     };
+    const digests = metrics.counter(
+      name("digest_checks_total"),
+      "Files that matched their digest: `computed` by this worker, or by comparing block checksums with a `peer` that computed it.",
+      ["method"],
+    );
+    this.digestChecked = (method) => digests(1, { method });
+    this.digestReadBack = metrics.counter(
+      name("digest_read_bytes_total"),
+      "Bytes read back from the cache to compute file digests.",
+    );
+    const readAhead = metrics.counter(
+      name("read_ahead_bytes_total"),
+      "Bytes of loaded files that were `read` into the page cache, or `skipped` for lack of memory.",
+      ["result"],
+    );
+    this.readAhead = (bytes, result) => readAhead(bytes, { result });
     this.stale = () => stale();
     this.sentOn = metrics.counter(
       name("peer_sent_on_total"),

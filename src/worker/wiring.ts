@@ -70,6 +70,8 @@ import { WorkerStatus } from "./status.ts";
 import { BackgroundScrub } from "./verify/background-scrub.ts";
 import { DamageLog } from "./verify/damage-log.ts";
 import { FileDigests } from "./verify/file-digest.ts";
+import { PeerDigests } from "./verify/peer-digests.ts";
+import { ReadAhead } from "./verify/read-ahead.ts";
 import { ChainReplication } from "./writes/chain-replication.ts";
 import { OfferedCopies } from "./writes/offered-copies.ts";
 import { WorkerStorageWrites } from "./writes/worker-storage-writes.ts";
@@ -120,6 +122,10 @@ export type WorkerOptions = {
   readonly tlsThreads?: TlsThreads | undefined;
   /** Machine utilization; without it no bottleneck is reported. */
   readonly machine?: { read(): MachineLoad };
+  /** With `local`, the worker computes every file digest itself instead of relying on a peer. Default: `shared`. */
+  readonly digests?: "shared" | "local";
+  /** Memory that loaded files may be read ahead into. Absent: they are not read ahead. */
+  readonly spareMemoryBytes?: (() => number) | undefined;
   /** Mutual TLS between masters and workers, if enabled. */
   readonly tls?: MutualTls | undefined;
   /** Authenticates masters and workers to each other in a cluster without certificates. */
@@ -306,6 +312,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
   const { members, peers, pace, holders } = peering;
   const { links, descriptors, prices } = masters;
   const { stores, origins, egress, egressReports, allowances } = origin;
+  const { threads } = given;
   const buffers = makeBuffers(given);
   const claims = new Claims({
     clock,
@@ -394,9 +401,27 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     clock,
     logger,
     fetcher,
-    threadsMax: limits.digestThreadsMax,
+    cache,
+    threads,
+    peers: new PeerDigests({
+      clock,
+      members,
+      http: peering.bulk,
+      limits: limits.digests,
+      participants: (file) => (given.digests === "local" ? [] : (claims.of(file)?.view.participants ?? [])),
+    }),
+    onVerified: (method) => metrics.digestChecked(method),
+    onReadBack: (bytes) => metrics.digestReadBack(bytes),
     onMismatch: () => metrics.damaged("file"),
     isNowhereElse: (file) => isNowhereElse(file, stores),
+  });
+  const readAhead = new ReadAhead({
+    clock,
+    logger,
+    threads,
+    limits: limits.readAhead,
+    spareMemoryBytes: given.spareMemoryBytes,
+    onBytes: (bytes, result) => metrics.readAhead(bytes, result),
   });
   const scrub = new BackgroundScrub({ cache, buffers, fetcher, clock, logger, limits: limits.scrub });
   const identity = { workerId: given.id, incarnation };
@@ -421,9 +446,12 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     clock,
     logger,
     limits: limits.loads,
-    onOutcome: (jobId, outcome) => reports.add(jobId, outcome),
+    onOutcome: (jobId, outcome) => {
+      reports.add(jobId, outcome);
+      if (outcome.ok) readAhead.add(cache.get(outcome.id));
+    },
   });
-  return { buffers, claims, fetcher, digests, scrub, reports, loads };
+  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads };
 }
 
 function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
@@ -521,6 +549,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
       onSentOn: () => metrics.sentOn(),
     }),
     claims,
+    digests,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects: new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax }),
     admission,

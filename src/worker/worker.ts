@@ -156,6 +156,7 @@ export class Worker {
     await this.access.close();
     await scrub.close();
     await loads.close();
+    await fetching.readAhead.close();
     await claims.close();
     await copies.close();
     await server.close(this.#limits.closeGraceMs);

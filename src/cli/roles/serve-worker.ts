@@ -20,6 +20,7 @@ import { NodeLinks } from "../../io/disk/links.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { MachineMeter } from "../../io/system/machine-load.ts";
+import { spareMemoryBytes } from "../../io/system/spare-memory.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
@@ -173,6 +174,8 @@ async function startWorker(
     callerOf: parts.callerOf,
     expectsAccess: config["access.tokenFile"] !== undefined,
     machine: new MachineMeter(),
+    digests: config["worker.digests"],
+    spareMemoryBytes: config["worker.readAhead"] === "auto" ? () => spareMemoryBytes() : undefined,
     tls: network.tls,
     partToken: runtime.partToken,
     onRestored: runtime.onFatal,

@@ -1,4 +1,12 @@
-/** CRC-32C (Castagnoli, reflected polynomial 0x82f63b78) by slicing-by-8 (Kounavis and Berry, 2005). */
+/**
+ * CRC-32C (Castagnoli, reflected polynomial 0x82f63b78). Uses the CPU's instruction through the optional package
+ * `@node-rs/crc32`, and otherwise slicing-by-8 (Kounavis and Berry, 2005), which is about ten times slower.
+ */
+
+import { createRequire } from "node:module";
+
+/** Continues the CRC `previous`, which is 0 at the start. */
+type Crc32cFunction = (bytes: Uint8Array, previous: number) => number;
 
 const tables: readonly Uint32Array[] = makeTables();
 
@@ -21,39 +29,58 @@ function makeTables(): Uint32Array[] {
   return result;
 }
 
+let chosen: Crc32cFunction | undefined;
+
+/** Loads the package on first use, which most commands never reach. */
+function choose(): Crc32cFunction {
+  try {
+    const require = createRequire(import.meta.url);
+    chosen = (require("@node-rs/crc32") as { readonly crc32c: Crc32cFunction }).crc32c;
+  } catch {
+    chosen = portableCrc32c;
+  }
+  return chosen;
+}
+
+export function hasNativeCrc32c(): boolean {
+  return (chosen ?? choose()) !== portableCrc32c;
+}
+
 export class Crc32c {
-  #crc = 0xffffffff;
+  readonly #update = chosen ?? choose();
+  #crc = 0;
 
   update(bytes: Uint8Array): void {
-    const [t0, t1, t2, t3, t4, t5, t6, t7] = tables as unknown as Readonly<Record<number, Uint32Array>> &
-      [Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array];
-    let crc = this.#crc;
-    let at = 0;
-    const last = bytes.length - 8;
-    for (; at <= last; at += 8) {
-      crc ^=
-        byteAt(bytes, at) |
-        (byteAt(bytes, at + 1) << 8) |
-        (byteAt(bytes, at + 2) << 16) |
-        (byteAt(bytes, at + 3) << 24);
-      crc =
-        entry(t7, crc & 0xff) ^
-        entry(t6, (crc >>> 8) & 0xff) ^
-        entry(t5, (crc >>> 16) & 0xff) ^
-        entry(t4, crc >>> 24) ^
-        entry(t3, byteAt(bytes, at + 4)) ^
-        entry(t2, byteAt(bytes, at + 5)) ^
-        entry(t1, byteAt(bytes, at + 6)) ^
-        entry(t0, byteAt(bytes, at + 7));
-    }
-    for (; at < bytes.length; at++) crc = entry(t0, (crc ^ byteAt(bytes, at)) & 0xff) ^ (crc >>> 8);
-    this.#crc = crc;
+    this.#crc = this.#update(bytes, this.#crc);
   }
 
   /** 8 hexadecimal digits. Further updates are allowed. */
   hex(): string {
-    return ((this.#crc ^ 0xffffffff) >>> 0).toString(16).padStart(8, "0");
+    return this.#crc.toString(16).padStart(8, "0");
   }
+}
+
+export function portableCrc32c(bytes: Uint8Array, previous: number): number {
+  const [t0, t1, t2, t3, t4, t5, t6, t7] = tables as unknown as Readonly<Record<number, Uint32Array>> &
+    [Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array, Uint32Array];
+  let crc = ~previous;
+  let at = 0;
+  const last = bytes.length - 8;
+  for (; at <= last; at += 8) {
+    crc ^=
+      byteAt(bytes, at) | (byteAt(bytes, at + 1) << 8) | (byteAt(bytes, at + 2) << 16) | (byteAt(bytes, at + 3) << 24);
+    crc =
+      entry(t7, crc & 0xff) ^
+      entry(t6, (crc >>> 8) & 0xff) ^
+      entry(t5, (crc >>> 16) & 0xff) ^
+      entry(t4, crc >>> 24) ^
+      entry(t3, byteAt(bytes, at + 4)) ^
+      entry(t2, byteAt(bytes, at + 5)) ^
+      entry(t1, byteAt(bytes, at + 6)) ^
+      entry(t0, byteAt(bytes, at + 7));
+  }
+  for (; at < bytes.length; at++) crc = entry(t0, (crc ^ byteAt(bytes, at)) & 0xff) ^ (crc >>> 8);
+  return ~crc >>> 0;
 }
 
 function byteAt(bytes: Uint8Array, index: number): number {

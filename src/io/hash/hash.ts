@@ -1,7 +1,7 @@
 /**
  * Checksums and digests. xxh64 (for blocks; WebAssembly, about 15 GB/s per core) is synchronous, because its module is
  * compiled on import. Cryptographic digests run on the calling thread at 0.8 to 2 GB/s; hash whole files with
- * `digest-threads.ts`.
+ * `scan-blocks.ts`.
  */
 
 import { createHash, createHmac, type Hash, hash, timingSafeEqual } from "node:crypto";

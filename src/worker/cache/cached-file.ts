@@ -277,6 +277,34 @@ export class CachedFile {
     return true;
   }
 
+  /**
+   * Verifies consecutive present blocks without reading them on this thread. `hash` gets the data file's descriptor and
+   * returns the xxh64 of each block. Resolves with the first block that differs, which `readBlock` can then drop.
+   */
+  async checkBlocks(
+    first: BlockIndex,
+    count: number,
+    hash: (descriptor: number) => Promise<readonly Uint8Array[]>,
+  ): Promise<BlockIndex | "intact" | "no-descriptor"> {
+    if (!this.hasDataFile) return "no-descriptor";
+    if (this.isGone) throw this.goneError();
+    return this.#withHandles(async ({ buffered }) => {
+      if (buffered.descriptor === undefined) return "no-descriptor";
+      await this.#detectForeignWrite(buffered);
+      // If verification is reset meanwhile, this is the old bitmap, so the blocks are verified again.
+      const checked = this.#checked;
+      const drops = Array.from({ length: count }, (_, i) => this.#drops.get((first + i) as BlockIndex));
+      const checksums = await hash(buffered.descriptor);
+      for (const [i, dropCount] of drops.entries()) {
+        const block = (first + i) as BlockIndex;
+        const isSame = this.#present.has(block) && this.#drops.get(block) === dropCount;
+        if (!isSame || !equalBytes(checksums[i] ?? new Uint8Array(), this.checksum(block))) return block;
+        checked.add(block);
+      }
+      return "intact";
+    });
+  }
+
   /** Reads and verifies a present block; `sum` computes xxh64. Drops a damaged block and throws `corrupt`. */
   async readBlock(
     block: BlockIndex,

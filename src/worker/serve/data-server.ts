@@ -17,6 +17,7 @@ import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
 import type { Claims } from "../loads/claims.ts";
+import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
 import type { FileRoutes } from "./file-routes.ts";
@@ -33,6 +34,7 @@ export type DataServerOptions = {
   readonly objects: ObjectRoutes;
   readonly copies: CopyRoutes;
   readonly claims: Pick<Claims, "serve">;
+  readonly digests: Pick<FileDigests, "serve">;
   readonly admission: Admission;
   readonly rpc: Handlers<WorkerMethods>;
   readonly connectionsMax: number;
@@ -125,6 +127,9 @@ export class DataServer {
     }
     if (kind === "holdings" && method === "GET" && first !== undefined && second === undefined) {
       return peers.serveHoldings(response, first);
+    }
+    if (kind === "digests" && method === "GET" && first !== undefined && second === undefined) {
+      return this.#options.digests.serve(request, response, first);
     }
     if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
     if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {

@@ -1,33 +1,45 @@
 /**
- * Verifies the digest of a whole file, if its under store provides one. Hashes blocks as they arrive and records a
- * match in the index. On a mismatch all blocks are dropped and fetched once more, directly from the under store if
- * there is one. A second mismatch makes the version `corrupt` for a while.
+ * Verifies the digest of a whole file, if its under store provides one, and records a match in the index. The worker
+ * computes the digest while the file arrives (`local-digest.ts`), or relies on the one worker of its region that does
+ * (`peer-digests.ts`). Only its own result can condemn a file. Then all blocks are dropped and fetched once more,
+ * directly from the under store if there is one. A second mismatch makes the version `corrupt` for a while.
  */
 
-import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import { MiB } from "../../base/units.ts";
+import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
-import { DigestThreads, type ThreadedDigest } from "../../io/hash/digest-threads.ts";
+import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import { streamingDigest } from "../../io/hash/streaming-digest.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import type { HttpResponse } from "../../io/http/response.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { loadPriority } from "../slots.ts";
+import { type BlockCrc, LocalDigest } from "./local-digest.ts";
+import type { PeerDigests } from "./peer-digests.ts";
 
 /** How long a version that failed twice is refused before it is tried again. */
 const corruptMs = 60_000;
-/** One piece is hashed while the next is read. */
-const pieceBytes = MiB;
+/** Failed reads of the cache after which a check ends with `unavailable`. */
+const readFailuresMax = 3;
+
+/** How a file was found to match: by computing its digest, or by comparing block checksums with a peer. */
+export type DigestMethod = "computed" | "peer";
 
 export type FileDigestDependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Files hashed concurrently, one thread each. */
-  readonly threadsMax: number;
+  readonly cache: Pick<BlockCache, "get">;
+  readonly threads: IoThreads;
   readonly fetcher: Fetcher;
+  readonly peers: PeerDigests;
+  readonly onVerified: (method: DigestMethod) => void;
+  readonly onReadBack: (bytes: number) => void;
   readonly onMismatch: (file: CachedFile) => void;
   /** Whether the file has no under store, so that only peers can supply it. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
@@ -51,16 +63,16 @@ type Task = {
 
 export class FileDigests {
   readonly #deps: FileDigestDependencies;
-  readonly #threads: DigestThreads;
   readonly #tasks = new Map<CachedFile, Task>();
   readonly #mismatches = new Map<FileVersionId, { count: number; atMs: number }>();
   /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
   readonly #dropCounts = new WeakMap<CachedFile, number>();
-  #closed = false;
+  /** CRCs that were computed as the blocks arrived. */
+  readonly #crcs = new WeakMap<CachedFile, Map<BlockIndex, BlockCrc>>();
+  readonly #closing = new AbortController();
 
   constructor(dependencies: FileDigestDependencies) {
     this.#deps = dependencies;
-    this.#threads = new DigestThreads(dependencies);
   }
 
   /** Whether readers of the whole file must wait for the digest. */
@@ -79,9 +91,33 @@ export class FileDigests {
     };
   }
 
+  /** The CRC to compute for the file's blocks as they arrive, if this worker needs one. */
+  crcFor(file: CachedFile): CrcAlgorithm | undefined {
+    const algorithm = file.descriptor.digest?.algorithm;
+    if (algorithm === "sha256" || !this.isPending(file)) return undefined;
+    return this.#deps.peers.verifierOf(file) === undefined ? algorithm : undefined;
+  }
+
+  /** Records the CRC of an arriving block, whose xxh64 is `checksum`. */
+  onCrc(file: CachedFile, block: BlockIndex, crc: string, checksum: Uint8Array): void {
+    getOrCreate(this.#crcs, file, () => new Map()).set(block, { crc, checksum: Uint8Array.from(checksum) });
+  }
+
+  /** `GET /v1/digests/<fileVersionId>`. */
+  async serve(request: HttpRequest, response: HttpResponse, idText: string): Promise<void> {
+    const { id } = parseFileVersionId(idText);
+    const file = this.#deps.cache.get(id);
+    if (file?.descriptor.digest === undefined) throw new HeadpondError("not-found", `no digest of ${id} is known here`);
+    // A complete file from before a restart may still be waiting in `catchUp`.
+    if (file.isFull) this.noteChange(file, false);
+    response.json(200, await this.#deps.peers.answer(file, this.#tasks.get(file)?.done, request.signal));
+  }
+
   /** A block was added or removed. */
   noteChange(file: CachedFile, removed: boolean): void {
-    if (this.#closed || !this.isPending(file)) return;
+    if (this.#closing.signal.aborted || !this.isPending(file)) return;
+    // Asked here because the list of participants is gone once the last block has arrived.
+    this.#deps.peers.verifierOf(file);
     const task = this.#tasks.get(file);
     if (task === undefined) {
       if (!removed) this.#start(file, false);
@@ -104,7 +140,7 @@ export class FileDigests {
   /** Verifies, one at a time, the complete but unverified files of a previous run. Never rejects. */
   async catchUp(files: readonly CachedFile[]): Promise<void> {
     for (const file of files) {
-      if (this.#closed) return;
+      if (this.#closing.signal.aborted) return;
       // `verify` logs and drops a bad file itself.
       if (file.isComplete && !file.isGone) await this.verify(file).catch(() => {});
     }
@@ -131,11 +167,10 @@ export class FileDigests {
   }
 
   async close(): Promise<void> {
-    this.#closed = true;
+    this.#closing.abort(new HeadpondError("unavailable", "the worker is stopping"));
     const tasks = [...this.#tasks.values()];
     for (const task of tasks) task.wake();
     await Promise.all(tasks.map((task) => task.done.catch(() => {})));
-    await this.#threads.close();
   }
 
   #start(file: CachedFile, demanded: boolean): Task {
@@ -144,26 +179,61 @@ export class FileDigests {
     promise.catch(() => {});
     this.#tasks.set(file, task);
     this.#run(task)
-      .finally(() => this.#tasks.delete(file))
+      .finally(() => {
+        this.#tasks.delete(file);
+        this.#crcs.delete(file);
+      })
       .then(resolve, reject);
     return task;
   }
 
   async #run(task: Task): Promise<void> {
     const { file } = task;
-    for (;;) {
-      const generation = task.generation;
-      const value = await this.#compute(task);
-      if (generation !== task.generation || value === undefined) continue;
-      if (value === file.descriptor.digest?.value) {
-        await file.flush();
-        await file.setDigestVerified();
-        this.#mismatches.delete(file.id);
-        this.#deps.fetcher.forgetFile(file);
-        return;
+    for (let readFailures = 0; readFailures < readFailuresMax; ) {
+      const { generation } = task;
+      const outcome = await this.#check(task);
+      if (outcome?.value === file.descriptor.digest?.value) await file.flush();
+      if (generation !== task.generation) continue;
+      if (outcome === undefined) {
+        readFailures++;
+        continue;
       }
-      this.#refuse(file, value);
-      throw mismatch(file);
+      if (outcome.value !== file.descriptor.digest?.value) {
+        this.#refuse(file, outcome.value);
+        throw mismatch(file);
+      }
+      await file.setDigestVerified();
+      this.#mismatches.delete(file.id);
+      this.#deps.fetcher.forgetFile(file);
+      return this.#deps.onVerified(outcome.method);
+    }
+    throw new HeadpondError("unavailable", `${file.descriptor.path}: could not read the file to verify its digest`);
+  }
+
+  /** One attempt. Undefined if a block was dropped or could not be read. */
+  async #check(task: Task): Promise<{ readonly value: string; readonly method: DigestMethod } | undefined> {
+    const { file, generation } = task;
+    const { peers } = this.#deps;
+    const { signal } = this.#closing;
+    const local = new LocalDigest(file, { ...this.#deps, crcOf: (block) => this.#crcs.get(file)?.get(block) });
+    try {
+      for (let firstMissing = 0 as BlockIndex; task.generation === generation; ) {
+        signal.throwIfAborted();
+        if (file.isGone) throw new HeadpondError("unavailable", `${file.descriptor.path} was dropped from the cache`);
+        while (firstMissing < file.blockCount && file.has(firstMissing)) firstMissing++;
+        if (local.nextBlock === file.blockCount) {
+          const value = await local.finish();
+          return value === undefined ? undefined : { value, method: "computed" };
+        }
+        const isMine = peers.verifierOf(file) === undefined;
+        if (isMine && local.nextBlock < firstMissing) {
+          if (!(await local.advance(firstMissing))) return undefined;
+        } else if (firstMissing < file.blockCount) await this.#awaitBlock(task, firstMissing);
+        else if (await peers.confirm(file, signal)) return { value: local.expected, method: "peer" };
+      }
+      return undefined;
+    } finally {
+      await local.close();
     }
   }
 
@@ -193,52 +263,10 @@ export class FileDigests {
     this.#deps.onMismatch(file);
   }
 
-  /** Undefined: start over. */
-  async #compute(task: Task): Promise<string | undefined> {
-    const { digest } = task.file.descriptor;
-    const growing = this.#threads.begin(present(digest, "a digest to compare with").algorithm);
-    try {
-      return (await this.#sum(task, growing)) ? await growing.hex() : undefined;
-    } finally {
-      growing.drop();
-    }
-  }
-
-  /** Hashes the whole file in order. False: start over. */
-  async #sum(task: Task, digest: ThreadedDigest): Promise<boolean> {
-    const { file, generation } = task;
-    const { fetcher } = this.#deps;
-    const bytes = Math.min(pieceBytes, file.descriptor.blockSizeBytes);
-    let piece = new Uint8Array(bytes);
-    let summed = Promise.resolve(new Uint8Array(bytes));
-    for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
-      await this.#awaitBlock(task, block);
-      const length = file.blockLength(block);
-      for (let at = 0; at < length; ) {
-        if (task.generation !== generation) return false;
-        const count = Math.min(bytes, length - at);
-        await fetcher.readPiece(file, block, at, piece.subarray(0, count), { priority: loadPriority(9) });
-        const before = summed;
-        summed = digest.update(piece, count);
-        summed.catch(() => {});
-        piece = await before;
-        at += count;
-      }
-    }
-    return true;
-  }
-
-  async #awaitBlock(task: Task, block: BlockIndex): Promise<void> {
-    const { file } = task;
-    while (!file.has(block)) {
-      if (this.#closed) throw new HeadpondError("unavailable", "the worker is stopping");
-      if (file.isGone) throw new HeadpondError("unavailable", `${file.descriptor.path} was dropped from the cache`);
-      if (task.demanded) {
-        await this.#deps.fetcher.start(file, block, { priority: loadPriority(9) }).stored;
-        continue;
-      }
-      await new Promise<void>((resolve) => (task.wake = resolve));
-    }
+  /** Resolves when the block has arrived or anything else has changed. */
+  #awaitBlock(task: Task, block: BlockIndex): Promise<void> {
+    if (task.demanded) return this.#deps.fetcher.start(task.file, block, { priority: loadPriority(9) }).stored;
+    return new Promise<void>((resolve) => (task.wake = resolve));
   }
 }
 

@@ -1,0 +1,42 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import fc from "fast-check";
+import { CombinedCrc } from "./crc-combine.ts";
+import { Crc32c, portableCrc32c } from "./crc32c.ts";
+import { streamingDigest } from "./streaming-digest.ts";
+
+const pieces = fc.array(fc.uint8Array({ maxLength: 300, size: "max" }), { maxLength: 6 });
+
+test("the combined CRCs of pieces equal the CRC of the whole", () => {
+  const algorithms = fc.constantFrom("crc32" as const, "crc32c" as const, "crc64nvme" as const);
+  fc.assert(
+    fc.property(algorithms, pieces, (algorithm, all) => {
+      const [whole, combined] = [streamingDigest(algorithm), new CombinedCrc(algorithm)];
+      for (const piece of all) {
+        const alone = streamingDigest(algorithm);
+        alone.update(piece);
+        whole.update(piece);
+        combined.append(alone.hex(), piece.length);
+      }
+      assert.equal(combined.hex(), whole.hex());
+    }),
+    { seed: 34 },
+  );
+});
+
+test("both implementations of CRC-32C agree with the published vector and each other, also on shared memory", () => {
+  assert.equal(portableCrc32c(Buffer.from("123456789"), 0), 0xe3069283);
+  fc.assert(
+    fc.property(pieces, (all) => {
+      const crc = new Crc32c();
+      for (const piece of all) {
+        const shared = new Uint8Array(new SharedArrayBuffer(piece.length + 3), 3);
+        shared.set(piece);
+        crc.update(shared);
+      }
+      const portable = all.reduce((previous, piece) => portableCrc32c(piece, previous), 0);
+      assert.equal(Number.parseInt(crc.hex(), 16), portable);
+    }),
+    { seed: 34 },
+  );
+});

@@ -1,0 +1,63 @@
+/**
+ * Estimates how much page cache this process can fill without taking memory that is in use: free memory plus inactive
+ * file pages, less a tenth of the total. It is the smallest such value of the machine and of every memory cgroup that
+ * the process is in (versions 1 and 2), because page cache is charged to the cgroup that reads it. 0 outside Linux.
+ */
+
+import { readFileSync } from "node:fs";
+import { KiB } from "../../base/units.ts";
+
+const reserveShare = 0.1;
+
+/** The files of a memory cgroup (the kernel's admin-guide/cgroup-v2 and cgroup-v1/memory). */
+const hierarchies = [
+  {
+    line: /^0::(.*)$/m,
+    root: "/sys/fs/cgroup",
+    limits: ["memory.max", "memory.high"],
+    usage: "memory.current",
+    inactive: "inactive_file",
+  },
+  {
+    line: /^[0-9]+:(?:[^:]*,)?memory(?:,[^:]*)?:(.*)$/m,
+    root: "/sys/fs/cgroup/memory",
+    limits: ["memory.limit_in_bytes"],
+    usage: "memory.usage_in_bytes",
+    inactive: "total_inactive_file",
+  },
+] as const;
+
+/** `read` returns the text of a file, or "" if it cannot be read. */
+export function spareMemoryBytes(read: (path: string) => string = textOf): number {
+  const machine = read("/proc/meminfo");
+  const unused = (field(machine, "MemFree:") + field(machine, "Inactive(file):")) * KiB;
+  let spare = unused - field(machine, "MemTotal:") * KiB * reserveShare;
+  const membership = read("/proc/self/cgroup");
+  for (const { line, root, limits, usage, inactive } of hierarchies) {
+    const names = line.exec(membership)?.[1]?.split("/").filter(Boolean);
+    // In a container the root may be the process's own cgroup, and the deeper paths do not exist.
+    for (let depth = names?.length ?? -1; depth >= 0; depth--) {
+      const directory = [root, ...(names ?? []).slice(0, depth)].join("/");
+      const values = limits.map((name) => Number.parseInt(read(`${directory}/${name}`), 10));
+      const limit = Math.min(...values.filter(Number.isFinite));
+      if (!Number.isFinite(limit)) continue;
+      const used = Number(read(`${directory}/${usage}`)) - field(read(`${directory}/memory.stat`), inactive);
+      spare = Math.min(spare, limit * (1 - reserveShare) - used);
+    }
+  }
+  return Math.max(0, Math.floor(spare));
+}
+
+/** The number after `name` at the start of a line, or 0. */
+function field(text: string, name: string): number {
+  const line = text.split("\n").find((each) => each.startsWith(`${name} `));
+  return Number.parseInt(line?.slice(name.length) ?? "0", 10);
+}
+
+function textOf(path: string): string {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return "";
+  }
+}
