@@ -7,6 +7,7 @@ import net from "node:net";
 import tls from "node:tls";
 import type { Address } from "../base/address.ts";
 import type { Connection, Listener, Network } from "./network.ts";
+import { systemAuthorities } from "./outbound/trust.ts";
 import { TcpConnection } from "./tcp-connection.ts";
 import { boundAddress, established, listenOn } from "./tcp-network.ts";
 import { certificatesIn, trustAnchors } from "./tls/certificates.ts";
@@ -36,7 +37,7 @@ export class TlsNetwork implements Network {
     const options: tls.ConnectionOptions = {
       host: address.host,
       port: address.port,
-      ...(ca === undefined ? {} : { ca }),
+      ca: ca ?? systemAuthorities(),
       ...(certificate === undefined ? {} : { cert: certificate }),
       ...(key === undefined ? {} : { key }),
       // SNI does not allow an IP address, but it is still verified.

@@ -85,6 +85,7 @@ const googleOptions: OptionTable = {
   credentials: "secret",
   anonymous: "boolean",
   userProject: "text",
+  hierarchical: "boolean",
   partSize: "size",
   ...requestOptions,
 };
@@ -130,7 +131,7 @@ const schemes: Readonly<Record<string, Scheme>> = {
   http: httpScheme,
   https: httpScheme,
   hf: {
-    options: { endpoint: "text", token: "secret", ...requestOptions },
+    options: { endpoint: "text", token: "secret", redirectHosts: "text", ...requestOptions },
     normalise: (uri) => formatHubUri(parseHubUri(uri)),
     open: openHub,
   },
@@ -266,6 +267,7 @@ async function openGoogle(opening: Opening): Promise<UnderStore> {
     endpoint,
     ...(isAnonymous ? {} : { tokens: await googleTokens(clock, outbound, () => options.secret("credentials")) }),
     ...(userProject === undefined ? {} : { userProject }),
+    isHierarchical: options.boolean("hierarchical", false),
   };
   return openObjectStore(opening, {
     uri: bucketUri("gs", place),
@@ -396,6 +398,11 @@ async function openHub(opening: Opening): Promise<UnderStore> {
   const client = new HubClient({
     endpoint,
     ...(token === undefined ? {} : { token }),
+    redirectHosts:
+      options
+        .text("redirectHosts")
+        ?.toLowerCase()
+        .match(/[^\s,*.][^\s,]*/g) ?? [],
     renewToken: () => options.secret("token"),
     gates: {
       questions: gate(`questions ${account}`),

@@ -22,9 +22,10 @@ import type { UnderStore } from "./under-store.ts";
 
 const clock = new NodeClock();
 const host = "store.corp.test";
+const mirror = "mirror.corp.test";
 const content = Buffer.from(new Random(35).bytes(3_000_000));
 const authority = await makeAuthority("company", clock.wallMs(), 10);
-const issued = await issue(authority, { names: [host], use: "part", nowMs: clock.wallMs(), days: 1 });
+const issued = await issue(authority, { names: [host, mirror], use: "part", nowMs: clock.wallMs(), days: 1 });
 const requests: { readonly url: string; readonly headers: http.IncomingHttpHeaders; readonly body: Buffer }[] = [];
 
 /** By a part of the request's URL. Any other request is for `content`. */
@@ -53,12 +54,20 @@ function documents(origin: string): Readonly<Record<string, string | object>> {
 async function respond(request: http.IncomingMessage, response: http.ServerResponse): Promise<void> {
   const { url = "", headers, method } = request;
   requests.push({ url, headers, body: Buffer.concat(await request.toArray()) });
+  if (headers.host?.startsWith(mirror)) {
+    response.writeHead(308, { location: `https://${headers.host.replace(mirror, host)}${url}` }).end();
+    return;
+  }
   const [, document] = Object.entries(documents(`https://${headers.host}`)).find(([part]) => url.includes(part)) ?? [];
   const range = headers.range && { "content-range": `bytes 0-${content.length - 1}/${content.length}` };
   if (typeof document === "object")
     response.setHeader("content-type", "application/json").end(JSON.stringify(document));
   else if (document !== undefined || method === "PUT") response.setHeader("etag", '"1"').end(document);
   else response.writeHead(range ? 206 : 200, { etag: '"1"', "content-length": content.length, ...range }).end(content);
+}
+
+function serve(request: http.IncomingMessage, response: http.ServerResponse): void {
+  respond(request, response).catch(() => response.destroy());
 }
 
 describe("behind a proxy", { skip: whyNoProxy() }, () => {
@@ -93,11 +102,11 @@ describe("behind a proxy", { skip: whyNoProxy() }, () => {
   }
 
   before(async () => {
-    proxy = await startForwardProxy([host], "ann", "secret");
+    proxy = await startForwardProxy([host, mirror], "ann", "secret");
     fs.writeFileSync(fileOf("ca.pem"), authority.certificate);
     fs.writeFileSync(fileOf("identity"), "who-i-am");
     for (const server of Object.values(servers)) {
-      server.on("request", (request, response) => void respond(request, response).catch(() => response.destroy()));
+      server.on("request", serve);
       await listenOn(server, { host: "127.0.0.1", port: 0 });
     }
   });
@@ -162,6 +171,14 @@ describe("behind a proxy", { skip: whyNoProxy() }, () => {
     await assert.rejects(open(t, "gs://b", { ca: `file:${fileOf("none")}` }), /option ca .*none\) cannot be read/);
   });
 
+  test("a Hub mirror may pass requests on to an allowed host, which does not get the token", async (t) => {
+    const options = { endpoint: originOf("https").replace(host, mirror), ca: fileOf("ca.pem"), token: "hidden" };
+    await assert.rejects((await open(t, "hf://acme/tiny", options)).head(""), /store\.corp\.test.*redirectHosts/);
+    await (await open(t, "hf://acme/tiny", { ...options, redirectHosts: "a.test, *.CORP.test" })).head("");
+    const { host: last, authorization } = requests.at(-1)?.headers ?? {};
+    assert.deepEqual([last, authorization], [new URL(originOf("https")).host, undefined]);
+  });
+
   test("AWS STS is reached for a pod's role", async (t) => {
     setVariables(t, {
       ...{ AWS_ROLE_ARN: "arn:aws:iam::1:role/r", AWS_WEB_IDENTITY_TOKEN_FILE: fileOf("identity") },
@@ -196,4 +213,23 @@ describe("behind a proxy", { skip: whyNoProxy() }, () => {
     await (await open(t, "az://container", { endpoint: originOf("https"), ca: fileOf("ca.pem") })).list("");
     assert.equal(requests.at(-1)?.headers.authorization, "Bearer granted");
   });
+});
+
+test("a bucket at an IPv6 address is listed and read directly", async (t) => {
+  const server = http.createServer(serve);
+  const error = await listenOn(server, { host: "::1", port: 0 }).catch((failure: unknown) => failure);
+  if (error !== undefined) return t.skip("this machine has no IPv6");
+  t.after(() => server.close());
+  const address = `[::1]:${boundAddress(server).port}`;
+  const options = { endpoint: `http://${address}`, accessKeyId: "a", secretAccessKey: "s", region: "us-east-1" };
+  const dependencies = { disk: new NodeDisk(), clock, logger: silentLogger, metrics: new Metrics(), environment: {} };
+  const store = await openUnderStore("s3://b", options, dependencies);
+  t.after(() => store.close());
+  requests.length = 0;
+  await store.list("");
+  await store.read("k", { position: 0, length: content.length, etag: '"1"', onChunk: () => {} });
+  assert.deepEqual(
+    requests.map(({ headers }) => headers.host),
+    [address, address],
+  );
 });

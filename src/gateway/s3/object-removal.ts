@@ -5,12 +5,13 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
+import type { XmlNode } from "../../base/xml.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { type Conditions, isConditional, readConditions, requireConditions } from "./conditions.ts";
 import { removeMarker } from "./directory-markers.ts";
 import { objectPath } from "./object-names.ts";
 import { S3Error, toS3Error } from "./s3-error.ts";
-import { malformed, readXml, type XmlNode } from "./xml-reading.ts";
+import { malformed, readXml } from "./xml-reading.ts";
 import { xmlDocument, xmlElement, xmlText } from "./xml-writing.ts";
 
 const keysMax = 1000;

@@ -6,7 +6,9 @@
 import http from "node:http";
 import https from "node:https";
 import type { Duplex } from "node:stream";
+import { callbackify } from "node:util";
 import { formatAddress } from "../../base/address.ts";
+import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { AddressGuard } from "../address-guard.ts";
 import { connectionTimeout, proxyRefusal } from "./failures.ts";
@@ -54,9 +56,9 @@ export class OutboundAgents {
   }
 
   #routed(agent: http.Agent, secure: boolean): http.Agent {
+    const connect = callbackify((origin: Origin) => this.#connect(origin));
     agent.createConnection = (target, callback) => {
-      const done = callback as (error: Error | null, socket?: Duplex) => void;
-      this.#connect(originOfRequest(target, secure)).then((socket) => done(null, socket), done);
+      connect(originOfRequest(target, secure), present(callback, "the agent's callback"));
       return undefined;
     };
     return agent;

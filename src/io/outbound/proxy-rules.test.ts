@@ -57,7 +57,7 @@ test("credentials are percent-decoded, and a malformed proxy is refused without 
     assert.throws(
       () => proxyOf("https://a.test", { HTTPS_PROXY }),
       (error) =>
-        isHeadpondError(error, "invalid") && /^HTTPS_PROXY/.test(error.message) && !/hidden/.test(error.message),
+        isHeadpondError(error, "invalid") && error.message.startsWith("HTTPS_PROXY") && !/hidden/.test(error.message),
     );
   }
 });

@@ -47,10 +47,15 @@ export function readAuthorities({ name, source }: AuthoritySource): string[] {
   }
 }
 
-function buildTrust(sources: readonly AuthoritySource[]): Trust {
+/** Node's and the system's CAs, as PEM. */
+export function systemAuthorities(): string[] {
   // Loaded on demand: it would be a third of a short command's start-up time.
-  const { createSecureContext, getCACertificates } = process.getBuiltinModule("node:tls");
-  const all = [...getCACertificates("default"), ...getCACertificates("system")];
+  const { getCACertificates } = process.getBuiltinModule("node:tls");
+  return [...new Set([...getCACertificates("default"), ...getCACertificates("system")].map((pem) => pem.trim()))];
+}
+
+function buildTrust(sources: readonly AuthoritySource[]): Trust {
+  const all = systemAuthorities();
   const problems: string[] = [];
   for (const source of sources) {
     try {
@@ -60,6 +65,7 @@ function buildTrust(sources: readonly AuthoritySource[]): Trust {
     }
   }
   const ca = [...new Set(all.map((pem) => pem.trim()))];
+  const { createSecureContext } = process.getBuiltinModule("node:tls");
   return { context: createSecureContext({ ca, allowPartialTrustChain: true }), problems };
 }
 

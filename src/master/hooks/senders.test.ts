@@ -117,10 +117,10 @@ describe("Amazon SNS", () => {
   });
 });
 
-it("Amazon EventBridge names keys as they are", async () => {
+it("Amazon EventBridge may name keys as they are or URL-encoded", async () => {
   await mountBucket(test);
   await addHook(test, "bucket", incomingHook());
-  test.memory.put("a+b%20c", new Uint8Array(1));
+  for (const key of ["a+b%20c", "a b c"]) test.memory.put(key, new Uint8Array(1));
   // https://docs.aws.amazon.com/AmazonS3/latest/userguide/ev-events.html
   const event = {
     version: "0",
@@ -136,8 +136,8 @@ it("Amazon EventBridge names keys as they are", async () => {
       reason: "PutObject",
     },
   };
-  assert.deepEqual(await (await tell(test, "bucket", event)).json(), { looks: 1 });
-  assert.ok(isKnown("/models/a+b%20c"));
+  assert.deepEqual(await (await tell(test, "bucket", event)).json(), { looks: 2 });
+  assert.ok(isKnown("/models/a+b%20c") && isKnown("/models/a b c"));
   assert.deepEqual(await (await tell(test, "bucket", event)).json(), { known: true });
 });
 

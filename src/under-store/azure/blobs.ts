@@ -18,7 +18,7 @@ import { httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { type AzureAccess, type AzureCredentials, authenticateToAzure } from "./credentials.ts";
-import { azureError } from "./errors.ts";
+import { azureCodeOf, azureError } from "./errors.ts";
 import { azureEtag, listInOrder, parseBlobPage } from "./listing.ts";
 import { AzureUpload, markHeader } from "./upload.ts";
 import { checkAzureName } from "./uri.ts";
@@ -162,13 +162,8 @@ export class AzureBlobs implements ObjectProtocol {
     return { ...staging, begin };
   }
 
-  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
-    const request = { method: "DELETE", url: this.#urlOf(objectKey), headers: { "x-ms-delete-snapshots": "include" } };
-    try {
-      await this.#requests.call("delete", objectKey, () => request, signal, [202]);
-    } catch (error) {
-      if (!isAbsence(error)) throw error;
-    }
+  remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
+    return this.#delete(objectKey, { "x-ms-delete-snapshots": "include" }, signal);
   }
 
   /** Writes the marker that Hadoop and Azure's tools use. In a hierarchical namespace it creates a real directory. */
@@ -184,9 +179,11 @@ export class AzureBlobs implements ObjectProtocol {
   async removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean> {
     const objectKey = directory.slice(0, -1);
     try {
-      if ((await this.head(objectKey, signal)) === "directory") await this.remove(objectKey, signal);
-      // rclone's marker has a trailing slash.
-      await this.remove(directory, signal);
+      if ((await this.head(objectKey, signal)) === "directory") await this.#deleteMarker(objectKey, signal);
+      // rclone's marker has a trailing slash, which a hierarchical namespace rejects.
+      await this.#deleteMarker(directory, signal).catch((error: unknown) => {
+        if (azureCodeOf(error) !== "InvalidUri") throw error;
+      });
       return true;
     } catch (error) {
       if (isHeadpondError(error, "not-empty")) return false;
@@ -196,6 +193,29 @@ export class AzureBlobs implements ObjectProtocol {
 
   close(): Promise<void> {
     return this.#requests.close();
+  }
+
+  /** Directories of a hierarchical namespace reject the snapshot header, so it is sent only if there are snapshots. */
+  async #deleteMarker(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
+    try {
+      await this.#delete(objectKey, {}, signal);
+    } catch (error) {
+      if (azureCodeOf(error) !== "SnapshotsPresent") throw error;
+      await this.remove(objectKey, signal);
+    }
+  }
+
+  async #delete(
+    objectKey: string,
+    headers: Readonly<Record<string, string>>,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const request = { method: "DELETE", url: this.#urlOf(objectKey), headers };
+    try {
+      await this.#requests.call("delete", objectKey, () => request, signal, [202]);
+    } catch (error) {
+      if (!isAbsence(error)) throw error;
+    }
   }
 
   /** `holdsSlot`: the caller holds a slot of the gate, so waiting for a second one could deadlock. */

@@ -1,6 +1,6 @@
 /** Translates Azure error responses ("Common REST API error codes", "Blob Storage error codes" in its manual). */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ObjectResponse } from "../object/requests.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
@@ -40,6 +40,13 @@ export function azureError(answer: ObjectResponse, what: string, clock: Clock): 
       return make("denied", `another client holds a lease on it: break it, or wait until it ends (${said})`);
     case "DirectoryIsNotEmpty":
       return make("not-empty", "is not empty");
+    case "SnapshotsPresent":
+      return make("denied", `the blob has snapshots (${said})`);
+    case "InvalidBlobOrBlock":
+      return make(
+        "denied",
+        `another program left blocks of an unfinished upload: remove the blob, or wait a week until Azure discards them (${said})`,
+      );
   }
   if (status === 429 || status === 503) {
     const pauseMs = retryAfterMs(headers, clock.wallMs());
@@ -54,6 +61,11 @@ export function azureError(answer: ObjectResponse, what: string, clock: Clock): 
   // A 409 is a conflict with a concurrent change of the blob, so a retry can succeed.
   const isTemporary = status >= 500 || status === 408 || status === 409;
   return new HeadpondError("under-store", `${what}: ${said}`, { retryable: isTemporary, details: { azureCode: code } });
+}
+
+/** Azure's error code, if `azureError` made this error. */
+export function azureCodeOf(error: unknown): unknown {
+  return isHeadpondError(error) ? error.details?.["azureCode"] : undefined;
 }
 
 /** Explanations and remedies for authorization errors, by Azure error code. */

@@ -293,3 +293,46 @@ asks("a copy that takes its time is waited for, and one that fails removes nothi
   await rejectsWith("under-store", store.rename("from", "to"));
   assert.equal(server.asked.filter(({ method }) => method === "DELETE").length, 1);
 });
+
+const refused = (status: number, code: string): ScriptedAnswer => ({ status, headers: { "x-ms-error-code": code } });
+
+asks("a directory of a hierarchical namespace is removed, and so is a marker with snapshots", async (server, store) => {
+  const empty = { status: 200, body: "<EnumerationResults><Blobs/></EnumerationResults>" };
+  const marker = { status: 200, headers: { "x-ms-meta-hdi_isfolder": "true" } };
+  server.answer(empty, marker, { status: 202 }, refused(400, "InvalidUri"));
+  await store.removeDirectory("old");
+  server.answer(empty, marker, refused(409, "SnapshotsPresent"), { status: 202 }, refused(404, "BlobNotFound"));
+  await store.removeDirectory("flat");
+  const deletes = server.asked.filter(({ method }) => method === "DELETE");
+  assert.deepEqual(
+    deletes.map(({ url, headers }) => `${url.slice("/models/".length)} ${headers["x-ms-delete-snapshots"] ?? ""}`),
+    ["old ", "old/ ", "flat ", "flat include", "flat/ "],
+  );
+});
+
+asks("a login page or a truncated listing does not pass for a directory", async (server, store) => {
+  for (const body of ["", "<html>Sign in</html>", "<EnumerationResults><Blobs><BlobPrefix><Name>a/</Name>"]) {
+    server.answer({ status: 200, body });
+    assert.match((await rejectsWith("under-store", store.list(""))).message, /not a list of blobs/);
+  }
+});
+
+for (const exists of [false, true]) {
+  asks(
+    `another program's uncommitted blocks are ${exists ? "reported if the blob exists" : "discarded"}`,
+    async (server, store) => {
+      const azure: ScriptedAnswer = (asked) => {
+        const { method, headers } = asked.at(-1) as (typeof asked)[number];
+        if (method === "HEAD") return exists ? { status: 200, headers: { etag } } : refused(404, "BlobNotFound");
+        if (method === "DELETE") return { status: headers["if-none-match"] === "*" ? 202 : 403 };
+        const isCleared = asked.some((request) => request.method === "DELETE");
+        return isCleared ? { status: 201, headers: { etag } } : refused(400, "InvalidBlobOrBlock");
+      };
+      server.answer(...Array.from({ length: 50 }, () => azure));
+      const writing = store.write("model.bin", { body: ReadableStream.from([bytes.subarray(0, 200_000)]) });
+      if (exists) assert.match((await rejectsWith("denied", writing)).message, /unfinished upload: remove the blob/);
+      else assert.equal((await writing).sizeBytes, 200_000);
+      assert.equal(server.asked.filter(({ method }) => method === "DELETE").length, exists ? 0 : 1);
+    },
+  );
+}

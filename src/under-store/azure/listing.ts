@@ -7,6 +7,7 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { parseXml, type XmlNode } from "../../base/xml.ts";
 import type { ObjectPage, StoredObject } from "../object/object-store.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
 
@@ -22,22 +23,23 @@ export type BlobPage = {
 /** The continuation: the store's marker and the directories held back. */
 type Position = { readonly marker: string; readonly held: readonly string[] };
 
+/** Throws `under-store` for anything but a whole listing, which must not pass for an empty directory. */
 export function parseBlobPage(xml: string): BlobPage {
+  const root = parseListing(xml);
   const files: StoredObject[] = [];
   const directories: string[] = [];
-  for (const [, kind, content = ""] of xml.matchAll(/<(Blob|BlobPrefix)>(.*?)<\/\1>/gs)) {
-    const name = nameIn(content);
-    if (kind === "BlobPrefix" || name.endsWith("/")) directories.push(name);
-    else if (/<hdi_isfolder>true</i.test(content) || /<ResourceType>directory</i.test(content))
-      directories.push(`${name}/`);
+  for (const entry of root.child("Blobs")?.children ?? []) {
+    const name = nameOf(entry);
+    const properties = entry.child("Properties");
+    if (entry.name === "BlobPrefix" || name.endsWith("/")) directories.push(name);
+    else if (isDirectory(entry)) directories.push(`${name}/`);
     else {
-      const etag = textIn(content, "Etag");
-      const sizeBytes = Number(textIn(content, "Content-Length"));
-      const modifiedMs = httpDateMs(textIn(content, "Last-Modified"));
-      files.push({ objectKey: name, sizeBytes, etag: azureEtag(etag, name), modifiedMs });
+      const sizeBytes = Number(properties?.value("Content-Length") ?? "");
+      const modifiedMs = httpDateMs(properties?.value("Last-Modified") ?? "");
+      files.push({ objectKey: name, sizeBytes, etag: azureEtag(properties?.value("Etag"), name), modifiedMs });
     }
   }
-  return { files, directories, marker: textIn(xml, "NextMarker") };
+  return { files, directories, marker: root.value("NextMarker") ?? "" };
 }
 
 /** Requests the page at `marker`, with at most `limit` names. */
@@ -69,25 +71,24 @@ export function azureEtag(etag: string | undefined, name: string): string {
   });
 }
 
+function parseListing(xml: string): XmlNode {
+  try {
+    return parseXml(xml, "EnumerationResults");
+  } catch (error) {
+    const message = `the response is not a list of blobs (${(error as Error).message}): check the endpoint and any proxy`;
+    throw new HeadpondError("under-store", message, { cause: error });
+  }
+}
+
 /** Names that XML cannot represent are URL-encoded and flagged. */
-function nameIn(content: string): string {
-  const [, encoded, name = ""] = /<Name( Encoded="true")?>(.*?)<\/Name>/s.exec(content) ?? [];
-  const text = unescapeXml(name);
-  return encoded === undefined ? text : decodeURIComponent(text);
+function nameOf(entry: XmlNode): string {
+  const { text = "", attributes } = entry.child("Name") ?? {};
+  return attributes?.["Encoded"] === "true" ? decodeURIComponent(text) : text;
 }
 
-function textIn(xml: string, name: string): string {
-  return unescapeXml(new RegExp(`<${name}>([^<]*)</${name}>`).exec(xml)?.[1] ?? "");
-}
-
-const entities: Readonly<Record<string, string>> = { amp: "&", lt: "<", gt: ">", quot: '"', apos: "'" };
-
-function unescapeXml(text: string): string {
-  return text.replace(
-    /&(?:#x([0-9a-f]{1,6})|#(\d{1,7})|(\w+));/gi,
-    (whole, hex?: string, decimal?: string, name?: string) => {
-      if (name !== undefined) return entities[name] ?? whole;
-      return String.fromCodePoint(hex === undefined ? Number(decimal) : Number.parseInt(hex, 16));
-    },
+function isDirectory(blob: XmlNode): boolean {
+  const marker = blob.child("Metadata")?.children.find(({ name }) => name.toLowerCase() === "hdi_isfolder");
+  return (
+    /^true$/i.test(marker?.text ?? "") || /^directory$/i.test(blob.child("Properties")?.value("ResourceType") ?? "")
   );
 }

@@ -12,6 +12,7 @@ import type { StoredObject } from "../object/object-store.ts";
 import type { Attempts, ObjectRequest, ObjectRequests, ObjectResponse } from "../object/requests.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
 import { bodyChunks, type WriteOptions } from "../under-store.ts";
+import { azureCodeOf } from "./errors.ts";
 import { azureEtag } from "./listing.ts";
 import { checkAzureName } from "./uri.ts";
 
@@ -77,6 +78,7 @@ export class AzureUpload {
     signal: AbortSignal | undefined,
   ): Promise<readonly string[]> {
     const upload = crypto.randomUUID();
+    let discarding: Promise<void> | undefined;
     return sendPieces(parts, blocksActiveMax, signal, async (body, number, blockSignal) => {
       if (number > blocksMax) {
         throw new HeadpondError(
@@ -92,9 +94,29 @@ export class AzureUpload {
         headers: { "content-md5": md5Of(body) },
         body,
       };
-      await this.#deps.requests.call("put-part", objectKey, () => request, blockSignal, [201]);
+      const put = (): Promise<unknown> =>
+        this.#deps.requests.call("put-part", objectKey, () => request, blockSignal, [201]);
+      await put().catch(async (error: unknown) => {
+        if (azureCodeOf(error) !== "InvalidBlobOrBlock") throw error;
+        discarding ??= this.#discardForeignBlocks(objectKey, url, blockSignal);
+        await discarding;
+        return put();
+      });
       return id;
     });
+  }
+
+  /**
+   * Uncommitted blocks with ids of another length block the upload. Deleting the blob discards them, which is done only
+   * if it has no committed content.
+   */
+  async #discardForeignBlocks(objectKey: string, url: string, signal: AbortSignal | undefined): Promise<void> {
+    const { requests } = this.#deps;
+    const found = await requests.call("head", objectKey, () => ({ method: "HEAD", url }), signal, [200, 404]);
+    if (found.status === 200) return;
+    // The condition protects a blob that is committed in the meantime. If this fails, so does the next block.
+    const request = { method: "DELETE", url, headers: { "if-none-match": "*" } };
+    await requests.call("delete", objectKey, () => request, signal, [202, 400, 404, 409, 412]);
   }
 
   #commit({ objectKey, sizeBytes, options, operation, request }: Commit): Promise<StoredObject> {
@@ -113,7 +135,7 @@ export class AzureUpload {
         return written(await this.#deps.requests.once(objectKey, { ...request, headers }, signal, [201], attempts));
       } catch (error) {
         if (ifAbsent && isHeadpondError(error, "version-mismatch")) throw alreadyExists(objectKey);
-        if (!isHeadpondError(error) || error.details?.["azureCode"] !== "InvalidBlockList") throw error;
+        if (azureCodeOf(error) !== "InvalidBlockList") throw error;
         // Another write of the blob committed first, and Azure discarded all blocks that were not in its list.
         if (ifAbsent && (await this.#deps.find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
         const message = `another write of ${objectKey} finished first: write it again`;

@@ -35,6 +35,8 @@ export type GoogleSettings = {
   readonly tokens?: AccessTokens;
   /** The project to bill for a Requester Pays bucket. */
   readonly userProject?: string;
+  /** The bucket has a hierarchical namespace, in which folders exist apart from objects. */
+  readonly isHierarchical?: boolean;
 };
 
 type Page = {
@@ -42,6 +44,9 @@ type Page = {
   readonly prefixes?: readonly string[];
   readonly nextPageToken?: string;
 };
+
+/** Marks the continuation of a deep listing that has passed the objects and reached the folders. */
+const foldersMark = "folders:";
 
 export class GoogleObjects implements ObjectProtocol {
   /** Google's own limit. */
@@ -60,9 +65,13 @@ export class GoogleObjects implements ObjectProtocol {
   }
 
   async list(prefix: string, { limit, isDeep, from, signal }: ObjectListOptions): Promise<ObjectPage> {
+    const { isHierarchical = false } = this.#settings;
+    if (isDeep && from?.startsWith(foldersMark))
+      return this.#listFolders(prefix, limit, from.slice(foldersMark.length), signal);
     const query = new URLSearchParams({
       prefix,
       ...(isDeep ? {} : { delimiter: "/" }),
+      ...(isHierarchical && !isDeep ? { includeFoldersAsPrefixes: "true" } : {}),
       maxResults: String(limit),
       fields: `items(${listedFields}),prefixes,nextPageToken`,
       ...(from === undefined ? {} : { pageToken: from }),
@@ -70,12 +79,13 @@ export class GoogleObjects implements ObjectProtocol {
     const url = `${this.#objectsUrl}?${query}`;
     const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
     const { items = [], prefixes = [], nextPageToken: next } = JSON.parse(body) as Page;
-    return pageOfKeys(items.map(storedObject), prefixes, next);
+    return pageOfKeys(items.map(storedObject), prefixes, next ?? (isHierarchical && isDeep ? foldersMark : undefined));
   }
 
-  async head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | undefined> {
+  async head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | "directory" | undefined> {
     const found = await this.#find(objectKey, signal);
-    return found === undefined ? undefined : storedObject(found);
+    if (found !== undefined) return storedObject(found);
+    return (await this.#askFolder("GET", `${objectKey}/`, signal)) === 200 ? "directory" : undefined;
   }
 
   isEtag(etag: string): boolean {
@@ -146,11 +156,33 @@ export class GoogleObjects implements ObjectProtocol {
 
   async removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean> {
     await this.remove(directory, signal);
-    return true;
+    return (await this.#askFolder("DELETE", directory, signal)) !== 409;
   }
 
   close(): Promise<void> {
     return this.#requests.close();
+  }
+
+  /** The status of a request for a folder; 409 if it is not empty. A flat bucket has no folders. */
+  async #askFolder(method: "GET" | "DELETE", folder: string, signal: AbortSignal | undefined): Promise<number> {
+    if (this.#settings.isHierarchical !== true) return 404;
+    const request = { method, url: `${this.#foldersUrl}/${encodeURIComponent(folder)}` };
+    const operation = method === "GET" ? "head" : "delete";
+    return (await this.#requests.call(operation, folder, () => request, signal, [200, 204, 404, 409])).status;
+  }
+
+  /** All folders at and below `prefix`, which a listing of objects without a delimiter omits. */
+  async #listFolders(
+    prefix: string,
+    limit: number,
+    pageToken: string,
+    signal: AbortSignal | undefined,
+  ): Promise<ObjectPage> {
+    const query = new URLSearchParams({ prefix, pageSize: String(limit), ...(pageToken === "" ? {} : { pageToken }) });
+    const url = `${this.#foldersUrl}?${query}`;
+    const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
+    const { items = [], nextPageToken: next } = JSON.parse(body) as Page;
+    return { files: [], directories: items.map(({ name }) => name), next: next && `${foldersMark}${next}` };
   }
 
   /** `holdsSlot`: the caller holds a slot of the gate, so waiting for a second one could deadlock. */
@@ -173,6 +205,10 @@ export class GoogleObjects implements ObjectProtocol {
 
   get #objectsUrl(): string {
     return `${this.#settings.endpoint}/storage/v1/b/${this.#settings.bucket}/o`;
+  }
+
+  get #foldersUrl(): string {
+    return `${this.#settings.endpoint}/storage/v1/b/${this.#settings.bucket}/folders`;
   }
 
   #urlOf(objectKey: string): string {

@@ -37,6 +37,8 @@ export type HubClientDependencies = {
   readonly token?: string;
   /** Reloads the token after the Hub rejects it, in case it was rotated. */
   readonly renewToken: () => Promise<string | undefined>;
+  /** Domains besides the Hub's own that redirects may lead to, over https. */
+  readonly redirectHosts: readonly string[];
   /** Closed with the store. */
   readonly gates: HubGates;
   /** Closed with the store. */
@@ -60,6 +62,7 @@ export type HubDocument = {
 
 type HubText = { readonly text: string; readonly link: string | undefined };
 
+const hubDomains: readonly string[] = ["hf.co", "huggingface.co"];
 const redirectsMax = 5;
 const documentBytesMax = 64 * MiB;
 const redirectStatuses: readonly number[] = [301, 302, 303, 307, 308];
@@ -136,11 +139,12 @@ export class HubClient {
     const to = URL.parse(location, from.href);
     const isSameHost = to !== null && hostOf(to) === hostOf(this.#origin);
     const isAsSafe = to?.protocol === "https:" || (to?.protocol === "http:" && this.#origin.protocol === "http:");
-    const isOfTheHub = to?.protocol === "https:" && /(^|\.)(hf\.co|huggingface\.co)$/.test(to.hostname);
+    const domains = [...hubDomains, ...this.#deps.redirectHosts];
+    const isOfTheHub = to?.protocol === "https:" && domains.some((domain) => `.${to.hostname}`.endsWith(`.${domain}`));
     if (to !== null && ((isSameHost && isAsSafe) || isOfTheHub)) return to;
     throw new HeadpondError(
       "under-store",
-      `${this.#origin.host} sends us to ${to?.host ?? "no URL"}, which is not the Hub's: only it, hf.co and huggingface.co are followed`,
+      `${this.#origin.host} redirects to ${to === null ? "no URL" : to.origin}, which is not the Hub's: to allow an https host, add it to the mount's option redirectHosts`,
       { retryable: false },
     );
   }
@@ -174,7 +178,10 @@ export class HubClient {
     }
   }
 
-  /** Follows redirects of moved repositories. A response that names a commit is about a file, and is returned. */
+  /**
+   * Follows redirects of moved repositories, and those of a mirror that passes the request on to another Hub (which
+   * does not get the token). A response that names a commit is about a file, and is returned.
+   */
   async #follow(method: string, first: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
     let url = first;
     for (let redirects = 0; ; redirects++) {
@@ -182,7 +189,8 @@ export class HubClient {
       const location = redirectOf(response);
       if (location === undefined || response.headers["x-repo-commit"] !== undefined) return response;
       const next = this.target(url, location);
-      if (next.origin !== this.#origin.origin) return response;
+      const isPassedOn = url.pathname.endsWith(next.pathname);
+      if (next.origin !== url.origin && !isPassedOn) return response;
       response.destroy();
       if (redirects === redirectsMax) throw tooManyRedirects(first);
       url = next;

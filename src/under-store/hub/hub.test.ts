@@ -275,7 +275,7 @@ test("hub: redirects to other hosts are not followed", async (context) => {
   ]) {
     hub.inject({ kind: "status", status: 302, headers: { location, "x-repo-commit": commit } }, { method: "HEAD" });
     const error = await rejectsWith("under-store", readBytes(store, key, { position: 0, length: 1, etag }));
-    assert.match(error.message, /only it, hf.co and huggingface.co are followed/);
+    assert.match(error.message, /is not the Hub.s: .*redirectHosts/);
     assert.doesNotMatch(error.message, /secret/);
   }
 });

@@ -8,6 +8,7 @@
 import type { BoundedMap } from "../../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { Path } from "../../../base/path.ts";
+import type { XmlNode } from "../../../base/xml.ts";
 import type { Clock } from "../../../io/clock.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
 import type { HttpResponse } from "../../../io/http/response.ts";
@@ -23,7 +24,7 @@ import { RequestBody } from "../request-body.ts";
 import { S3Error } from "../s3-error.ts";
 import { sendXml } from "../s3-exchange.ts";
 import { answerSlowly } from "../slow-answer.ts";
-import { malformed, readXml, type XmlNode } from "../xml-reading.ts";
+import { malformed, readXml } from "../xml-reading.ts";
 import { xmlDocument, xmlText } from "../xml-writing.ts";
 import type { UploadHandover } from "./handover.ts";
 import { listParts, listUploads } from "./listing.ts";
