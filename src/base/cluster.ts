@@ -6,6 +6,7 @@ import { UnpricedLink } from "./egress/egress.ts";
 import { FileDescriptor } from "./file.ts";
 import { MasterList } from "./masters.ts";
 import { LeaseIdSchema, LeaseStatus } from "./models/leases.ts";
+import { FileSelection } from "./models/selection-schema.ts";
 import {
   BlockIndexSchema,
   BytesSchema,
@@ -311,6 +312,10 @@ export const LoadPlan = Type.Object({
   ),
   /** Links that the load uses and that have no known price, if any. `egress` leaves out their cost. */
   unpriced: Type.Optional(Type.Array(UnpricedLink)),
+  /** The files that the load's selection leaves out. Absent without a selection. */
+  skipped: Type.Optional(Type.Object({ files: Count, bytes: Count })),
+  /** For a load without a selection: the size of one copy with `weights: "auto"`, if that is smaller. */
+  autoBytes: Type.Optional(Count),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 
@@ -357,6 +362,8 @@ export const JobStatus = Type.Object({
   failed: Type.Array(JobFailure),
   /** Explains the state, if it is not obvious. */
   reason: Type.Optional(Type.String()),
+  /** Absent if the job loads all files. */
+  selection: Type.Optional(FileSelection),
 });
 export type JobStatus = Static<typeof JobStatus>;
 
@@ -376,7 +383,7 @@ export const DrainStatus = Type.Object({
 });
 export type DrainStatus = Static<typeof DrainStatus>;
 
-/** `READY`: every file of the model is complete, verified and durable on the worker. */
+/** `READY`: every file of the model, or of a selection that it was loaded with, is complete, verified and durable. */
 export const ReadyState = oneOf("READY", "FILLING", "ABSENT");
 export type ReadyState = Static<typeof ReadyState>;
 
@@ -388,8 +395,23 @@ export const ShownModel = Type.Object({
   directory: Type.String(),
   /** A local program has its files open or has hard-linked them, so they are not evicted. */
   inUse: Type.Optional(oneOf("open", "linked")),
+  /** `SelectionStatus.subset`, if the directory has only the files of a selection. */
+  subset: Type.Optional(Type.String()),
 });
 export type ShownModel = Static<typeof ShownModel>;
+
+/** A selection of a model's files that is complete on one worker. */
+export const SelectionStatus = Type.Object({
+  selection: FileSelection,
+  /** Identifies the selected files within the commit. */
+  subset: Type.String(),
+  files: Count,
+  bytes: Count,
+  /** The directory in which the worker exports exactly these files, if it does. */
+  directory: Type.Optional(Type.String()),
+  inUse: ShownModel.properties.inUse,
+});
+export type SelectionStatus = Static<typeof SelectionStatus>;
 
 /** A repository with weights, or the topmost directory that contains some (base/models/model-roots.ts). */
 export const ModelStatus = Type.Object({
@@ -409,6 +431,8 @@ export const ModelStatus = Type.Object({
       inUse: ShownModel.properties.inUse,
       /** The leases on this model there, including those on its earlier commits. Absent if there are none. */
       leases: Type.Optional(Type.Array(LeaseStatus)),
+      /** The complete selections. With these alone the state is READY, but `directory` is absent. */
+      selections: Type.Optional(Type.Array(SelectionStatus)),
     }),
   ),
   /** Names of the aliases that point here, if any. */

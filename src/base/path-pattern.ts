@@ -85,13 +85,13 @@ function matchNames(wanted: readonly string[], names: readonly string[], at: num
       for (let next = j; next <= names.length; next++) if (matchNames(wanted, names, i + 1, next)) return true;
       return false;
     }
-    if (j >= names.length || !matchName(name, names[j] as string)) return false;
+    if (j >= names.length || !matchWildcards(name, names[j] as string)) return false;
   }
   return true;
 }
 
-/** The running time depends only on the two lengths, not on the number of `*`. */
-function matchName(wanted: string, name: string): boolean {
+/** Matches `*` and `?` against any characters. The running time does not depend on the number of `*`. */
+export function matchWildcards(wanted: string, name: string): boolean {
   let [i, j] = [0, 0];
   let [star, mark] = [-1, 0];
   while (j < name.length) {

@@ -50,12 +50,14 @@ export function completionScript(program: Command, shell: string): string {
 }
 
 function collect(command: Command, words: string): Node[] {
+  const visible = new Set(command.createHelp().visibleCommands(command));
+  const children = command.commands.filter((child) => visible.has(child));
   const node = {
     words,
-    children: command.commands.map((child) => child.name()),
+    children: children.map((child) => child.name()),
     flags: command.options.map((option) => option.long ?? option.short ?? "").filter((flag) => flag !== ""),
   };
-  return [node, ...command.commands.flatMap((child) => collect(child, `${words} ${child.name()}`.trim()))];
+  return [node, ...children.flatMap((child) => collect(child, `${words} ${child.name()}`.trim()))];
 }
 
 function bashScript(nodes: readonly Node[]): string {

@@ -26,6 +26,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["fs"], load: async () => (await import("./fs/change.ts")).addFsChange },
   { names: ["fs"], load: async () => (await import("./fs/copy.ts")).addFsCopy },
   { names: ["load", "free"], load: async () => (await import("./models/load.ts")).addLoad },
+  { names: ["run", "hold-leases"], load: async () => (await import("./run/run.ts")).addRun },
   { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
   { names: ["leases"], load: async () => (await import("./models/leases.ts")).addLeases },

@@ -21,6 +21,7 @@ import { etagMismatch } from "../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Attributes, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../base/ids.ts";
+import type { FileSelection } from "../base/models/selection-schema.ts";
 import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
@@ -129,6 +130,8 @@ export type LoadOptions = ChangeOptions & {
   readonly to?: string;
   /** 0 (lowest) to 9 (highest). Default 5. */
   readonly priority?: number;
+  /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. Masters before 0.3.0 ignore it. */
+  readonly selection?: FileSelection;
   /** Protect the loaded files from eviction. Default false. */
   readonly pin?: boolean;
 };
@@ -502,8 +505,8 @@ export class HeadpondClient implements AsyncDisposable {
    * const { originBytes, boundSeconds, problems } = await client.planLoad("/models/acme/tiny");
    */
   planLoad(path: string, options: LoadOptions = {}): Promise<LoadPlan> {
-    const { to = "all", priority, pin } = options;
-    return this.#read(methods.planLoad, { path, to, ...defined({ priority, pin }) }, options);
+    const { to = "all", priority, pin, selection } = options;
+    return this.#read(methods.planLoad, { path, to, ...defined({ priority, pin, selection }) }, options);
   }
 
   /**
@@ -515,8 +518,8 @@ export class HeadpondClient implements AsyncDisposable {
    * const { state } = await job.done();
    */
   async load(path: string, options: LoadOptions = {}): Promise<LoadJob> {
-    const { to = "all", priority, pin } = options;
-    const fields = defined({ priority, pin });
+    const { to = "all", priority, pin, selection } = options;
+    const fields = defined({ priority, pin, selection });
     const reply = await this.#session.change(methods.load, { path, to, ...fields, ...requested(options) }, options);
     return new LoadJob(this.#masters, reply.job, reply.plan);
   }
@@ -613,33 +616,45 @@ export class HeadpondClient implements AsyncDisposable {
 
   /**
    * Lists all models (directories with weights), or those below `path`, with the workers that cache them. `readyOn`
-   * selects the models that are READY on that worker.
+   * selects the models that are READY on that worker. With `selection`, sizes, states and directories refer to the
+   * selected files, and the call throws `not-found` if no model has such weights.
    *
    * @example
    * const ready = (await client.models()).filter((model) => model.places.some(({ state }) => state === "READY"));
    */
   async models(
-    options: CallOptions & { readonly path?: string; readonly limit?: number; readonly readyOn?: WorkerId } = {},
+    options: CallOptions & {
+      readonly path?: string;
+      readonly limit?: number;
+      readonly readyOn?: WorkerId;
+      readonly selection?: FileSelection;
+    } = {},
   ): Promise<readonly ModelStatus[]> {
-    const { path, limit, readyOn } = options;
+    const { path, limit, readyOn, selection } = options;
     return this.#lastKnown(
-      `models ${path ?? ""} ${limit ?? ""} ${readyOn ?? ""}`,
-      async () => (await this.#read(methods.models, defined({ path, limit, readyOn }), options)).models,
+      `models ${path ?? ""} ${limit ?? ""} ${readyOn ?? ""} ${JSON.stringify(selection)}`,
+      async () => (await this.#read(methods.models, defined({ path, limit, readyOn, selection }), options)).models,
       (models) => models.length,
     );
   }
 
   /**
    * Returns the files of a tree, currently (`main`) or at a commit. Throws `not-found` for an unknown commit.
+   * `selection` limits the list to the selected files.
    *
    * @example
    * const { commit, files } = await client.revision("/models/acme/tiny");
    */
-  async revision(path: string, revision = "main", options: CallOptions = {}): Promise<Revision> {
+  async revision(
+    path: string,
+    revision = "main",
+    options: CallOptions & { readonly selection?: FileSelection } = {},
+  ): Promise<Revision> {
+    const { selection } = options;
     return this.#lastKnown(
-      `revision ${revision} ${path}`,
+      `revision ${revision} ${JSON.stringify(selection)} ${path}`,
       async (last) => {
-        const request = { path, revision, ...defined({ known: last?.commit }) };
+        const request = { path, revision, ...defined({ known: last?.commit, selection }) };
         const { unchanged, ...answer } = await this.#read(methods.revision, request, options);
         return unchanged === true && last !== undefined ? last : answer;
       },

@@ -37,6 +37,7 @@ export type {
   ModelStatus,
   ReadyState,
   Revision,
+  SelectionStatus,
   WorkerAddress,
   WorkerList,
   WorkerState,
@@ -68,6 +69,7 @@ export type {
   VersionState,
   VersionStatus,
 } from "../base/models/policies.ts";
+export type { FileSelection } from "../base/models/selection-schema.ts";
 export type { Path } from "../base/path.ts";
 export type { Place } from "../base/place.ts";
 export type { Clock, Timer } from "../io/clock.ts";

@@ -1,5 +1,6 @@
 /** Routes each RPC method of the master to its service, and marks the methods that need the leader. */
 
+import { normalizeSelection } from "../base/models/selection.ts";
 import { parsePath, rootPath } from "../base/path.ts";
 import type { AuditLog } from "../io/audit-log.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
@@ -149,7 +150,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     drains: settled(() => ({ drains: replication.statuses() })),
     models: settled(async (request) => {
       const path = request.path === undefined ? rootPath : parsePath(request.path);
-      const found = await models.list(path, request.limit ?? modelsListedDefault, request.readyOn);
+      const filter = { readyOn: request.readyOn, selection: normalizeSelection(request.selection) };
+      const found = await models.list(path, request.limit ?? modelsListedDefault, filter);
       return { models: services.policies.labelled(found) };
     }),
 

@@ -2,6 +2,8 @@
 
 import { noAudit } from "../base/auth/audit.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
+import type { FileSelection } from "../base/models/selection-schema.ts";
+import type { Path } from "../base/path.ts";
 import { HttpServer } from "../io/http/server.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { RpcServer } from "../rpc/server.ts";
@@ -19,6 +21,7 @@ import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { makeAutomation } from "./policies/make-automation.ts";
 import { governing } from "./policies/policy-store.ts";
+import { SelectionStore } from "./policies/selection-store.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { makeServices } from "./services/make-services.ts";
 import { makeState } from "./state/make-state.ts";
@@ -34,7 +37,17 @@ export function makeMaster(context: MasterContext) {
   const { leadership, sync } = leader;
   const workers = makeWorkers(context, state, () => leadership.leads);
   const { blockMap, registry, lists, known } = workers;
-  const models = makeModels(context, state, leader, workers, (directory): boolean => automation.isSeries(directory));
+  const selections = new SelectionStore({ documents: () => namespace.documents, proposer });
+  const models = makeModels(context, state, leader, workers, {
+    isSeries: (directory): boolean => automation.isSeries(directory),
+    selectionsTag: () => selections.tag,
+    selections: (): ((model: Path) => FileSelection[]) => {
+      const loaded = selections.snapshot();
+      const rules = automation.policies.rules();
+      if (!rules.some(({ policy }) => policy.selection !== undefined)) return loaded;
+      return (model) => [governing(model, rules)?.rule.policy.selection ?? [], loaded(model)].flat();
+    },
+  });
   const { files, revisions } = models;
   const egress = makeEgress(context, state, workers, async (directory) => {
     const { path = directory, commit = "" } = (await models.models.holding(directory)) ?? {};
@@ -56,7 +69,7 @@ export function makeMaster(context: MasterContext) {
   });
   const pauses = new Pauses({ namespace, proposer, leaderClock, clocks, workers: known, clock, logger, workersWaitMs });
   const originLimits = new OriginRateLimits({ leadership, registry, clock });
-  const jobs = makeJobs(context, state, leader, workers, models, egress, orders);
+  const jobs = makeJobs(context, state, leader, workers, models, egress, orders, selections);
   const aliases = new AliasStore({ documents: () => namespace.documents, proposer });
   const automation = makeAutomation({
     namespace,
@@ -136,6 +149,7 @@ export function makeMaster(context: MasterContext) {
     originLimits,
     jobs,
     aliases,
+    selections,
     automation,
     hooks,
   };

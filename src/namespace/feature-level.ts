@@ -12,7 +12,7 @@ import type { Command, CommandKind } from "./command.ts";
 /** The level of a new state. */
 export const featureLevelMin = 1;
 /** Highest level that this software understands. */
-export const featureLevelMax = 6;
+export const featureLevelMax = 7;
 /** Beyond, it is a mistake and no level. */
 export const featureLevelLimit = 65_535;
 
@@ -29,6 +29,8 @@ export const egressLevel = 4;
 export const workerStorageLevel = 5;
 /** From this level on, writes are staged and committed (docs/internals/writes.md). */
 export const stagedWritesLevel = 6;
+/** From this level on, loads and policies may select files. An older leader would load all of them. */
+const selectionsLevel = 7;
 
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
@@ -54,8 +56,17 @@ export function featureLevelOf(command: Command): number {
     if (command.secretOptions.some((name) => isSealed(command.options[name] ?? ""))) return sealedLevel;
     if (command.repositoryDepth !== undefined || command.root !== undefined) return contentsLevel;
   }
+  if (hasSelection(command)) return selectionsLevel;
   if (command.kind === "set-setting" && command.value !== null && newerSettings.test(command.key)) return egressLevel;
   return levelsOfKinds[command.kind] ?? featureLevelMin;
+}
+
+/** JSON escapes the quotes within strings, so only a field of that name can match. */
+function hasSelection(command: Command): boolean {
+  const field = '"selection":{';
+  if (command.kind === "put-job") return command.document.includes(field);
+  if (command.kind !== "set-setting" || command.value === null) return false;
+  return command.key.startsWith("selection/") || (command.key.startsWith("policy/") && command.value.includes(field));
 }
 
 /** Throws `unsupported`: a state or a log of this level needs other software. To go on would make masters differ. */

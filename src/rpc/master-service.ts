@@ -30,7 +30,16 @@ import { MasterList } from "../base/masters.ts";
 import { Alias } from "../base/models/aliases.ts";
 import { HubSettings } from "../base/models/hub-settings.ts";
 import { LeaseIdSchema, LeaseStatus, workerLeasesMax } from "../base/models/leases.ts";
-import { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
+import {
+  firstPolicyFields,
+  laterPolicyFields,
+  Policy,
+  PolicyPlan,
+  PolicyStatus,
+  StoredPolicy,
+  VersionStatus,
+} from "../base/models/policies.ts";
+import { FileSelection } from "../base/models/selection-schema.ts";
 import { OriginDemand, OriginLease } from "../base/origin-lease.ts";
 import {
   BytesSchema,
@@ -126,13 +135,16 @@ const writeTarget = {
 };
 const StagedWriteRef = Type.Object({ path: PathText, id: FileVersionIdSchema });
 
-export const LoadRequest = Type.Object({
+const selection = Type.Optional(FileSelection);
+/** Messages are positional, so `selection` comes after the other fields of each. */
+const firstLoadFields = {
   path: PathText,
   /** `all`, a number of workers, or a location selector. */
   to: Type.String({ minLength: 1, maxLength: 256 }),
   priority: Type.Optional(Type.Integer({ minimum: 0, maximum: 9 })),
   pin: Type.Optional(Type.Boolean()),
-});
+};
+export const LoadRequest = Type.Object({ ...firstLoadFields, selection });
 export type LoadRequest = Static<typeof LoadRequest>;
 
 /** Progress of an under store scan. `done` marks the final message. */
@@ -580,6 +592,8 @@ export const masterService = service("headpond.master", 1, {
       revision: Type.String({ maxLength: 256 }),
       /** A commit whose file list the client already has. */
       known: Type.Optional(Type.String({ maxLength: 256 })),
+      /** Lists only the selected files. The commit is that of the whole tree. */
+      selection,
     }),
     Type.Object({
       ...Revision.properties,
@@ -592,7 +606,7 @@ export const masterService = service("headpond.master", 1, {
   planLoad: unary("planLoad", LoadRequest, LoadPlan),
   load: unary(
     "load",
-    Type.Object({ ...LoadRequest.properties, ...mutation }),
+    Type.Object({ ...firstLoadFields, ...mutation, selection }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
   ),
   free: unary("free", Type.Object({ path: PathText }), FreedBytes),
@@ -611,6 +625,8 @@ export const masterService = service("headpond.master", 1, {
       limit: Type.Optional(Count),
       /** Only models that are READY on this worker, with only this worker's entry. */
       readyOn: Type.Optional(WorkerIdSchema),
+      /** Sizes, states and directories refer to the selected files. */
+      selection,
     }),
     Type.Object({ models: Type.Array(ModelStatus) }),
   ),
@@ -668,7 +684,12 @@ export const masterService = service("headpond.master", 1, {
   /** Idempotent. Throws `invalid`, or `already-exists` if another policy has the pattern. */
   setPolicy: unary(
     "setPolicy",
-    Type.Object({ name: StoredPolicy.properties.name, ...Policy.properties, ifVersion: Type.Optional(Count) }),
+    Type.Object({
+      name: StoredPolicy.properties.name,
+      ...firstPolicyFields,
+      ifVersion: Type.Optional(Count),
+      ...laterPolicyFields,
+    }),
     StoredPolicy,
   ),
   /** Cancels the policy's running loads. Cached data stays. */

@@ -49,7 +49,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["verify", "masters", "loads", "writes", "serve"],
   ],
   gateway: ["hub", "s3"],
-  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models"],
+  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run"],
 };
 
 const foldersWithNode = ["io", "cli", "testing"];

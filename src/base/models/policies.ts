@@ -5,6 +5,7 @@
 
 import type { Static } from "typebox";
 import { Count, oneOf, PathSchema, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
+import { FileSelection } from "./selection-schema.ts";
 
 export const policyNamePattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$";
 /** Grace period in which a client that has started reading a version can still read its other files. */
@@ -12,7 +13,8 @@ export const freeAfterMsDefault = 600_000;
 /** Maximum retained versions per model. */
 export const keepMax = 100;
 
-export const Policy = Type.Object({
+/** Messages are positional, so fields that were added after the first release come last in each (`laterPolicyFields`). */
+export const firstPolicyFields = {
   /** Absolute patterns (path-pattern.ts). */
   match: Type.Array(Type.String({ minLength: 1, maxLength: 4096, pattern: "^/" }), { minItems: 1, maxItems: 100 }),
   /** Placement of each newly published version (placement.ts). If absent, nothing is loaded. */
@@ -36,25 +38,34 @@ export const Policy = Type.Object({
   alias: Type.Optional(Type.String({ maxLength: 63 })),
   /** A version counts as published only when it contains a file of this name. */
   marker: Type.Optional(Type.String({ minLength: 1, maxLength: 255 })),
-});
+};
+export const laterPolicyFields = {
+  /** The files of each version to load and retain. Default: all. */
+  selection: Type.Optional(FileSelection),
+};
+
+export const Policy = Type.Object({ ...firstPolicyFields, ...laterPolicyFields });
 export type Policy = Static<typeof Policy>;
 
-export const StoredPolicy = Type.Object({
+const firstStoredFields = {
   name: Type.String({ pattern: policyNamePattern }),
-  ...Policy.properties,
+  ...firstPolicyFields,
   /** Incremented by every change. */
   version: Count,
   changedMs: TimeMs,
   changedBy: Type.String(),
-});
+};
+
+export const StoredPolicy = Type.Object({ ...firstStoredFields, ...laterPolicyFields });
 export type StoredPolicy = Static<typeof StoredPolicy>;
 
 export const PolicyStatus = Type.Object({
-  ...StoredPolicy.properties,
+  ...firstStoredFields,
   /** Number of models that the policy governs. */
   models: Count,
   /** For example, equally specific policies and loads that do not fit. */
   problems: Type.Array(Type.String()),
+  ...laterPolicyFields,
 });
 export type PolicyStatus = Static<typeof PolicyStatus>;
 

@@ -10,6 +10,8 @@ const caches: readonly (readonly [variable: string, directory: string])[] = [
   ["FLASHINFER_WORKSPACE_BASE", "flashinfer"],
   ["DG_JIT_CACHE_DIR", "deep_gemm"],
   ["SGLANG_DG_CACHE_DIR", "deep_gemm"],
+  ["SGLANG_CACHE_DIR", "sglang"],
+  ["SGLANG_JIT_CACHE_DIR", "sglang_jit"],
   ["TVM_FFI_CACHE_DIR", "tvm_ffi"],
   ["TILELANG_CACHE_DIR", "tilelang"],
   ["CUTE_DSL_CACHE_DIR", "cute_dsl"],

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { artifactKey } from "./artifact-key.ts";
+import { portOf } from "./compile-caches.ts";
 import { hasParts } from "./load-sets.ts";
-import { portOf } from "./run-command.ts";
 
 test("an engine is asked at the port that its command names, else at its usual one", () => {
   assert.equal(portOf("vllm-0.12", ["serve", "org/name", "--port", "9000"]), 9000);

@@ -7,6 +7,7 @@ import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import type { Context } from "./context.ts";
@@ -15,7 +16,12 @@ import type { Context } from "./context.ts";
 const waitMsMax = 30_000;
 const pollMs = 100;
 
-export type ModelDirectory = { readonly worker: WorkerId; readonly path: Path; readonly directory: string };
+export type ModelDirectory = {
+  readonly worker: WorkerId;
+  readonly path: Path;
+  readonly commit: string;
+  readonly directory: string;
+};
 
 /** Returns this machine's worker. Throws `unavailable` if there is none. */
 export async function workerHere(context: Context, among?: readonly WorkerId[]): Promise<WorkerId> {
@@ -64,20 +70,41 @@ export function theModel(models: readonly ModelStatus[], path: Path): ModelStatu
   );
 }
 
-/** Waits until the worker exposes the model. Throws `not-found` if the path is not a model, or `unavailable`. */
-export async function waitForDirectory(context: Context, path: Path, worker: WorkerId): Promise<ModelDirectory> {
+/** The directory in which the worker already exports the selected files, if any. Throws `invalid` for an ambiguous path. */
+export async function exportedDirectory(
+  context: Context,
+  path: Path,
+  worker: WorkerId | undefined,
+  selection?: FileSelection,
+): Promise<ModelDirectory | undefined> {
+  const model = await findModel(context, path, selection).catch((error: unknown) => {
+    // The selected weights may not have been listed yet.
+    if (!isHeadpondError(error, "not-found")) throw error;
+  });
+  const place = model?.places.find((each) => each.worker === worker && each.state === "READY");
+  if (model === undefined || place?.directory === undefined) return undefined;
+  return { worker: place.worker, path: model.path, commit: model.version, directory: place.directory };
+}
+
+/** Waits until the worker exports the selected files. Throws `not-found` if they are not a model, or `unavailable`. */
+export async function waitForDirectory(
+  context: Context,
+  path: Path,
+  worker: WorkerId,
+  selection?: FileSelection,
+): Promise<ModelDirectory> {
   const { clock, signal, flags, timeoutMs } = context;
   const client = context.client();
   const { workers: known } = await client.cluster({ signal });
   requireShown(known.find(({ id }) => id === worker));
   const untilMs = clock.monotonicMs() + (flags.timeout === undefined ? waitMsMax : timeoutMs);
   for (;;) {
-    const model = theModel(await client.models({ path, signal }), path);
+    const model = await findModel(context, path, selection);
     if (model === undefined) {
       throw new HeadpondError("not-found", `${path} is not a model: headpond models ls lists the models`);
     }
     const directory = model.places.find((place) => place.worker === worker)?.directory;
-    if (directory !== undefined) return { worker, path, directory };
+    if (directory !== undefined) return { worker, path, commit: model.version, directory };
     if (clock.monotonicMs() >= untilMs) break;
     await clock.sleep(pollMs, signal);
   }
@@ -98,7 +125,7 @@ export async function waitForDirectory(context: Context, path: Path, worker: Wor
 export async function leaseDirectory(
   context: Context,
   { worker, path, directory }: ModelDirectory,
-  options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "onLost">,
+  options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost">,
 ): Promise<Lease | undefined> {
   const { signal, timeoutMs } = context;
   const holder = `${options.holder} on ${hostname()}`;
@@ -111,6 +138,11 @@ export async function leaseDirectory(
     );
     return undefined;
   }
+}
+
+async function findModel(context: Context, path: Path, selection?: FileSelection): Promise<ModelStatus | undefined> {
+  const { signal } = context;
+  return theModel(await context.client().models({ path, signal, ...(selection && { selection }) }), path);
 }
 
 function requireShown(worker: WorkerStatus | undefined): void {

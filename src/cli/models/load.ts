@@ -8,8 +8,10 @@ import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
+import { describeSelection } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -17,30 +19,40 @@ import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { knownModelPath, modelPath } from "../core/hub-path.ts";
 import {
+  exportedDirectory,
   leaseDirectory,
   type ModelDirectory,
-  theModel,
   waitForDirectory,
   workerHere,
 } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
+import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { describeUnpricedLink } from "../egress/unpriced.ts";
 import { parseCount } from "../fs/list.ts";
 
 const progressIntervalMs = 200;
 /** Long enough for an engine to start and read its weights. */
 const leaseDefault = "10m";
+/** The plan mentions `--weights auto` if that saves at least this share. */
+const autoSavingMin = 0.01;
 const failuresShownMax = 20;
 /** Exit code for partial success. */
 const partlyDone = 5;
 
 export function addLoad({ program, signal }: Commands): void {
-  leaf(program, "load", "Load a model, file or tree into worker caches", "headpond load hf://org/name --to all", {
-    details:
-      "Prints the plan, then waits until every target worker has a verified copy. The job continues if you interrupt the command. Exits with code 5 if only some files were loaded.",
-  })
+  const command = leaf(
+    program,
+    "load",
+    "Load a model, file or tree into worker caches",
+    "headpond load hf://org/name --to all",
+    {
+      details:
+        "Prints the plan, then waits until every target worker has a verified copy. The job continues if you interrupt the command. Exits with code 5 if only some files were loaded.",
+    },
+  )
     .argument("<path>", modelHelp)
-    .option("--to <places>", "Target workers: all (default), a count, a location such as zone=a, or worker=ID")
+    .option("--to <places>", "Target workers: all (default), a count, a location such as zone=a, or worker=ID");
+  withSelectionFlags(command, "all")
     .option("--plan", "Print the plan without loading")
     .option("--priority <p>", "Priority from 0 (lowest) to 9", "5")
     .option("--pin", "Protect the files from eviction")
@@ -52,6 +64,8 @@ export function addLoad({ program, signal }: Commands): void {
       `With --path: protect the directory from eviction and free for this long, or 0 (default ${leaseDefault})`,
     )
     .run(signal, async (context, flags, word: string) => {
+      const selected = selectionOfFlags(flags);
+      const { selection } = selected;
       const path = await modelPath(context, word);
       const wantsPath = flags["path"] === true;
       const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);
@@ -60,22 +74,21 @@ export function addLoad({ program, signal }: Commands): void {
       const client = context.client();
       if (wantsPath) {
         // Reject an ambiguous path before loading every version below it.
-        const model = theModel(await client.models({ path, signal }), path);
-        const ready = model?.places.find(({ worker, state }) => state === "READY" && to === `worker=${worker}`);
+        const worker = /^worker=(.+)$/.exec(to)?.[1] as WorkerId | undefined;
+        const present = await exportedDirectory(context, path, worker, selection);
         // An alias pins one version, whatever its store has now.
-        if (mayHaveAlias(path) && model !== undefined && ready?.directory !== undefined) {
-          const { directory, worker } = ready;
-          await showDirectory(context, { worker, path: model.path, directory }, leaseMs);
+        if (mayHaveAlias(path) && present !== undefined) {
+          await showDirectory(context, present, leaseMs);
           return 0;
         }
       }
       if (flags["plan"] === true) {
-        const plan = await client.planLoad(path, { ...request, signal });
+        const plan = await client.planLoad(path, { ...request, ...selected, signal });
         context.output.result(plan, () => showPlan(context, plan));
         return plan.problems.length === 0 ? 0 : 1;
       }
       const options = { ...request, pin: flags["pin"] === true, signal };
-      const load = await client.load(path, options);
+      const load = await client.load(path, { ...options, ...selected });
       const wanted = flags["artifacts"] as true | string | undefined;
       // Artifacts are small, and an engine needs them first.
       const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
@@ -97,7 +110,7 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
-        const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)));
+        const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)), selection);
         await showDirectory(context, shown, leaseMs);
         return 0;
       }
@@ -202,6 +215,7 @@ export function showPlan(context: Context, plan: LoadPlan): void {
       "plan",
       `${formatCount(plan.files, "file")}, ${formatBytes(plan.bytes)} in ${formatCount(plan.blocks, "block")} → ${formatCount(plan.workers.length, "worker")}`,
     ],
+    ...selectionFacts(plan),
     ["there already", formatBytes(plan.cachedBytes)],
     ["from origin", formatBytes(plan.originBytes)],
     [
@@ -221,6 +235,19 @@ export function showPlan(context: Context, plan: LoadPlan): void {
   for (const link of plan.unpriced ?? []) output.line(describeUnpricedLink(link));
   for (const { message } of plan.exceeded ?? []) output.line(message);
   for (const problem of plan.problems) output.line(`cannot: ${problem}`);
+}
+
+function selectionFacts({ bytes, skipped, autoBytes }: LoadPlan): (readonly [string, string])[] {
+  if (skipped !== undefined)
+    return [["not selected", `${formatCount(skipped.files, "file")}, ${formatBytes(skipped.bytes)}`]];
+  // Illustrations and training logs alone are not worth a hint.
+  if (autoBytes === undefined || autoBytes > bytes * (1 - autoSavingMin)) return [];
+  return [
+    [
+      "hint",
+      `--weights auto would load ${formatBytes(autoBytes)} and save ${formatBytes(bytes - autoBytes)} per worker`,
+    ],
+  ];
 }
 
 function priceOf({ egress, unpriced }: LoadPlan): string {
@@ -277,6 +304,7 @@ export function showJob(context: Context, job: JobStatus): void {
   output.line();
   output.facts([
     ["job", `${job.id} ${output.state(job.state)}${job.reason === undefined ? "" : ` (${job.reason})`}`],
+    ...(job.selection === undefined ? [] : [["selection", describeSelection(job.selection)] as const]),
     ["origin / unique bytes", describeOriginReads(job)],
     ...(job.finishedMs === undefined
       ? []

@@ -4,6 +4,7 @@ import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
+import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -94,11 +95,14 @@ function bestState(places: ModelStatus["places"]): string {
   return (["READY", "FILLING"] as const).find((state) => places.some((place) => place.state === state)) ?? "ABSENT";
 }
 
+type Place = ModelStatus["places"][number];
+type Row = { readonly model: ModelStatus; readonly place: Place | undefined; readonly selection?: string };
+
 function showModels(context: Context, models: readonly ModelStatus[]): void {
-  type Row = { readonly model: ModelStatus; readonly place: ModelStatus["places"][number] | undefined };
   const rows = models.flatMap((model): readonly Row[] =>
-    model.places.length === 0 ? [{ model, place: undefined }] : model.places.map((place) => ({ model, place })),
+    model.places.length === 0 ? [{ model, place: undefined }] : model.places.flatMap((place) => rowsOf(model, place)),
   );
+  const isSelected = rows.some(({ selection }) => selection !== undefined);
   const isNamed = models.some(({ aliases }) => aliases !== undefined);
   const isGoverned = models.some(({ policy }) => policy !== undefined);
   const isShown = rows.some(({ place }) => place?.directory !== undefined);
@@ -112,6 +116,7 @@ function showModels(context: Context, models: readonly ModelStatus[]): void {
       { title: "VERSION", value: ({ model }) => model.version.slice(0, 12) },
       ...(isNamed ? [{ title: "ALIASES", value: ({ model }: Row) => aliasesOf(model) }] : []),
       ...(isGoverned ? [{ title: "POLICY", value: ({ model }: Row) => model.policy ?? "-" }] : []),
+      ...(isSelected ? [{ title: "SELECTION", value: ({ selection = "all" }: Row) => selection }] : []),
       { title: "SIZE", value: ({ model }) => formatBytes(model.bytes), align: "right" },
       { title: "WORKER", value: ({ place }) => place?.worker ?? "-" },
       { title: "STATE", value: ({ place }) => context.output.state(place?.state ?? "ABSENT") },
@@ -121,6 +126,31 @@ function showModels(context: Context, models: readonly ModelStatus[]): void {
     ],
     "no model is known there: headpond fs ls and headpond load look into the under store",
   );
+}
+
+/** One row per complete selection, and one for the whole model unless only selections of it are READY. */
+function rowsOf(model: ModelStatus, { selections = [], leases = [], ...place }: Place): Row[] {
+  const leasesWhere = (isMeant: (directory: string) => boolean): Pick<Place, "leases"> => {
+    const own = leases.filter(({ directory }) => isMeant(directory));
+    return own.length === 0 ? {} : { leases: own };
+  };
+  const selected = selections.map(
+    ({ selection, subset: _subset, files: _files, ...status }): Row => ({
+      model: { ...model, bytes: status.bytes },
+      place: {
+        worker: place.worker,
+        place: place.place,
+        state: "READY",
+        ...status,
+        ...leasesWhere((directory) => directory === status.directory),
+      },
+      selection: describeSelection(selection),
+    }),
+  );
+  const others = leasesWhere((directory) => !selections.some((each) => each.directory === directory));
+  const isPartial = selections.length > 0 && place.bytes < model.bytes;
+  if (isPartial && others.leases === undefined) return selected;
+  return [{ model, place: { ...place, ...others, state: isPartial ? "FILLING" : place.state } }, ...selected];
 }
 
 function holdersOf(leases: readonly LeaseStatus[] = []): string {

@@ -12,6 +12,7 @@ import {
   type PolicyPlan,
   type PolicyStatus,
 } from "../../base/models/policies.ts";
+import { describeSelection } from "../../base/models/selection.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { egressDomain } from "../../base/place.ts";
@@ -19,6 +20,7 @@ import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.t
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { localHubSettings, resolveModel } from "../core/hub-path.ts";
+import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { parseCount } from "../fs/list.ts";
 
 type Flags = Readonly<Record<string, unknown>>;
@@ -34,7 +36,7 @@ export function addPolicy({ program, signal }: Commands): void {
       context.output.result(policies, () => showPolicies(context, policies));
     },
   );
-  leaf(
+  const set = leaf(
     group,
     "set",
     "Create or replace a policy",
@@ -44,7 +46,8 @@ export function addPolicy({ program, signal }: Commands): void {
     .argument("<name>", "Name of the policy")
     .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
     .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws or region:2 (two per region)")
-    .option("--replicas <n>", "Load onto this many of the workers that --to selects")
+    .option("--replicas <n>", "Load onto this many of the workers that --to selects");
+  withSelectionFlags(set, "all")
     .option("--keep <n>", "Number of versions to keep cached (default: 1)")
     .option("--no-pin", "Allow loaded versions to be evicted, and do not reload them")
     .option("--free [after]", "Free versions beyond --keep this long after the newest is ready (default: 10m)")
@@ -81,6 +84,9 @@ export function addPolicy({ program, signal }: Commands): void {
         );
       }
       const stored = await client.policies.set(name, policy, { signal });
+      if (policy.selection !== undefined && stored.selection === undefined) {
+        context.output.note("the policy loads all files: selections need release 0.3.0 on the masters");
+      }
       context.output.result(stored, () => {
         showPlan(context, plan);
         context.output.line(`policy ${name} is set`);
@@ -125,6 +131,7 @@ async function policyOf(
     ...(priority === undefined ? {} : { priority }),
     ...(flags["alias"] === undefined ? {} : { alias: String(flags["alias"]).replace(/^@/, "") }),
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
+    ...selectionOfFlags(flags),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
 }
@@ -187,13 +194,14 @@ function showPolicies(context: Context, policies: readonly PolicyStatus[]): void
   for (const { name, problems } of policies) for (const problem of problems) output.line(`${name}: ${problem}`);
 }
 
-function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker }: Policy): string {
+function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker, selection }: Policy): string {
   const also = [
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),
     ...(priority === undefined ? [] : [`priority ${priority}`]),
     ...(marker === undefined ? [] : [`with ${marker}`]),
+    ...(selection === undefined ? [] : [describeSelection(selection)]),
   ];
   return also.join(", ") || "-";
 }

@@ -17,9 +17,15 @@ const refBytesMax = 128;
 
 export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelCatalogue {
   return {
-    ready: () => client.models({ readyOn: worker, limit: modelsMax, timeoutMs }),
-    files: async (path, version) => {
-      const { files } = await client.revision(path, version, { timeoutMs });
+    ready: async () => {
+      const models = await client.models({ readyOn: worker, limit: modelsMax, timeoutMs });
+      return models.map(({ path, version, bytes, places: [place] }) => {
+        const selections = place?.selections ?? [];
+        return { path, version, selections, isPartial: selections.length > 0 && place?.bytes !== bytes };
+      });
+    },
+    files: async (path, version, selection) => {
+      const { files } = await client.revision(path, version, { timeoutMs, ...(selection && { selection }) });
       return files.map((entry) => [entry.path, entry.file.id]);
     },
     aliases: async () => {

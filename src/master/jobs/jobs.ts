@@ -11,6 +11,7 @@ import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
+import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -219,7 +220,8 @@ export class Jobs {
   }
 
   async plan(request: LoadRequest, signal?: AbortSignal): Promise<LoadPlan> {
-    return this.#planner.preview(parsePath(request.path), request.to, signal);
+    const selection = normalizeSelection(request.selection);
+    return this.#planner.preview({ path: parsePath(request.path), to: request.to, selection }, signal);
   }
 
   /**
@@ -232,6 +234,7 @@ export class Jobs {
   ): Promise<{ readonly job: JobStatus; readonly plan: LoadPlan }> {
     const path = parsePath(request.path);
     parsePlaceSelector(request.to);
+    const selection = normalizeSelection(request.selection);
     if (this.#running.size + this.#planning.size >= this.#limits.runningMax) {
       throw new HeadpondError("overloaded", `${this.#running.size} jobs are running: wait for one, or cancel one`);
     }
@@ -244,6 +247,7 @@ export class Jobs {
       priority: request.priority ?? 5,
       pin: request.pin ?? false,
       ...(request.wish === undefined ? {} : { wish: request.wish }),
+      ...(selection === undefined ? {} : { selection }),
       state: "planning",
     };
     const { jobId } = await proposer.propose({

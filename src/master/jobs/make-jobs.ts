@@ -11,7 +11,7 @@ import { storedJobs } from "../state/job-document.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { locationOfMount, originBudget } from "../state/mount-options.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
-import { Jobs } from "./jobs.ts";
+import { Jobs, type JobsDependencies } from "./jobs.ts";
 import { type LoadPrices } from "./load-price.ts";
 
 export function makeJobs(
@@ -19,9 +19,10 @@ export function makeJobs(
   { proposer, slices }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
-  { files }: ModelParts,
+  { files, models }: ModelParts,
   egress: EgressParts,
   orders: WorkerOrders,
+  selections: JobsDependencies["selections"],
 ): Jobs {
   return new Jobs({
     waitsFor: (path) => egress.budgets.waitsFor(path),
@@ -29,6 +30,8 @@ export function makeJobs(
     blockMap,
     registry,
     files,
+    rootsOf: (descriptors) => models.rootsOf(descriptors),
+    selections,
     stored: () => storedJobs(namespace),
     orders,
     slices,

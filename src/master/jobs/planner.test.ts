@@ -50,6 +50,7 @@ test("a plan that was accepted counts before its job is durable, and no longer w
         },
       },
       files: { collect: async (path: Path) => [fileAt(path)], leftOutBelow: () => 0 },
+      rootsOf: () => new Set(),
       registry: {
         live: () => [{ id: "w1" as WorkerId, address: { place: "a/b/c/d" }, capacityBytes: 1000, keptBytes: 0 }],
       },
@@ -84,6 +85,6 @@ test("a plan that was accepted counts before its job is durable, and no longer w
   await untilProposed(4);
   durable[3]?.resolve();
   assert.ok((await third).ok);
-  const { problems } = await planner.preview(parsePath("/m/fifth"), "all", signal);
+  const { problems } = await planner.preview({ path: parsePath("/m/fifth"), to: "all" }, signal);
   assert.match(problems.join(), /600 B are reserved by running jobs/);
 });

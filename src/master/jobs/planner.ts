@@ -7,9 +7,12 @@ import type { LoadPlan } from "../../base/cluster.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
+import { selectedInTree, sizeOf } from "../models/subsets.ts";
 import type { JobFiles } from "../models/tree-files.ts";
 import { type JobDocument, type JobSeed, packVersions, unplanned, writeJobDocument } from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
@@ -19,7 +22,14 @@ import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
 
+/** Larger loads get no estimate for `weights: "auto"`, because it is computed without yielding. */
+const autoEstimateFilesMax = 10_000;
+
 export type JobPlannerDependencies = {
+  /** The models among these files. */
+  readonly rootsOf: (files: readonly FileDescriptor[]) => ReadonlySet<Path>;
+  /** Records the selection of a load, so that its files count as READY, and pins those given. */
+  readonly selections: { add(path: Path, selection: FileSelection, pinned: readonly Path[]): Promise<void> };
   readonly proposer: Proposer;
   readonly files: JobFiles;
   readonly registry: WorkerRegistry;
@@ -38,6 +48,8 @@ export type JobPlannerDependencies = {
 export type Planned =
   | { readonly ok: true; readonly document: JobDocument }
   | { readonly ok: false; readonly document: JobDocument; readonly error: Error };
+
+type Wanted = { readonly path: Path; readonly to: string; readonly selection?: FileSelection | undefined };
 
 type Accepted = { readonly workers: ReadonlySet<WorkerId>; readonly files: readonly FileDescriptor[] };
 
@@ -68,8 +80,8 @@ export class JobPlanner {
   }
 
   /** A dry run. Throws `not-found` and similar errors, but not for the problems that the plan lists. */
-  async preview(path: Path, to: string, signal: AbortSignal | undefined): Promise<LoadPlan> {
-    return (await this.#plan(path, to, signal)).plan;
+  async preview(wanted: Wanted, signal: AbortSignal | undefined): Promise<LoadPlan> {
+    return (await this.#plan(wanted, signal)).plan;
   }
 
   /**
@@ -77,20 +89,21 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin }: Pick<JobSeed, "path" | "to" | "pin">,
+    { path, to, pin, selection }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
     begin: (plan: LoadPlan, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
-    const { proposer } = this.#deps;
+    const { proposer, selections } = this.#deps;
     let accepted: Accepted | undefined;
     const accept = (plan: LoadPlan, files: readonly FileDescriptor[]): void => {
       accepted = { workers: new Set(plan.workers), files };
       this.#accepted.add(accepted);
     };
     try {
-      const { plan, files } = await this.#plan(path, to, signal, accept);
+      const { plan, files, selected } = await this.#plan({ path, to, selection }, signal, accept);
+      if (selection !== undefined) await selections.add(path, selection, pin ? selected.map((file) => file.path) : []);
+      else if (pin) await proposer.propose({ kind: "pin", path, pinned: true, timeMs: proposer.nowMs() });
       if (!pin) return await begin(plan, files);
-      await proposer.propose({ kind: "pin", path, pinned: true, timeMs: proposer.nowMs() });
       return await begin(
         plan,
         files.map((file) => ({ ...file, pinned: true })),
@@ -148,16 +161,16 @@ export class JobPlanner {
   }
 
   async #plan(
-    path: Path,
-    to: string,
+    { path, to, selection }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
-  ): Promise<{ readonly plan: LoadPlan; readonly files: readonly FileDescriptor[] }> {
+  ): Promise<{ readonly plan: LoadPlan } & Record<"files" | "selected", readonly FileDescriptor[]>> {
     await untilAborted(this.#deps.orders.settled, signal);
     const all = await this.#deps.files.collect(path, this.#filesMax, signal);
-    // Files with identical content are fetched once.
-    const files = [...new Map(all.map((file) => [file.id, file])).values()];
+    const selected = selection === undefined ? all : this.#select(path, all, selection);
+    const files = distinct(selected);
+    const savings = selection === undefined ? this.#autoEstimate(path, all) : { skipped: skippedOf(all, files) };
     const live = this.plannedWorkers();
     const { blockMap, slices } = this.#deps;
     const budget = this.#deps.originBudgetOf?.(path);
@@ -174,12 +187,22 @@ export class JobPlanner {
       ...(prices === undefined ? {} : { prices }),
     });
     await slices.forEach(files, (file) => planner.add(file), signal);
-    const plan = planner.finish(this.#deps.files.leftOutBelow(path));
+    const plan = { ...planner.finish(this.#deps.files.leftOutBelow(path)), ...savings };
     if (accept !== undefined) {
       planner.refuseProblems(plan);
       accept(plan, files);
     }
-    return { plan, files };
+    return { plan, files, selected };
+  }
+
+  #select(path: Path, files: readonly FileDescriptor[], selection: FileSelection): FileDescriptor[] {
+    return selectedInTree({ path, files }, this.#deps.rootsOf(files), selection);
+  }
+
+  #autoEstimate(path: Path, files: readonly FileDescriptor[]): Pick<LoadPlan, "autoBytes"> {
+    if (files.length > autoEstimateFilesMax || !files.some((file) => isModelWeights(file.path))) return {};
+    const autoBytes = sizeOf(distinct(this.#select(path, files, { weights: "auto" })));
+    return autoBytes < sizeOf(distinct(files)) ? { autoBytes } : {};
   }
 
   #acceptedBytes(worker: WorkerId, except: ReadonlySet<FileVersionId>): number {
@@ -190,4 +213,17 @@ export class JobPlanner {
     }
     return bytes;
   }
+}
+
+/** Files with identical content are fetched once. */
+function distinct(files: readonly FileDescriptor[]): FileDescriptor[] {
+  return [...new Map(files.map((file) => [file.id, file])).values()];
+}
+
+function skippedOf(
+  all: readonly FileDescriptor[],
+  loaded: readonly FileDescriptor[],
+): NonNullable<LoadPlan["skipped"]> {
+  const whole = distinct(all);
+  return { files: whole.length - loaded.length, bytes: sizeOf(whole) - sizeOf(loaded) };
 }

@@ -47,6 +47,7 @@ export function jobStatus(
     workers: [...numbers.workers],
     failed: [...numbers.failed],
     ...(document.reason === undefined ? {} : { reason: document.reason }),
+    ...(document.selection === undefined ? {} : { selection: document.selection }),
   };
 }
 

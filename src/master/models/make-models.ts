@@ -1,7 +1,6 @@
 /** Builds the components that view directory trees as models and revisions. */
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
-import type { IsSeries } from "../../base/models/model-roots.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
@@ -9,7 +8,7 @@ import { SharedContents } from "../sync/shared-contents.ts";
 import { syncLimits } from "../sync/sync.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { CachedContents } from "./cached-contents.ts";
-import { Models } from "./models.ts";
+import { Models, type ModelsDependencies } from "./models.ts";
 import { Revisions } from "./revisions.ts";
 import { TreeFiles } from "./tree-files.ts";
 
@@ -20,7 +19,7 @@ export function makeModels(
   { proposer, stores, slices, events }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
-  isSeries: IsSeries,
+  rules: Pick<ModelsDependencies, "isSeries" | "selections" | "selectionsTag">,
 ) {
   const contents = new SharedContents({
     namespace,
@@ -49,6 +48,6 @@ export function makeModels(
     held,
     files,
     revisions,
-    models: new Models({ leadership, files, blockMap, registry, clock, hubRoot, isSeries }),
+    models: new Models({ leadership, files, blockMap, registry, clock, hubRoot, ...rules }),
   };
 }

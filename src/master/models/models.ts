@@ -1,20 +1,23 @@
 /**
  * Lists models (base/models/model-roots.ts) and their state on each worker. READY means that the block map currently
- * shows every file of the model as complete on that worker. The set of models is cached until the namespace changes,
- * and briefly beyond that.
+ * shows every file of the model, or of a selection that it was loaded with, as complete on that worker. The set of
+ * models is cached until the namespace changes, and briefly beyond that.
  */
 
-import type { ModelStatus } from "../../base/cluster.ts";
+import type { ModelStatus, SelectionStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { appendTo, getOrCreate } from "../../base/maps.ts";
 import { type IsSeries, modelOf, modelRoots } from "../../base/models/model-roots.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
 import { commitOf } from "./revisions.ts";
+import { type Subset, sizeOf, subsetOf } from "./subsets.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 export type ModelLimits = {
@@ -32,13 +35,24 @@ export const modelLimits: ModelLimits = { visitedMax: 500_000, modelsMax: 10_000
 type Model = {
   readonly path: Path;
   readonly commit: string;
-  readonly bytes: number;
   readonly files: readonly FileDescriptor[];
+  /** The distinct proper subsets that loads and policies have selected. */
+  readonly subsets: readonly (Subset & { readonly id: string })[];
+  /** Set if `files` is itself such a subset, because a request asked for a selection. */
+  readonly subset?: string | undefined;
+};
+
+type Filter = {
+  /** Only models that are READY on this worker, and only its entry. */
+  readonly readyOn?: WorkerId | undefined;
+  /** Normalized. The status then refers to the selected files. */
+  readonly selection?: FileSelection | undefined;
 };
 
 type Found = {
   readonly path: Path;
   readonly version: number;
+  readonly selectionsTag: string;
   readonly atMs: number;
   /** Duration of the scan. */
   readonly costMs: number;
@@ -50,7 +64,7 @@ type Place = ModelStatus["places"][number];
 
 class TooMany extends Error {}
 
-type ModelsDependencies = {
+export type ModelsDependencies = {
   readonly leadership: Leadership;
   readonly files: TreeFiles;
   readonly blockMap: BlockMap;
@@ -58,7 +72,11 @@ type ModelsDependencies = {
   readonly clock: Clock;
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path | undefined;
-  readonly isSeries?: IsSeries;
+  readonly isSeries: IsSeries;
+  /** Takes a snapshot of the selections that apply to each model. */
+  readonly selections: () => (model: Path) => readonly FileSelection[];
+  /** Changes when a load adds a selection. */
+  readonly selectionsTag: () => string;
   readonly limits?: Partial<ModelLimits>;
 };
 
@@ -73,17 +91,33 @@ export class Models {
     this.#limits = { ...modelLimits, ...dependencies.limits };
   }
 
-  /** Models at or below `path`, sorted by path. With `readyOn`, only those READY on that worker, and only its entry. */
-  async list(path: Path, limit: number, readyOn?: WorkerId): Promise<ModelStatus[]> {
+  /** Models at or below `path`, sorted by path. Throws `not-found` if a selection picks no weights of any of them. */
+  async list(path: Path, limit: number, { readyOn, selection }: Filter = {}): Promise<ModelStatus[]> {
     const { models } = await this.#all();
-    const within = models.filter((model) => isWithin(model.path, path));
+    const within = narrowed(
+      models.filter((model) => isWithin(model.path, path)),
+      selection,
+    );
     if (readyOn === undefined) return within.slice(0, limit).map((model) => this.#statusOf(model));
     const worker = this.#deps.registry.serving().find(({ id }) => id === readyOn);
     if (worker === undefined) return [];
     return within
-      .filter(({ files }) => files.every((file) => this.#isComplete(readyOn, file)))
+      .filter((model) => [model, ...model.subsets].some(({ files }) => this.#hasAll(readyOn, files)))
       .slice(0, limit)
-      .map((model) => statusAt(model, [placeOf(model, worker, { bytes: model.bytes, complete: model.files.length })]));
+      .map((model) => {
+        const complete = model.files.filter((file) => this.#isComplete(readyOn, file));
+        return statusAt(model, [this.#placeOf(model, worker, { bytes: sizeOf(complete), complete: complete.length })]);
+      });
+  }
+
+  /** The model directories among these files. */
+  rootsOf(files: readonly FileDescriptor[]): ReadonlySet<Path> {
+    const { hubRoot, isSeries } = this.#deps;
+    return modelRoots(
+      files.map(({ path }) => path),
+      hubRoot,
+      isSeries,
+    );
   }
 
   /** All known models, with their files. */
@@ -102,8 +136,13 @@ export class Models {
   }
 
   /** Status of a given commit, which may have been overwritten since. */
-  statusOf({ path, commit, files }: Pick<Model, "path" | "commit" | "files">): ModelStatus {
-    return this.#statusOf({ path, commit, files, bytes: files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) });
+  statusOf(version: Pick<Model, "path" | "commit" | "files">, selection?: FileSelection): ModelStatus {
+    const model = withSubsets(version, this.#deps.selections()(version.path));
+    return this.#statusOf(narrowed([model], selection)[0] ?? model);
+  }
+
+  #hasAll(worker: WorkerId, files: readonly FileDescriptor[]): boolean {
+    return files.every((file) => this.#isComplete(worker, file));
   }
 
   #isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
@@ -112,7 +151,7 @@ export class Models {
 
   async #all(): Promise<Found> {
     const found = this.#found;
-    if (found !== undefined) {
+    if (found?.selectionsTag === this.#deps.selectionsTag()) {
       if (found.version === this.#deps.leadership.namespace.version) return found;
       const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * cacheTimeFactor);
       if (this.#deps.clock.monotonicMs() - found.atMs < rememberedMs) return found;
@@ -124,7 +163,7 @@ export class Models {
   }
 
   async #find(): Promise<Found> {
-    const { clock, leadership, hubRoot, isSeries } = this.#deps;
+    const { clock, leadership } = this.#deps;
     const atMs = clock.monotonicMs();
     const { version } = leadership.namespace;
     const files: FileDescriptor[] = [];
@@ -143,15 +182,17 @@ export class Models {
     } catch (error) {
       if (!(error instanceof TooMany)) throw error;
     }
+    const selectionsTag = this.#deps.selectionsTag();
+    const selectionsOf = this.#deps.selections();
     const models = groupByModel(files, {
       max: this.#limits.modelsMax,
-      hubRoot,
-      isSeries,
+      roots: this.rootsOf(files),
       mountOf: (id) => leadership.mountById(id),
-    });
+    }).map((model) => withSubsets(model, selectionsOf(model.path)));
     const found = {
       path: "/" as Path,
       version,
+      selectionsTag,
       atMs,
       costMs: clock.monotonicMs() - atMs,
       models,
@@ -173,34 +214,75 @@ export class Models {
     }
     const places = this.#deps.registry
       .serving()
-      .map((worker) => placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
+      .map((worker) => this.#placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
     places.sort((a, b) => (a.worker < b.worker ? -1 : 1));
     return statusAt(model, places);
   }
+
+  #placeOf(
+    { path, commit, files, subsets, subset }: Model,
+    { id, address, shown, leases: all = [] }: Pick<RegisteredWorker, "id" | "address" | "shown" | "leases">,
+    { bytes, complete }: { readonly bytes: number; readonly complete: number },
+  ): Place {
+    const exportOf = (wanted: string | undefined): Pick<Place, "directory" | "inUse"> => {
+      // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
+      const there = shownAt(shown, path).find(
+        (model) => model.subset === wanted && (model.commit === commit || path.endsWith(model.commit)),
+      );
+      if (there === undefined) return {};
+      return { directory: there.directory, ...(there.inUse === undefined ? {} : { inUse: there.inUse }) };
+    };
+    const selections = subsets
+      .filter((each) => complete >= each.files.length && this.#hasAll(id, each.files))
+      .map(
+        (each): SelectionStatus => ({
+          selection: each.selection,
+          subset: each.id,
+          files: each.files.length,
+          bytes: sizeOf(each.files),
+          ...exportOf(each.id),
+        }),
+      );
+    const leases = all.filter((lease) => lease.path === path);
+    const isReady = complete === files.length || selections.length > 0;
+    return {
+      worker: id,
+      place: address.place,
+      state: isReady ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT",
+      bytes,
+      ...exportOf(subset),
+      ...(leases.length === 0 ? {} : { leases }),
+      ...(selections.length === 0 ? {} : { selections }),
+    };
+  }
 }
 
-function statusAt({ path, commit, bytes, files }: Model, places: Place[]): ModelStatus {
-  return { path, version: commit, bytes, files: files.length, places };
+function statusAt({ path, commit, files }: Model, places: Place[]): ModelStatus {
+  return { path, version: commit, bytes: sizeOf(files), files: files.length, places };
 }
 
-function placeOf(
-  { path, commit, files }: Model,
-  { id, address, shown, leases: all = [] }: Pick<RegisteredWorker, "id" | "address" | "shown" | "leases">,
-  { bytes, complete }: { readonly bytes: number; readonly complete: number },
-): Place {
-  const state = complete === files.length ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT";
-  // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
-  const there = shownAt(shown, path).find((model) => model.commit === commit || path.endsWith(model.commit));
-  const leases = all.filter((lease) => lease.path === path);
-  return {
-    worker: id,
-    place: address.place,
-    state,
-    bytes,
-    ...(there === undefined ? {} : { directory: there.directory }),
-    ...(there?.inUse === undefined ? {} : { inUse: there.inUse }),
-    ...(leases.length === 0 ? {} : { leases }),
-  };
+function withSubsets(model: Omit<Model, "subsets">, selections: readonly FileSelection[]): Model {
+  const subsets = new Map<string, Model["subsets"][number]>();
+  for (const selection of selections) {
+    const subset = subsetOf(model, selection);
+    if (subset instanceof HeadpondError || subset.id === undefined || subsets.has(subset.id)) continue;
+    subsets.set(subset.id, { ...subset, id: subset.id });
+  }
+  return { ...model, subsets: [...subsets.values()] };
+}
+
+/** Reduces each model to its selected files, and omits those without selected weights. Throws if none remains. */
+function narrowed(models: readonly Model[], selection: FileSelection | undefined): readonly Model[] {
+  if (selection === undefined) return models;
+  let problem: HeadpondError | undefined;
+  const found = models.flatMap((model) => {
+    const subset = subsetOf(model, selection);
+    if (!(subset instanceof HeadpondError)) return { ...model, files: subset.files, subset: subset.id, subsets: [] };
+    problem ??= subset;
+    return [];
+  });
+  if (found.length === 0 && problem !== undefined) throw problem;
+  return found;
 }
 
 type Shown = NonNullable<RegisteredWorker["shown"]>;
@@ -215,17 +297,11 @@ function shownAt(shown: Shown = [], path: Path): Shown {
 
 type Grouping = {
   readonly max: number;
-  readonly hubRoot: Path | undefined;
-  readonly isSeries: IsSeries | undefined;
+  readonly roots: ReadonlySet<Path>;
   readonly mountOf: Parameters<typeof commitOf>[1];
 };
 
-function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, isSeries, mountOf }: Grouping): Model[] {
-  const roots = modelRoots(
-    files.map(({ path }) => path),
-    hubRoot,
-    isSeries,
-  );
+function groupByModel(files: readonly FileDescriptor[], { max, roots, mountOf }: Grouping): Omit<Model, "subsets">[] {
   const groups = new Map<Path, FileDescriptor[]>();
   for (const file of files) {
     const root = modelOf(file.path, roots);
@@ -241,7 +317,6 @@ function groupByModel(files: readonly FileDescriptor[], { max, hubRoot, isSeries
         group.map((file) => ({ path: relativePath(file.path, path), file })),
         mountOf,
       ),
-      bytes: group.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
       files: group,
     }));
 }

@@ -16,6 +16,7 @@ import type { Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
+import { sizeOf } from "../models/subsets.ts";
 import type { CopyTask, PolicyDemand, PolicyDemands, PolicyPass } from "../replication/demand.ts";
 import type { EventLog } from "../state/events.ts";
 import type { Notices } from "../state/notices.ts";
@@ -24,7 +25,7 @@ import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
-import { type Decision, decide, type Version } from "./decisions.ts";
+import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
 import { heldTarget, isNewer } from "./holds.ts";
 import type { ModelLines } from "./model-lines.ts";
 import { type Obstacle, obstaclesOf, type Problem } from "./obstacles.ts";
@@ -262,12 +263,13 @@ export class Automation implements PolicyDemands {
       if (spread === undefined) continue;
       const areas = areasOf(spread, workers);
       for (const version of wanted) {
-        const { path, files, readyMs } = version;
+        const { path, readyMs } = version;
         const priority = policy.priority ?? priorityDefault;
         const shared = {
           name: nameOf(version),
           path,
-          files,
+          files: wantedFiles(version),
+          selection: policy.selection,
           priority,
           isNew: version === newest && readyMs === undefined,
         };
@@ -277,8 +279,9 @@ export class Automation implements PolicyDemands {
     return [...demands.filter(({ isNew }) => isNew), ...demands.filter(({ isNew }) => !isNew)];
   }
 
-  /** Live workers with a complete copy of a version. */
-  readyOn({ files }: Pick<Version, "files">): WorkerId[] {
+  /** Live workers with all selected files of a version. */
+  readyOn(version: Pick<Version, "files" | "selected">): WorkerId[] {
+    const files = wantedFiles(version);
     const [first] = files;
     // Most versions are not cached anywhere.
     const some = first === undefined ? [] : this.#deps.blockMap.holders(first.inodeId, first.contentVersion);
@@ -428,7 +431,7 @@ export class Automation implements PolicyDemands {
       if (readyMs === undefined) {
         const areas = spread === undefined ? undefined : areasOf(spread, this.#workers());
         if (areas !== undefined && !this.#isAt(newest, areas)) continue;
-        if (areas !== undefined) await ready.announce(newest);
+        if (areas !== undefined) await ready.announce({ path, commit, files: wantedFiles(newest) });
         await versions.ready(series, path, commit);
         hasAdvanced = true;
         this.#counts.ready++;
@@ -521,8 +524,9 @@ export class Automation implements PolicyDemands {
     return this.#deps.aliases.all().flatMap(({ path, next }) => {
       const version = next === undefined ? undefined : versionAt(decisions, next, splitAlias(path).series);
       if (version?.isCurrent !== true) return [];
-      const { files } = version;
-      const shared = { name: nameOf(version), path: version.path, files, priority: priorityDefault, isNew: true };
+      const { selection } = decisions.find(({ versions }) => versions.includes(version))?.governing?.rule.policy ?? {};
+      const wanted = { path: version.path, files: wantedFiles(version), selection };
+      const shared = { name: nameOf(version), ...wanted, priority: priorityDefault, isNew: true };
       const areas = this.#areasOfAlias(path, decisions) ?? [];
       return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
     });
@@ -548,7 +552,7 @@ export class Automation implements PolicyDemands {
   /** Whether freeing other versions could help. It cannot if the version is larger than every cache. */
   #lacksRoom(version: Version): boolean {
     if (!this.#lacking.has(nameOf(version))) return false;
-    const bytes = version.files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+    const bytes = sizeOf(wantedFiles(version));
     return this.#deps.registry.live().some(({ capacityBytes }) => capacityBytes >= bytes);
   }
 

@@ -9,6 +9,8 @@ export type Version = {
   readonly path: Path;
   readonly commit: string;
   readonly files: readonly FileDescriptor[];
+  /** The files that its policy selects. Absent: all. */
+  readonly selected?: readonly FileDescriptor[];
   /** False if its path was overwritten and the version exists only in caches. */
   readonly isCurrent: boolean;
   readonly publishedMs?: number | undefined;
@@ -55,6 +57,11 @@ export type Circumstances = {
   /** Whether its contents have been checked. Default: assume that they are sound. */
   readonly isChecked?: (version: Version) => boolean;
 };
+
+/** The files of a version that are loaded and retained, and that make it READY. */
+export function wantedFiles({ files, selected }: Pick<Version, "files" | "selected">): readonly FileDescriptor[] {
+  return selected ?? files;
+}
 
 export function decide(line: Line, { nowMs, lacksRoom, isChecked = () => true }: Circumstances): Decision {
   const { versions, governing } = line;

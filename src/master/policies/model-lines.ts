@@ -3,7 +3,7 @@
  * whose commits are still stored. A tree is rescanned only after a change in it.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
 import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
@@ -16,11 +16,13 @@ import {
   seriesOf,
   versionAbove,
 } from "../../base/models/model-roots.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { commitOf } from "../models/revisions.ts";
+import { subsetOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { EventLog } from "../state/events.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -203,7 +205,9 @@ export class ModelLines {
     const entries = this.#deps.versions.of(series);
     if (last?.context === context && last.entries === entries) return last;
     const found = governing(model.path, context.rules);
-    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, series, found?.rule));
+    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, series, found?.rule)).map(
+      (version) => withSelection(version, found?.rule.policy.selection),
+    );
     const seen = { context, entries, series, found, versions };
     const [only, ...others] = versions;
     if (others.length === 0 && only?.publishedMs !== undefined) this.#seen.set(model, seen);
@@ -361,6 +365,14 @@ export class ModelLines {
       .filter(({ repositoryDepth = 0 }) => repositoryDepth === 0)
       .map(({ path }) => path);
   }
+}
+
+/** A version without the selected weights waits, like one whose upload is incomplete. */
+function withSelection(version: Version, selection: FileSelection | undefined): Version {
+  if (selection === undefined) return version;
+  const subset = subsetOf(version, selection);
+  if (!(subset instanceof HeadpondError)) return { ...version, selected: subset.files };
+  return { ...version, waits: version.waits ?? subset.message.slice(`${version.path}: `.length) };
 }
 
 /** Per model: a file that exists only under a temporary name, or that aria2 is still filling in place. */

@@ -4,6 +4,7 @@ import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { PlannedStep, StoredPolicy, VersionState, VersionStatus } from "../../base/models/policies.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -12,12 +13,13 @@ import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { sizeOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { CopyTask } from "../replication/demand.ts";
 import type { ReplicationManager } from "../replication/replication-manager.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Automation, nameOf } from "./automation.ts";
-import { type Decision, decide, type Version } from "./decisions.ts";
+import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
 import { governing } from "./policy-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -114,7 +116,7 @@ export class PolicyService {
         const step = this.#stepOf({ decision, version, policy, tasks: own, leavesLater: later.has(version) });
         if (step === undefined) continue;
         const isPriced = step.kind === "load" && priced++ < pricedMax;
-        steps.push(isPriced ? await this.#priced(step, signal) : step);
+        steps.push(isPriced ? await this.#priced(step, decision.governing?.rule.policy.selection, signal) : step);
       }
     }
     const sum = (kind: PlannedStep["kind"]): number =>
@@ -224,9 +226,10 @@ export class PolicyService {
     return decision.held.includes(version) ? { ...held, kind: "hold" } : undefined;
   }
 
-  async #priced(step: PlannedStep, signal: AbortSignal): Promise<PlannedStep> {
+  async #priced(step: PlannedStep, selection: FileSelection | undefined, signal: AbortSignal): Promise<PlannedStep> {
     try {
-      const plan = await this.#deps.jobs.plan({ path: step.path, to: `worker=${step.workers.join("|")}` }, signal);
+      const request = { path: step.path, to: `worker=${step.workers.join("|")}`, ...(selection && { selection }) };
+      const plan = await this.#deps.jobs.plan(request, signal);
       const { bytes, cachedBytes, originBytes, workers, egress } = plan;
       return {
         ...step,
@@ -299,8 +302,8 @@ function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   return versions.filter((_, i) => leaving.includes(line[i] as Version));
 }
 
-function bytesOf({ files }: Version): number {
-  return files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+function bytesOf(version: Version): number {
+  return sizeOf(wantedFiles(version));
 }
 
 function stateOf({ newest, candidate, held, wanted }: Decision, version: Version): VersionState {

@@ -5,6 +5,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { parseSpread, type Spread } from "../../base/models/placement.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
+import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
@@ -57,7 +58,13 @@ export class PolicyStore {
   /** Builds the policy that `set` would store. Throws `invalid`, or `already-exists` for another policy's pattern. */
   draft(name: string, policy: Policy, by: string): StoredPolicy {
     const now = this.#stored.get(name);
-    const draft = { name, ...policy, version: (now?.version ?? 0) + 1, changedMs: this.#stored.nowMs, changedBy: by };
+    const draft = {
+      name,
+      ...normalized(policy),
+      version: (now?.version ?? 0) + 1,
+      changedMs: this.#stored.nowMs,
+      changedBy: by,
+    };
     const { patterns } = this.ruleOf(draft);
     // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
@@ -74,7 +81,7 @@ export class PolicyStore {
   /** Idempotent. Durable when it resolves. */
   set(name: string, policy: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
     return this.#stored.change(name, (now) => {
-      if (now !== undefined && isSame(now, policy)) return now;
+      if (now !== undefined && isSame(now, normalized(policy))) return now;
       const version = now?.version ?? 0;
       if (ifVersion !== undefined && ifVersion !== version) {
         const message = `policy ${name} has version ${version}, not ${ifVersion}: ${now === undefined ? "it does not exist" : `${now.changedBy} has changed it`}`;
@@ -110,6 +117,12 @@ export function governing(path: Path, rules: readonly Rule[]): Governing | undef
     } else if (order === 0) rivals.push(rule.policy.name);
   }
   return best === undefined ? undefined : { rule: best.rule, rivals };
+}
+
+/** Throws `invalid` for a malformed selection. */
+function normalized({ selection: given, ...policy }: Policy): Policy {
+  const selection = normalizeSelection(given);
+  return selection === undefined ? policy : { ...policy, selection };
 }
 
 function isSame(now: StoredPolicy, policy: Policy): boolean {

@@ -32,6 +32,9 @@ const staleMs = 1000;
 /** `workers`: some of those that had the model. It can be announced again once they have all dropped it. */
 type Announced = { readonly path: Path; readonly commit: string; readonly workers: readonly WorkerId[] };
 
+/** A model, with the subsets of its files that make it READY too. */
+type Selected = Model & { readonly subsets?: readonly Pick<Model, "files">[] };
+
 export type ReadyNoticesDependencies = StoredDocumentsParts & {
   readonly namespace: Pick<Namespace, "version" | "find">;
   readonly models: Pick<Models, "all">;
@@ -81,7 +84,7 @@ export class ReadyNotices {
   /** Called before a webhook subscribes, so that it does not receive the past. */
   async skipExisting(): Promise<void> {
     if (this.#deps.isSubscribed()) return;
-    const ready = (await this.#deps.models.all()).filter(({ files }) => this.#readyOn(files).length > 0);
+    const ready = (await this.#deps.models.all()).filter((model) => this.#readyOn(model).length > 0);
     const loading = new Set(this.#deps.jobs.runningVersions());
     const settled = ready.filter(({ files }) => !files.some(({ id }) => loading.has(id)));
     this.#preexisting = new Map(settled.map(({ path, commit }) => [path, commit]));
@@ -89,10 +92,11 @@ export class ReadyNotices {
   }
 
   /** Does nothing if this commit is already announced. */
-  async announce({ path, commit, files }: Model): Promise<void> {
+  async announce(model: Selected): Promise<void> {
+    const { path, commit } = model;
     const { notices, registry, isSubscribed } = this.#deps;
     if (isSubscribed() && this.#announced.get(path)?.commit === commit) return;
-    const workers = this.#readyOn(files);
+    const workers = this.#readyOn(model);
     if (this.#preexisting.get(path) !== commit) {
       const ready = new Set(workers);
       const places = registry
@@ -118,12 +122,12 @@ export class ReadyNotices {
     this.#isDue = nowMs < this.#settledMs;
     const loading = new Set(jobs.runningVersions());
     const sinceMs = new Map<string, number>();
-    const due: Model[] = [];
+    const due: Selected[] = [];
     const dropped = this.#announced.all().flatMap(({ path }) => (namespace.find(path) === undefined ? path : []));
-    const visit = (model: Model): void => {
+    const visit = (model: Selected): void => {
       const { path, commit, files } = model;
       const announced = this.#announced.get(path);
-      if (this.#readyOn(files).length === 0) {
+      if (this.#readyOn(model).length === 0) {
         this.#preexisting.delete(path);
         if (announced?.commit === commit && this.#areServing(announced.workers)) dropped.push(path);
         return;
@@ -148,7 +152,11 @@ export class ReadyNotices {
     return workers.every((id) => serving.has(id));
   }
 
-  #readyOn(files: readonly FileDescriptor[]): WorkerId[] {
+  #readyOn(model: Selected): WorkerId[] {
+    return [...new Set([model, ...(model.subsets ?? [])].flatMap(({ files }) => this.#holdersOf(files)))];
+  }
+
+  #holdersOf(files: readonly FileDescriptor[]): WorkerId[] {
     const { blockMap } = this.#deps;
     const [first] = files;
     const some = first === undefined ? [] : blockMap.holders(first.inodeId, first.contentVersion);

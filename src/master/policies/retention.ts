@@ -16,7 +16,7 @@ import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { CachedContents } from "../models/cached-contents.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import type { Decision } from "./decisions.ts";
+import { type Decision, wantedFiles } from "./decisions.ts";
 
 /** Interval for repeating a free order that had no effect, e.g. because the file was open. */
 const freeAgainMs = 60_000;
@@ -69,9 +69,7 @@ export class Retention {
   /** Pins newly retained content, and unpins content that is no longer retained. */
   hold(decisions: readonly Decision[]): void {
     const { held, orders, namespace } = this.#deps;
-    const ids = new Set(
-      decisions.flatMap((decision) => decision.held.flatMap(({ files }) => files.map(({ id }) => id))),
-    );
+    const ids = new Set(decisions.flatMap((decision) => decision.held.flatMap(wantedFiles).map(({ id }) => id)));
     const before = held.ids;
     held.replace(ids);
     const isPinned = (id: FileVersionId): boolean => namespace.current(id)?.pinned === true;

@@ -3,6 +3,7 @@
 import type { JobStatus } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 
@@ -21,6 +22,8 @@ export type Demand = {
   readonly near?: Place | undefined;
   /** Identifies a policy's demand across passes and leaders. Job documents store it as `wish`. */
   readonly name?: string;
+  /** The selection that picks `files` from `path`, if they are not all of its files. */
+  readonly selection?: FileSelection | undefined;
 };
 
 export function fileDemand(file: FileDescriptor, copies: number, priority: number, near?: Place): Demand {

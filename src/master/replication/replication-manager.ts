@@ -416,7 +416,7 @@ export class ReplicationManager {
       }
     }
     for (const { path, key, workers, bytes, demand } of tasks) {
-      const { priority, name } = demand;
+      const { priority, name, selection } = demand;
       if (this.#jobs.size >= this.#limits.loadsMax) return;
       if (workers.length === 0 || (this.#retryMs.get(key) ?? 0) > clock.monotonicMs()) continue;
       // Cleared when the load succeeds.
@@ -425,7 +425,8 @@ export class ReplicationManager {
       }
       const beganMs = clock.monotonicMs();
       try {
-        const { job } = await jobs.load({ path, to: `worker=${workers.join("|")}`, priority, wish: name });
+        const to = `worker=${workers.join("|")}`;
+        const { job } = await jobs.load({ path, to, priority, wish: name, ...(selection && { selection }) });
         this.#jobs.set(job.id, { key, name });
         logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
       } catch (error) {

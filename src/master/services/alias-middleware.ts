@@ -9,6 +9,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type Alias, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
+import { normalizeSelection } from "../../base/models/selection.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -238,7 +239,8 @@ export function pinnedReads(
       if (at === undefined) return handlers.models(request, context);
       leadership.requireLeader();
       const files = trees.filesOf(at.root, at.commit);
-      return { models: policies.labelled([models.statusOf({ path: at.root, commit: at.commit, files })]) };
+      const version = { path: at.root, commit: at.commit, files };
+      return { models: policies.labelled([models.statusOf(version, normalizeSelection(request.selection))]) };
     },
     stat: (request, context) => {
       const at = (request as Pinned)[pinned];

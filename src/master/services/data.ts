@@ -3,6 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -12,6 +13,7 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { Revisions } from "../models/revisions.ts";
+import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
@@ -165,7 +167,13 @@ export class DataService {
     const { leadership, revisions } = this.#deps;
     await leadership.barrier({});
     const found = await revisions.find(parsePath(request.path), request.revision, context.signal);
-    return found.commit === request.known ? { ...found, files: [], unchanged: true } : found;
+    if (found.commit === request.known) return { ...found, files: [], unchanged: true };
+    const selection = normalizeSelection(request.selection);
+    if (selection === undefined) return found;
+    const selected = new Set(
+      selectedFiles({ path: found.path, files: found.files.map(({ file }) => file) }, selection),
+    );
+    return { ...found, files: found.files.filter(({ file }) => selected.has(file)) };
   }
 
   /** Evicts all files at or below a path from the workers, except files that are pinned or being loaded. */

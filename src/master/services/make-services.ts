@@ -32,6 +32,7 @@ import { AliasStore } from "../policies/alias-store.ts";
 import { type Automation } from "../policies/automation.ts";
 import { PolicyService } from "../policies/policy-service.ts";
 import { RevisionTrees } from "../policies/revision-trees.ts";
+import type { SelectionStore } from "../policies/selection-store.ts";
 import { type ReplicationParts } from "../replication/make-replication.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
@@ -64,13 +65,14 @@ export type Components = {
   readonly originLimits: OriginRateLimits;
   readonly jobs: Jobs;
   readonly aliases: AliasStore;
+  readonly selections: SelectionStore;
   readonly automation: Automation;
   readonly hooks: Hooks;
 };
 
 export function makeServices(context: MasterContext, parts: Components) {
   const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, life } = context;
-  const { orders, pauses, originLimits, jobs, aliases, automation, hooks } = parts;
+  const { orders, pauses, originLimits, jobs, aliases, selections, automation, hooks } = parts;
   const { proposer, stores, events, clocks, secrets, secretKeys } = parts.state;
   const { leadership, sync, intents } = parts.leader;
   const { blockMap, registry, lists, known, lastHolders } = parts.workers;
@@ -130,6 +132,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     leadership,
     blockMap,
     blockSizeBytes: blockSizeBytesDefault,
+    unpinSelected: (path) => selections.unpinWithin(path, files),
     onPinned: (path, pinned) => {
       replication.pinsChanged();
       data.pinned(path, pinned, life.closing).catch((error: unknown) => {
@@ -198,6 +201,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       owners,
       prices,
       aliases,
+      selections,
       egress: recorder,
       writeTargets,
     }),

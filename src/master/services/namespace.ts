@@ -35,6 +35,8 @@ export type NamespaceServiceDependencies = {
   readonly leadership: Leadership;
   readonly blockMap: BlockMap;
   readonly blockSizeBytes: number;
+  /** Unpins the files that loads with a selection have pinned at or below a path. */
+  readonly unpinSelected: (path: Path) => Promise<void>;
   /** Called after a pin change or a removal, to notify the workers. */
   readonly onPinned: (path: Path, pinned: boolean) => void;
   readonly onRemoved: () => void;
@@ -44,6 +46,7 @@ export class NamespaceService {
   readonly #leadership: Leadership;
   readonly #blockMap: BlockMap;
   readonly #blockSizeBytes: number;
+  readonly #unpinSelected: (path: Path) => Promise<void>;
   readonly #onPinned: (path: Path, pinned: boolean) => void;
   readonly #onRemoved: () => void;
 
@@ -51,6 +54,7 @@ export class NamespaceService {
     this.#leadership = dependencies.leadership;
     this.#blockMap = dependencies.blockMap;
     this.#blockSizeBytes = dependencies.blockSizeBytes;
+    this.#unpinSelected = dependencies.unpinSelected;
     this.#onPinned = dependencies.onPinned;
     this.#onRemoved = dependencies.onRemoved;
   }
@@ -228,6 +232,7 @@ export class NamespaceService {
       pinned,
       ...stampOf(request, leadership.proposer.nowMs()),
     });
+    if (!pinned) await this.#unpinSelected(path);
     this.#onPinned(path, pinned);
     return this.#refOf(done);
   }

@@ -59,6 +59,7 @@ export class FeatureLevels {
 
 /** A name that users recognize, such as `policy chat`. */
 function nameOf(command: Command): string {
+  if (command.kind === "put-job") return "a load with --weights, --include or --exclude";
   const isNamed = command.kind === "set-setting" && command.key.includes("/");
   return isNamed ? command.key.replace("/", " ") : command.kind;
 }

@@ -8,6 +8,7 @@ import { Compile } from "typebox/schema";
 import { JobFailure, JobState, JobWorkerProgress, LoadPlan } from "../../base/cluster.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { InodeId, JobId } from "../../base/ids.ts";
+import { FileSelection } from "../../base/models/selection-schema.ts";
 import { Count, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
@@ -40,6 +41,8 @@ export const JobSeed = Type.Object({
   pin: Type.Boolean(),
   /** For an automatic load: the placement request that it serves (master/replication/demand.ts). */
   wish: Type.Optional(Type.String()),
+  /** Normalized. */
+  selection: Type.Optional(FileSelection),
   state: Type.Literal("planning"),
 });
 export type JobSeed = Static<typeof JobSeed>;
@@ -52,6 +55,7 @@ export const JobDocument = Type.Object({
   priority: Type.Integer(),
   pin: Type.Boolean(),
   wish: Type.Optional(Type.String()),
+  selection: Type.Optional(FileSelection),
   state: JobState,
   createdMs: TimeMs,
   startedMs: Type.Optional(TimeMs),

@@ -163,8 +163,8 @@ export class CacheSpace {
     const exports = this.#deps.exports();
     return files.map((file) => ({
       id: file.id,
-      // A lease does not protect the other commits or weight formats at the same path.
-      model: exports?.isLeased(file.id) === true ? undefined : modelOf(file.descriptor.path, roots),
+      // A pin or a lease does not protect the other commits or weight formats at the same path.
+      model: file.isPinned || exports?.isLeased(file.id) === true ? undefined : modelOf(file.descriptor.path, roots),
       reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
       lastAccessMs: file.lastAccessMs,
       complete: file.isComplete,

@@ -1,7 +1,7 @@
 /**
  * Exports READY models as ordinary directories on this machine (`worker.files: ready`). Each commit that the masters
  * call READY here becomes a tree of links to cached files (model-tree.ts), and a model's name switches atomically to a
- * new commit once that is complete.
+ * new commit once that is complete. Each selection of a commit's files is a tree of its own, so trees never change.
  *
  * A directory never outlives its files: the cache calls `release` before it evicts one, and all links to it are removed
  * first. Files that are open or linked elsewhere stay cached, because evicting them would free no space. A replaced
@@ -9,10 +9,11 @@
  * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached.
  */
 
-import type { ShownModel } from "../../base/cluster.ts";
+import type { SelectionStatus, ShownModel } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -24,7 +25,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
-import { ModelTrees, type TreeRecord } from "./model-tree.ts";
+import { keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
 
 export type ModelFilesLimits = {
   /** Debounce time for cache changes, capped by `settleMsMax`. */
@@ -48,12 +49,20 @@ export const modelFilesLimits: ModelFilesLimits = {
 
 const treesNotifiedPerMs = 10;
 
+/** A model that is READY on this worker, with its current commit. */
+export type ReadyModel = {
+  readonly path: Path;
+  readonly version: string;
+  /** Only `selections` are complete here. */
+  readonly isPartial?: boolean;
+  readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];
+};
+
 /** The masters' view of models. */
 export type ModelCatalogue = {
-  /** Models that are READY on this worker, with their current commits. */
-  ready(): Promise<readonly { readonly path: Path; readonly version: string }[]>;
-  /** The files of a commit. */
-  files(path: Path, version: string): Promise<TreeRecord["files"]>;
+  ready(): Promise<readonly ReadyModel[]>;
+  /** The files of a commit: all, or the selected ones. */
+  files(path: Path, version: string, selection?: FileSelection): Promise<TreeRecord["files"]>;
   /** Aliases of model versions. `commit` is set if the target at `path` has since been overwritten. */
   aliases(): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
   /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
@@ -90,7 +99,7 @@ export class ModelFiles implements CacheExports {
   readonly leases: LeaseStore;
   readonly #deps: ModelFilesDependencies;
   readonly #roots = new Map<string, ModelTrees>();
-  /** By `name@commit`. */
+  /** By `keyOf`. */
   readonly #trees = new Map<string, Tree>();
   readonly #byFile = new Map<FileVersionId, Set<Tree>>();
   /** The commit that each name or alias points to. */
@@ -207,6 +216,7 @@ export class ModelFiles implements CacheExports {
           commit: record.commit,
           directory: trees.pathOf(record),
           ...(use === undefined ? {} : { inUse: use }),
+          ...(record.subset === undefined ? {} : { subset: record.subset }),
         })),
       )
       .slice(0, shownModelsMax);
@@ -344,34 +354,34 @@ export class ModelFiles implements CacheExports {
     const { clock, hubRoot } = this.#deps;
     const current = new Set<Tree>();
     const mounted = new Set<string>();
-    const fromHub = new Map<string, { readonly path: Path; readonly commits: string[] }>();
+    const fromHub = new Map<string, { readonly path: Path; readonly trees: Tree[] }>();
     const byPath = new Map<Path, Tree>();
-    for (const { path, version } of await catalogue.ready()) {
+    for (const model of await catalogue.ready()) {
+      const { path, version } = model;
       const known = repositoryName(path, hubRoot);
       if (known === undefined || `/${known.name}`.includes("/.")) continue;
       const { name, commit = version } = known;
-      const tree = (await this.#known(name, commit)) ?? (await this.#show({ name, commit, root: path }, version));
+      const trees = await this.#exportAll({ name, commit }, model);
+      const [tree] = trees;
       if (tree === undefined) continue;
-      current.add(tree);
+      for (const each of trees) current.add(each);
       byPath.set(path, tree);
-      tree.replacedMs = undefined;
-      if (!tree.roots.has(path)) {
-        tree.roots.add(path);
-        this.#notifyShown();
-      }
       if (known.commit === undefined) {
         mounted.add(name);
         if (this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
-      } else if (fromHub.has(name)) fromHub.get(name)?.commits.push(commit);
-      else fromHub.set(name, { path, commits: [commit] });
+      } else if (fromHub.has(name)) fromHub.get(name)?.trees.push(tree);
+      else fromHub.set(name, { path, trees: [tree] });
     }
-    for (const [name, { path, commits }] of fromHub) {
+    for (const [name, { path, trees }] of fromHub) {
       // A namespace directory takes precedence over the Hub repository of the same name.
-      const asked = commits.sort().join();
+      const asked = trees
+        .map(({ record }) => keyOf(record))
+        .sort()
+        .join();
       if (mounted.has(name) || this.#asked.get(name) === asked) continue;
       const main = await catalogue.main(path);
       this.#asked.set(name, asked);
-      const tree = main === undefined ? undefined : this.#trees.get(keyOf(name, main));
+      const tree = trees.find(({ record }) => record.commit === main);
       if (tree !== undefined) await this.#work.run(() => this.#point(tree));
     }
     for (const name of this.#asked.keys()) if (!fromHub.has(name)) this.#asked.delete(name);
@@ -382,19 +392,52 @@ export class ModelFiles implements CacheExports {
     }
   }
 
+  /** Returns the trees of a READY model. Its names lead to the first: the whole model, if that is complete. */
+  async #exportAll({ name, commit }: TreeName, model: ReadyModel): Promise<Tree[]> {
+    const { path: root, version, isPartial = false, selections = [] } = model;
+    const trees: Tree[] = [];
+    for (const part of isPartial ? selections : [undefined, ...selections]) {
+      const wanted = { name, commit, ...(part && { subset: part.subset }) };
+      const tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root }, version, part?.selection));
+      if (tree === undefined) continue;
+      trees.push(tree);
+      tree.replacedMs = undefined;
+      if (tree.roots.has(root)) continue;
+      tree.roots.add(root);
+      this.#notifyShown();
+    }
+    const [first] = trees;
+    // A whole tree that is still here, e.g. for a lease, keeps the link.
+    if (first?.record.subset !== undefined && !this.#trees.has(keyOf({ name, commit }))) {
+      await this.#work.run(async () => {
+        if (!this.#trees.has(keyOf(first.record))) return;
+        await first.trees.linkSnapshot(first.record).catch((error: unknown) => this.#fail(root, error));
+      });
+    }
+    return trees;
+  }
+
   /** An alias points to its current version or is absent, never to an outdated one. Returns the aliases' targets. */
   async #followAliases(catalogue: ModelCatalogue, byPath: ReadonlyMap<Path, Tree>): Promise<readonly Tree[]> {
     const { hubRoot } = this.#deps;
     const led = new Map<string, Tree>();
+    const kept: Tree[] = [];
+    const subsets = Map.groupBy(
+      [...this.#trees.values()].filter(({ record }) => record.subset !== undefined),
+      ({ record: { name, commit } }) => keyOf({ name, commit }),
+    );
     for (const { name: alias, path, commit } of await catalogue.aliases()) {
       const model = repositoryName(path, hubRoot);
       const name = isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
       if (model === undefined || name === "" || name.split("/").length > 2) continue;
-      const tree =
-        commit === undefined
-          ? byPath.get(path)
-          : ((await this.#known(model.name, commit)) ??
-            (await this.#show({ name: model.name, commit, root: path }, commit)));
+      let tree = byPath.get(path);
+      if (commit !== undefined) {
+        const wanted = { name: model.name, commit };
+        // An overwritten commit cannot be loaded any more, so its selections are those that are already here.
+        const selected = (subsets.get(keyOf(wanted)) ?? []).filter((each) => this.#isIntact(each));
+        kept.push(...selected);
+        tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root: path }, commit)) ?? selected[0];
+      }
       if (tree !== undefined) led.set(name, tree);
     }
     await this.#work.run(async () => {
@@ -404,7 +447,7 @@ export class ModelFiles implements CacheExports {
         await this.#point(tree, name);
       }
     });
-    return [...led.values()];
+    return [...led.values(), ...kept];
   }
 
   async #unpoint(name: string): Promise<void> {
@@ -416,8 +459,8 @@ export class ModelFiles implements CacheExports {
   }
 
   /** Undefined if there is no such tree, or its files were dropped from the cache and fetched again. */
-  async #known(name: string, commit: string): Promise<Tree | undefined> {
-    const tree = this.#trees.get(keyOf(name, commit));
+  async #known(name: TreeName): Promise<Tree | undefined> {
+    const tree = this.#trees.get(keyOf(name));
     if (tree === undefined || this.#isIntact(tree)) return tree;
     return (await this.#work.run(() => this.#removeTree(tree))) ? undefined : tree;
   }
@@ -460,8 +503,12 @@ export class ModelFiles implements CacheExports {
   }
 
   /** Undefined if the model is incomplete or cannot be exported; the latter is reported as a problem. */
-  async #show(model: Omit<TreeRecord, "format" | "files">, version: string): Promise<Tree | undefined> {
-    const files = await this.#catalogue?.of.files(model.root, version).catch((error: unknown) => {
+  async #show(
+    model: Omit<TreeRecord, "format" | "files">,
+    version: string,
+    selection?: FileSelection,
+  ): Promise<Tree | undefined> {
+    const files = await this.#catalogue?.of.files(model.root, version, selection).catch((error: unknown) => {
       // It may just have changed. Do not delay the other models.
       this.#deps.logger.debug("the files of a model are not known", { path: model.root, error });
       return undefined;
@@ -494,6 +541,7 @@ export class ModelFiles implements CacheExports {
         return undefined;
       }
       logger.info("a model is there as files", { path: root, commit, directory: trees.pathOf(record) });
+      this.#notifyShown();
       return this.#add(record, trees, held);
     } catch (error) {
       this.#fail(root, error);
@@ -504,7 +552,7 @@ export class ModelFiles implements CacheExports {
   }
 
   #add(record: TreeRecord, trees: ModelTrees, held: Tree["held"]): Tree {
-    const repaired = this.#trees.get(keyOf(record.name, record.commit));
+    const repaired = this.#trees.get(keyOf(record));
     if (repaired?.trees === trees) {
       repaired.held = held;
       return repaired;
@@ -519,7 +567,7 @@ export class ModelFiles implements CacheExports {
       replacedMs: undefined,
       isUnwanted: false,
     };
-    this.#trees.set(keyOf(record.name, record.commit), tree);
+    this.#trees.set(keyOf(record), tree);
     for (const [, id] of record.files) {
       const others = this.#byFile.get(id);
       if (others === undefined) this.#byFile.set(id, new Set([tree]));
@@ -530,7 +578,7 @@ export class ModelFiles implements CacheExports {
 
   async #point(tree: Tree, name = tree.record.name): Promise<void> {
     const before = this.#names.get(name);
-    if (before === tree || !this.#trees.has(keyOf(tree.record.name, tree.record.commit))) return;
+    if (before === tree || !this.#trees.has(keyOf(tree.record))) return;
     try {
       await tree.trees.point(name, tree.record);
       this.#lead(name, tree);
@@ -567,7 +615,7 @@ export class ModelFiles implements CacheExports {
       return false;
     }
     for (const name of names) this.#names.delete(name);
-    this.#trees.delete(keyOf(record.name, record.commit));
+    this.#trees.delete(keyOf(record));
     for (const [, id] of record.files) {
       const others = this.#byFile.get(id);
       others?.delete(tree);
@@ -583,7 +631,7 @@ export class ModelFiles implements CacheExports {
     for (const tree of [...this.#trees.values()]) {
       if (this.#isClosed) return;
       await this.#work.run(async () => {
-        if (this.#trees.get(keyOf(tree.record.name, tree.record.commit)) !== tree) return;
+        if (this.#trees.get(keyOf(tree.record)) !== tree) return;
         await this.#checkUse(tree);
         // The last complete commit keeps the name until its successor is complete or its space is needed.
         if (tree.replacedMs !== undefined && tree.names.size === 0 && !this.#isHeld(tree)) await this.#removeTree(tree);
@@ -655,10 +703,10 @@ export class ModelFiles implements CacheExports {
         const held = record.files.flatMap(([, id]) => cache.get(id) ?? []);
         this.#add(record, trees, new Map(held.map((file) => [file.id, file])));
       }
-      for (const { name, model, commit } of await trees.names()) {
-        const tree = this.#trees.get(keyOf(model, commit));
+      for (const { name, tree: target } of await trees.names()) {
+        const tree = this.#trees.get(keyOf(target));
         if (tree !== undefined) this.#lead(name, tree);
-        if (name !== model) this.#aliases.add(name);
+        if (name !== target.name) this.#aliases.add(name);
       }
       this.#roots.set(directory, trees);
     } catch (error) {
@@ -694,10 +742,6 @@ function openLeases({
 }: Pick<ModelFilesDependencies, "cache" | "disk" | "clock" | "logger">) {
   const directories = cache.directories.filter(({ state }) => state !== "failed").map(({ path }) => path);
   return LeaseStore.open(directories, { disk, clock, logger });
-}
-
-function keyOf(name: string, commit: string): string {
-  return `${name}@${commit}`;
 }
 
 /** Complete as reported to the masters, which READY depends on. */

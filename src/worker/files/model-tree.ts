@@ -7,6 +7,7 @@
  *
  *     files/org/name                       -> .versions/org/name/COMMIT      appears last, goes first
  *     files/.versions/org/name/COMMIT/...  the files
+ *     files/.versions/org/name/COMMIT-SUBSET/...  only the files of a selection
  *     files/.hub/models--org--name/        refs/main, and snapshots/COMMIT -> the same directory: a cache of Hub clients
  *     files/.trees/ID.json                 the contents of each directory, for recovery
  *     files/.parts/ID/...                  files of a directory that is on another disk
@@ -29,16 +30,21 @@ export type TreeRecord = {
   /** `org/name`, or `name`. */
   readonly name: string;
   readonly commit: string;
+  /** Set if `files` are only those of a selection (`SelectionStatus.subset`). */
+  readonly subset?: string;
   /** The model's namespace path. */
   readonly root: Path;
   readonly files: readonly (readonly [path: string, id: FileVersionId])[];
 };
 
-const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
+export type TreeName = Pick<TreeRecord, "name" | "commit" | "subset">;
+
+/** The names of tree directories. */
+const directoryPattern = /^([0-9a-f]{40}|[0-9a-f]{64})(?:-([0-9a-f]+))?$/;
 /** `org/name/version`. */
 const nameDepth = 3;
-/** `model` is the record's name; `name` differs from it for an alias. */
-export type NamedTree = { readonly name: string; readonly model: string; readonly commit: string };
+/** `name` differs from the tree's own name for an alias. */
+export type NamedTree = { readonly name: string; readonly tree: TreeName };
 
 const recordBytesMax = 64 * 1024 * 1024;
 /** Files linked concurrently. */
@@ -60,8 +66,8 @@ export class ModelTrees {
   }
 
   /** The directory of a commit. */
-  pathOf({ name, commit }: Pick<TreeRecord, "name" | "commit">): string {
-    return `${this.path}/.versions/${name}/${commit}`;
+  pathOf(tree: TreeName): string {
+    return `${this.path}/${locationOf(tree)}`;
   }
 
   /**
@@ -136,16 +142,21 @@ export class ModelTrees {
       if (!isLeased) await this.#removeParts(record, files.values()).catch(() => {});
       throw error;
     }
-    const hub = this.#hubDirectory(record.name);
-    await this.#disk.makeDirectory(`${hub}/snapshots`);
-    const target = `../../../.versions/${record.name}/${record.commit}`;
-    await this.#links.point(`${hub}/snapshots/${record.commit}`, target, `${this.#staging}/${++this.#made}`);
+    if (record.subset === undefined) await this.linkSnapshot(record);
+  }
+
+  /** Makes this tree the one that Hub clients see of its commit. */
+  async linkSnapshot(tree: TreeName): Promise<void> {
+    const { path, target } = this.#snapshotLink(tree);
+    if ((await this.#links.target(path)) === target) return;
+    await this.#disk.makeDirectory(parentOf(path));
+    await this.#links.point(path, target, `${this.#staging}/${++this.#made}`);
   }
 
   /** Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. */
   async remove(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
-    const hub = this.#hubDirectory(record.name);
-    await this.#unlink(`${hub}/snapshots/${record.commit}`);
+    const snapshot = this.#snapshotLink(record);
+    if ((await this.#links.target(snapshot.path)) === snapshot.target) await this.#unlink(snapshot.path);
     const going = `${this.#staging}/${++this.#made}`;
     await this.#disk.rename(this.pathOf(record), going).catch(ignoreAbsent);
     await this.#disk.removeTree(going);
@@ -161,28 +172,30 @@ export class ModelTrees {
       if (entry.startsWith(".")) continue;
       const child = `${path}/${entry}`;
       const target = await this.#links.target(child);
-      const [, model, commit] = /(?:^|\/)\.versions\/(.+)\/([0-9a-f]+)$/.exec(target ?? "") ?? [];
-      if (model !== undefined && commit !== undefined && commitPattern.test(commit)) {
-        found.push({ name: child.slice(this.path.length + 1), model, commit });
+      const [, model, directory = ""] = /(?:^|\/)\.versions\/(.+)\/([^/]+)$/.exec(target ?? "") ?? [];
+      const [, commit, subset] = directoryPattern.exec(directory) ?? [];
+      if (model !== undefined && commit !== undefined) {
+        const tree = { name: model, commit, ...(subset === undefined ? {} : { subset }) };
+        found.push({ name: child.slice(this.path.length + 1), tree });
       } else if (target === undefined && depth > 1) found.push(...(await this.names(child, depth - 1)));
     }
     return found;
   }
 
-  /** Points `name` at this commit of `model`, for file readers and Hub clients. */
-  async point(name: string, { name: model, commit }: Pick<TreeRecord, "name" | "commit">): Promise<void> {
+  /** Points `name` at the tree, for file readers and Hub clients. */
+  async point(name: string, tree: TreeName): Promise<void> {
     const { ref } = revisionOf(name);
     const hub = this.#hubDirectory(name);
     const path = `${this.path}/${name}`;
     await this.#disk.makeDirectory(`${hub}/refs`);
     const spare = `${this.#staging}/${++this.#made}`;
-    await this.#write(spare, Buffer.from(commit));
+    await this.#write(spare, Buffer.from(tree.commit));
     await this.#disk.rename(spare, `${hub}/refs/${ref}`);
     // A former model name may now be a directory of versions.
     if ((await this.#links.target(parentOf(path))) !== undefined) await this.#unlink(parentOf(path));
     await this.#disk.makeDirectory(parentOf(path));
     const up = "../".repeat(name.split("/").length - 1);
-    await this.#links.point(path, `${up}.versions/${model}/${commit}`, `${this.#staging}/${++this.#made}`);
+    await this.#links.point(path, `${up}${locationOf(tree)}`, `${this.#staging}/${++this.#made}`);
   }
 
   async unpoint(name: string): Promise<void> {
@@ -201,6 +214,13 @@ export class ModelTrees {
 
   #recordPath(record: TreeRecord): string {
     return `${this.#records}/${partsName(record)}.json`;
+  }
+
+  #snapshotLink(tree: TreeName): { readonly path: string; readonly target: string } {
+    return {
+      path: `${this.#hubDirectory(tree.name)}/snapshots/${tree.commit}`,
+      target: `../../../${locationOf(tree)}`,
+    };
   }
 
   #hubDirectory(name: string): string {
@@ -323,7 +343,7 @@ export class ModelTrees {
     for (const name of await this.#disk.list(path).catch(() => [])) {
       const child = `${path}/${name}`;
       if (kept.has(child)) continue;
-      if (commitPattern.test(name) || depth === 1) await this.#disk.removeTree(child);
+      if (directoryPattern.test(name) || depth === 1) await this.#disk.removeTree(child);
       else {
         await this.#removeOthers(child, kept, depth - 1);
         await this.#removeEmpty(child, path);
@@ -403,8 +423,22 @@ function partOf(record: TreeRecord, { directory }: CachedFile, name: string): st
   return `${directory.path}/files/.parts/${partsName(record)}/${name}`;
 }
 
-function partsName({ name, commit }: Pick<TreeRecord, "name" | "commit">): string {
-  return digestHex("sha1", `${name}@${commit}`);
+/** Unique among the trees of a worker. */
+export function keyOf(tree: TreeName): string {
+  return `${tree.name}@${directoryOf(tree)}`;
+}
+
+function directoryOf({ commit, subset }: TreeName): string {
+  return subset === undefined ? commit : `${commit}-${subset}`;
+}
+
+/** Relative to `files/`. */
+function locationOf(tree: TreeName): string {
+  return `.versions/${tree.name}/${directoryOf(tree)}`;
+}
+
+function partsName(tree: TreeName): string {
+  return digestHex("sha1", keyOf(tree));
 }
 
 function parentOf(path: string): string {

@@ -1,0 +1,182 @@
+/**
+ * Chooses one copy of a model's weights among the formats in its repository, from file names alone. The rules follow
+ * what the loaders of transformers, diffusers, vLLM and llama.cpp open by default. A file that is not recognized as a
+ * duplicate stays selected, because custom model code may need it. Pure.
+ */
+
+import { isWeightsName } from "../cluster.ts";
+import { HeadpondError } from "../errors.ts";
+import { isModelWeights } from "./model-files.ts";
+
+export type WeightsChoice = {
+  readonly format: "all" | "auto" | "safetensors" | "gguf";
+  /** For GGUF a quantization in upper case, for safetensors one of `variants`. */
+  readonly variant?: string;
+};
+
+/** Alternatives to the plain files, most preferred first. Mistral's `consolidated` files count as one. */
+const variants = ["fp16", "bf16", "fp32", "fp8", "ema", "non_ema", "consolidated"];
+const variantPattern = /\.(fp16|bf16|fp32|fp8|ema|non_ema)(?=[.-]|$)/;
+const shardPattern = /[-_.]?\d{1,6}-of-\d{1,6}/;
+
+/** Folders with conversions for other runtimes, or with a trainer's output. */
+const sideFolder =
+  /(?:^|\/)(?:original|metal|onnx|openvino|coreml|tflite|gguf|mlx|runs|checkpoint-\d+|global_step\d+|[^/]*\.ml(?:package|modelc))\//i;
+/** Weights that PyTorch engines do not read. */
+const foreignWeights =
+  /\.(?:gguf|ggml|llamafile|onnx|onnx[._]data(?:_\d+)?|ort|h5|keras|msgpack|ot|tflite|mlmodel|engine|nemo|pdparams)$|(?:^|\/)(?:openvino_[^/]*\.(?:bin|xml)|ggml-[^/]*\.bin|(?:tf_model\.h5|flax_model\.msgpack)\.index\.json)$/i;
+/** Illustrations, training logs and quantization statistics. */
+const neverRead = /\.(?:png|jpe?g|gif|webp|mp4|mov|webm|pdf|ipynb|imatrix)$|\.tfevents\.|(?:^|\/)imatrix[^/]*$/i;
+/** The quantizations that `llama-server -hf` tries when none is named. */
+const defaultQuantizations = ["Q4_K_M", "Q8_0"];
+const quantizationPattern = /(?:^|[-._/])((?:[IT]?Q\d|B?F(?:16|32)|(?:MX|NV)FP\d)[A-Z0-9_]*)(?=[-./])/gi;
+
+/** A PyTorch weights file or its shard index. */
+type TorchFile = {
+  readonly path: string;
+  readonly folder: string;
+  /** Equal for all formats, variants and shards of the same weights. */
+  readonly stem: string;
+  readonly variant: string | undefined;
+  readonly isSafetensors: boolean;
+  readonly isIndex: boolean;
+};
+
+/** Throws `invalid`. */
+export function parseWeights(text: string): WeightsChoice {
+  const [, name = "", given] = /^\s*([a-z]+)\s*(?::\s*([\w.-]+)\s*)?$/i.exec(text) ?? [];
+  const format = name.toLowerCase();
+  if (given === undefined) {
+    if (format === "all" || format === "auto" || format === "safetensors" || format === "gguf") return { format };
+  } else if (format === "gguf") return { format, variant: given.toUpperCase() };
+  else if (format === "safetensors" && variants.includes(given.toLowerCase())) {
+    return { format, variant: given.toLowerCase() };
+  }
+  throw new HeadpondError(
+    "invalid",
+    `--weights ${JSON.stringify(text.slice(0, 64))}: write auto, all, safetensors, gguf, gguf:QUANT (e.g. gguf:Q4_K_M) or safetensors:VARIANT (${variants.join(", ")})`,
+  );
+}
+
+/** The chosen weights with their configuration, tokenizer and code. Throws `not-found` if the model has no such weights. */
+export function chooseWeights(paths: readonly string[], { format, variant }: WeightsChoice): readonly string[] {
+  if (format === "all") return paths;
+  const useful = paths.filter((path) => !neverRead.test(path) && (isModelWeights(path) || !isWeightsName(path)));
+  if (format === "gguf") return chooseGguf(useful, variant);
+  if (format === "safetensors") return chooseSafetensors(useful, variant);
+  const main = useful.filter((path) => !sideFolder.test(path));
+  if (hasTorchModel(main)) return chooseTorch(main, undefined);
+  if (useful.some(isGgufModel)) return chooseGguf(useful, undefined);
+  return useful.some(isModelWeights) ? useful : paths;
+}
+
+function hasTorchModel(paths: readonly string[]): boolean {
+  return torchFiles(paths).some(
+    ({ path, stem, isSafetensors }) => isModelWeights(path) && (isSafetensors || stem.endsWith("model")),
+  );
+}
+
+function chooseSafetensors(paths: readonly string[], variant: string | undefined): readonly string[] {
+  const pickled = new Set(torchFiles(paths).flatMap(({ path, isSafetensors }) => (isSafetensors ? [] : path)));
+  const safe = paths.filter((path) => !pickled.has(path));
+  const main = safe.filter((path) => !sideFolder.test(path));
+  const chosen = chooseTorch(hasTorchModel(main) ? main : safe, variant);
+  if (torchFiles(chosen).some((file) => !file.isIndex && (variant ?? file.variant) === file.variant)) return chosen;
+  const what = variant === undefined ? "safetensors weights" : `${variant} variant in safetensors`;
+  throw new HeadpondError("not-found", `it has no ${what}: use --weights auto`);
+}
+
+/** Per set of weights: the wanted variant or else the plain one, and safetensors before pickles. */
+function chooseTorch(paths: readonly string[], wanted: string | undefined): readonly string[] {
+  const names = new Set(paths);
+  // Without a transformers configuration and tokenizer, vLLM can load only Mistral's own format.
+  const isTransformers =
+    names.has("config.json") && (names.has("tokenizer.json") || names.has("tokenizer_config.json"));
+  const preferred = wanted ?? (names.has("params.json") && !isTransformers ? "consolidated" : undefined);
+  const rank = ({ variant, isSafetensors }: TorchFile): number =>
+    2 * [preferred, undefined, ...variants].indexOf(variant) + (isSafetensors ? 0 : 1);
+  const files = torchFiles(paths);
+  // A diffusers pipeline loads its component folders. Weights beside them are single-file copies for other tools.
+  const isPipeline =
+    names.has("model_index.json") && files.some(({ path, folder }) => folder !== "" && isModelWeights(path));
+  const dropped = new Set<string>();
+  for (const group of Map.groupBy(files, ({ folder, stem }) => folder + stem).values()) {
+    const best = group.reduce((least, file) => (file.isIndex ? least : Math.min(least, rank(file))), Infinity);
+    for (const file of group) if (rank(file) !== best || (isPipeline && file.folder === "")) dropped.add(file.path);
+  }
+  return paths.filter((path) => !dropped.has(path) && !foreignWeights.test(path));
+}
+
+function torchFiles(paths: readonly string[]): TorchFile[] {
+  return paths.flatMap((path) => {
+    const folder = folderOf(path);
+    const name = path.slice(folder.length);
+    const plain = name.replace(variantPattern, "").replace(shardPattern, "");
+    const [, base, ending, index] =
+      /^(.+?)(?:\.safetensors)?\.(safetensors|bin|pt|pth|ckpt)(\.index\.json)?$/.exec(plain) ?? [];
+    if (base === undefined || foreignWeights.test(path)) return [];
+    const isConsolidated = /^consolidated(?:\.\d+)?$/.test(base);
+    return {
+      path,
+      folder,
+      stem: isConsolidated ? "model" : base.replace("pytorch_model", "model"),
+      variant: isConsolidated ? "consolidated" : variantPattern.exec(name)?.[1],
+      isSafetensors: ending === "safetensors",
+      isIndex: index !== undefined,
+    };
+  });
+}
+
+/** All parts of one quantization, and the vision projector that llama.cpp would load with it. */
+function chooseGguf(paths: readonly string[], quantization: string | undefined): readonly string[] {
+  // The shortest name first, so that `Q8_0` is preferred to a derivative such as `UD-Q8_0`.
+  const models = paths
+    .filter(isGgufModel)
+    .sort((a, b) => wholeName(a).length - wholeName(b).length || (a < b ? -1 : 1));
+  const named = (tag: string): string | undefined => models.find((path) => hasTag(path, tag));
+  const model =
+    quantization === undefined ? (defaultQuantizations.map(named).find(Boolean) ?? models[0]) : named(quantization);
+  if (model === undefined) {
+    const others = [...new Set(models.flatMap((path) => quantizationOf(path) ?? []))].sort().join(", ");
+    const why = models.length === 0 ? "it has no GGUF files" : `it has no GGUF quantization ${quantization}`;
+    throw new HeadpondError("not-found", others === "" ? `${why}: use --weights auto` : `${why}, only ${others}`);
+  }
+  const chosen = new Set([model, projectorFor(model, paths) ?? model].map(wholeName));
+  const torch = new Set(torchFiles(paths).map(({ path }) => path));
+  return paths.filter(
+    (path) => chosen.has(wholeName(path)) || !(torch.has(path) || foreignWeights.test(path) || sideFolder.test(path)),
+  );
+}
+
+/** The projector in the nearest folder at or above the model whose precision is closest to the model's. */
+function projectorFor(model: string, paths: readonly string[]): string | undefined {
+  const bitsOf = (path: string): number => Number(/\d+/.exec(quantizationOf(path) ?? "")?.[0] ?? 0);
+  const distance = (path: string): number => Math.abs(bitsOf(path) - bitsOf(model));
+  return paths
+    .filter((path) => /mmproj[^/]*\.gguf$/i.test(path) && model.startsWith(folderOf(path)))
+    .sort((a, b) => folderOf(b).length - folderOf(a).length || distance(a) - distance(b) || (a < b ? -1 : 1))[0];
+}
+
+/** Excludes projectors, importance matrices and draft heads. */
+function isGgufModel(path: string): boolean {
+  return /\.gguf$/i.test(path) && !/mmproj|imatrix|^mtp-/i.test(path.slice(folderOf(path).length));
+}
+
+/** `Q4_K` does not match `Q4_K_M`, and `F16` does not match `BF16`. */
+function hasTag(path: string, tag: string): boolean {
+  return new RegExp(`(?:^|[-._/])${tag.replaceAll(".", "\\.")}[-./]`, "i").test(path);
+}
+
+function quantizationOf(path: string): string | undefined {
+  return [...path.matchAll(quantizationPattern)].at(-1)?.[1]?.toUpperCase();
+}
+
+/** Equal for all parts of a split file. */
+function wholeName(path: string): string {
+  return path.replace(shardPattern, "");
+}
+
+/** With its trailing slash; empty at the top. */
+function folderOf(path: string): string {
+  return path.slice(0, path.lastIndexOf("/") + 1);
+}

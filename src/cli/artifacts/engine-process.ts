@@ -1,0 +1,62 @@
+/**
+ * Starts an engine in the place of this process, so that signals, the exit code and the process id are the engine's
+ * own. Work that continues beside the engine runs in helper processes.
+ */
+
+import { type StdioOptions, spawn } from "node:child_process";
+import { accessSync, constants, statSync } from "node:fs";
+import { delimiter, join, resolve } from "node:path";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Context } from "../core/context.ts";
+import { makePipesBlocking, openErrorOutput } from "./shared-pipes.ts";
+
+/** An undefined value leaves the variable unset. */
+export type Environment = Readonly<Record<string, string | undefined>>;
+
+/** Searches `PATH` as a shell does. Throws `not-found`. */
+export function findProgram(name: string): string {
+  const directories = name.includes("/") ? [""] : (process.env["PATH"] ?? "").split(delimiter);
+  for (const directory of directories) {
+    const path = directory === "" ? resolve(name) : join(directory, name);
+    try {
+      accessSync(path, constants.X_OK);
+      if (statSync(path).isFile()) return path;
+    } catch {
+      // Try the next directory.
+    }
+  }
+  throw new HeadpondError("not-found", `${name}: there is no such program`);
+}
+
+/** Runs a `headpond` command against the same cluster, in a session of its own so that Ctrl-C does not reach it. */
+export function startHelper({ flags }: Context, command: readonly string[], environment: Environment = {}): void {
+  const words = [...command];
+  for (const name of ["masters", "clusters", "cluster", "config"] as const) {
+    const value = flags[name];
+    if (value !== undefined) words.push(`--${name}`, value);
+  }
+  for (const pair of flags.set ?? []) words.push("--set", pair);
+  const program = process.argv[1] as string;
+  // Send its output to the engine's log.
+  const output = openErrorOutput();
+  const stdio = ["ignore", output, output] satisfies StdioOptions;
+  const options = { detached: true, stdio, env: { ...process.env, ...environment } };
+  spawn(process.execPath, [...process.execArgv, program, ...words], options).unref();
+}
+
+/** Closes the context and execs the engine. Throws `cancelled` if this process has been interrupted. */
+export async function execEngine(
+  context: Context,
+  program: string,
+  argv: readonly string[],
+  environment: Environment,
+): Promise<never> {
+  await context.close();
+  makePipesBlocking();
+  // A signal that is still queued would be lost.
+  await context.clock.nextTurn();
+  context.signal.throwIfAborted();
+  const defined = Object.entries(environment).filter(([, value]) => value !== undefined);
+  process.execve?.(program, [...argv], Object.fromEntries(defined));
+  throw new HeadpondError("unsupported", `this system cannot start ${program} in the place of another program`);
+}

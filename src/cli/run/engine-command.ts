@@ -1,0 +1,76 @@
+/** Reads from an engine's command line what `run` must prepare, and fills in the model. Pure. */
+
+import { basename } from "node:path";
+
+/** Stands for the model's directory in an engine's arguments. */
+export const directoryPlaceholder = "{model_dir}";
+
+const parallelOptions = [
+  ["tp", ["-tp", "--tensor-parallel-size", "--tp", "--tp-size"]],
+  ["pp", ["-pp", "--pipeline-parallel-size", "--pp", "--pp-size"]],
+  ["dp", ["-dp", "--data-parallel-size", "--dp", "--dp-size"]],
+] as const;
+
+/** Splits off the quantization of `org/name:Q4_K_M`, which is how llama.cpp and vLLM name a GGUF file. */
+export function splitQuantization(word: string): { readonly model: string; readonly quantization?: string } {
+  const [, model, quantization] = /^([^/].*\/.*):([\w.-]+)$/.exec(word) ?? [];
+  return model === undefined || quantization === undefined ? { model: word } : { model, quantization };
+}
+
+/** The value of the last of these options. Like vLLM, it treats `_` and `-` in their names alike. */
+export function optionValue(argv: readonly string[], names: readonly string[]): string | undefined {
+  let value: string | undefined;
+  for (const [i, word] of argv.entries()) {
+    const [name = "", ...rest] = word.split("=");
+    if (names.includes(name.replaceAll("_", "-"))) value = rest.length > 0 ? rest.join("=") : argv[i + 1];
+  }
+  return value;
+}
+
+/** The `--weights` that this command reads. `name` is the model's Hub name. */
+export function weightsOf(argv: readonly string[], word: string, name: string | undefined): string {
+  const named = argv
+    .map((each) => splitQuantization(each.replace(/^--[\w-]+=/, "")))
+    .filter(({ model }) => model === name);
+  const quantization = [splitQuantization(word), ...named].find(
+    (each) => each.quantization !== undefined,
+  )?.quantization;
+  if (quantization !== undefined) return `gguf:${quantization}`;
+  const format = optionValue(argv, ["--load-format"]);
+  if (format === "mistral") return "safetensors:consolidated";
+  const isLlamaCpp =
+    /^llama(?:-|$)/.test(basename(argv[0] ?? "")) || optionValue(argv, ["-hf", "--hf-repo"]) !== undefined;
+  return isLlamaCpp || format === "gguf" ? "gguf" : "auto";
+}
+
+/** The Python package of an engine that has compile caches. */
+export function enginePackageOf([program = "", ...args]: readonly string[]): "vllm" | "sglang" | undefined {
+  const name = basename(program);
+  const started = name.startsWith("python") ? optionValue(args, ["-m"])?.split(".")[0] : name;
+  return started === "vllm" || started === "sglang" ? started : undefined;
+}
+
+/** The parallel layout, e.g. `tp4-pp2`. */
+export function layoutOf(argv: readonly string[]): string {
+  const parts = parallelOptions.map(([kind, names]) => `${kind}${optionValue(argv, names) ?? 1}`);
+  return parts.filter((part) => part.startsWith("tp") || part.slice(2) !== "1").join("-");
+}
+
+/**
+ * Replaces each model argument, such as `hf://org/name@v2`, with the name under which the engine finds that version,
+ * and the placeholder with the directory of the first model.
+ */
+export function withModels(
+  [program = "", ...args]: readonly string[],
+  models: readonly { readonly word: string; readonly name: string; readonly directory: string }[],
+): string[] {
+  const fill = (arg: string): string => {
+    // Also in `--model=X`, and in `sql=X` as for vLLM's `--lora-modules`.
+    const [, prefix = "", value = ""] = /^([\w-]+=)?(.*)$/s.exec(arg) ?? [];
+    const { model, quantization } = splitQuantization(value);
+    const found = models.find(({ word }) => splitQuantization(word).model === model);
+    if (found === undefined) return arg.split(directoryPlaceholder).join(models[0]?.directory);
+    return `${prefix}${found.name}${quantization === undefined ? "" : `:${quantization}`}`;
+  };
+  return [program, ...args.map((arg, i) => (args[i - 1] === "--served-model-name" ? arg : fill(arg)))];
+}
