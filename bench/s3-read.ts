@@ -1,12 +1,12 @@
 /**
  * Benchmark of reading a cached object through the S3 gateway: in one stream, and in 8 MiB ranges over many
- * connections. Every request's signature is verified. The baselines serve the same file without authentication: nginx,
+ * connections, and in 16 KiB ranges for the cost of one request. Every request's signature is verified. The baselines serve the same file without authentication: nginx,
  * and the worker's bare HTTP server (`lib/bare-server.ts`).
  */
 
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { MiB } from "../src/base/units.ts";
+import { KiB, MiB } from "../src/base/units.ts";
 import { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect } from "../src/client/connect.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
@@ -32,6 +32,7 @@ export const s3Read: Benchmark = {
 };
 
 const rangeBytes = 8 * MiB;
+const smallBytes = 16 * KiB;
 const warmUpRequests = 3000;
 
 type Server = {
@@ -40,12 +41,13 @@ type Server = {
   readonly cpu: () => number;
   readonly mainThread?: () => number;
 };
-type Figures = Readonly<Record<"streams" | "ranges" | "cpu" | "mainThread", number[]>>;
+type Figures = Readonly<Record<"streams" | "ranges" | "cpu" | "mainThread" | "smallCpu", number[]>>;
 
 async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const fileBytes = bySize(size, { full: 1024, quick: 512, smoke: 16 }) * MiB;
   const runs = bySize(size, { full: 30, quick: 6, smoke: 1 });
   const requests = bySize(size, { full: 400, quick: 200, smoke: 8 });
+  const smallRequests = bySize(size, { full: 20_000, quick: 20_000, smoke: 200 });
   const connections = bySize(size, { full: 32, quick: 32, smoke: 4 });
   const store = join(directory, "store");
   await writeRandomFile(store, "model.safetensors", fileBytes);
@@ -72,8 +74,10 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     if (barePort !== undefined) servers.set("node", { port: Number(barePort), head: plainHead, ...inNode(bare) });
     if (nginx !== undefined) servers.set("nginx", { port: nginx.port, head: plainHead, cpu: () => nginx.cpuSeconds() });
     const figures = new Map<string, Figures>(
-      [...servers.keys()].map((name) => [name, { streams: [], ranges: [], cpu: [], mainThread: [] }]),
+      [...servers.keys()].map((name) => [name, { streams: [], ranges: [], cpu: [], mainThread: [], smallCpu: [] }]),
     );
+    const requestsBefore = await masterRequests(master.http);
+    let gets = 0;
     // The first turn warms up: a server runs for days, and the engine has compiled all that a request needs after some thousands.
     for (let i = 0; i <= runs; i++) {
       note(`turn ${i} of ${runs}`);
@@ -90,13 +94,21 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
         const rangesBegan = performance.now();
         await readRanges(port, connections, parts);
         const rangeSeconds = (performance.now() - rangesBegan) / 1000;
+        const rangeCpu = server.cpu() - cpuBegan;
+        const rangeMain = (server.mainThread?.() ?? 0) - mainBegan;
+        const small = rangeRequests(head, smallRequests, smallBytes, fileBytes);
+        const smallBegan = server.cpu();
+        await readRanges(port, connections, small);
+        const smallCpu = server.cpu() - smallBegan;
+        if (name === "headpond") gets += whole.length + parts.length + small.length;
         if (isWarmUp) continue;
         const of = figures.get(name) as Figures;
         of.streams.push(fileBytes / streamSeconds);
         of.ranges.push(requests / rangeSeconds);
         const gb = (requests * rangeBytes) / 1e9;
-        of.cpu.push((server.cpu() - cpuBegan) / gb);
-        if (server.mainThread !== undefined) of.mainThread.push((server.mainThread() - mainBegan) / gb);
+        of.smallCpu.push((smallCpu / smallRequests) * 1e6);
+        of.cpu.push(rangeCpu / gb);
+        if (server.mainThread !== undefined) of.mainThread.push(rangeMain / gb);
       }
     }
     const measured = [
@@ -104,7 +116,16 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       ["ranges_per_s", "1/s", "ranges", `ranges of 8 MiB, ${connections} connections`],
       ["cpu_s_per_gb", "s/GB", "cpu", `ranges of 8 MiB, ${connections} connections`],
       ["main_thread_s_per_gb", "s/GB", "mainThread", `ranges of 8 MiB, ${connections} connections`],
+      ["cpu_us_per_small_get", "us", "smallCpu", `ranges of 16 KiB, ${connections} connections`],
     ] as const;
+    emit({
+      metric: "master_requests_per_get",
+      system: "headpond",
+      value: ((await masterRequests(master.http)) - requestsBefore) / gets,
+      unit: "1",
+      runs: 1,
+      conditions: `${gets} cached GETs; all requests except heartbeats`,
+    });
     for (const [metric, unit, of, what] of measured) {
       const conditions = `${what}; page cache, client on the same machine, ${congestionControl()}`;
       const turns = new Map([...figures].map(([system, own]) => [system, own[of]]));
@@ -117,4 +138,11 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     await worker.process.stop();
     await master.process.stop();
   }
+}
+
+async function masterRequests(http: string): Promise<number> {
+  const lines = (await (await fetch(`${http}/metrics`)).text()).split("\n");
+  return lines
+    .filter((line) => line.startsWith("headpond_rpc_requests_total") && !line.includes('"heartbeat"'))
+    .reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
 }

@@ -66,14 +66,14 @@ export function firstLine(process: ServerProcess): Promise<string> {
 export async function startMaster(
   directory: string,
   environment: NodeJS.ProcessEnv = process.env,
-): Promise<StartedRole & { readonly address: string }> {
+): Promise<StartedRole & { readonly address: string; readonly http: string }> {
   const [rpc, http] = await freePorts(2);
   const config = {
     master: { dir: join(directory, "master"), rpc: `127.0.0.1:${rpc}`, http: `127.0.0.1:${http}` },
     log: { level: "warn" },
   };
   const started = await startConfiguredRole("master", "master", directory, config, { environment });
-  return { ...started, address: `127.0.0.1:${rpc}` };
+  return { ...started, address: `127.0.0.1:${rpc}`, http: `http://127.0.0.1:${http}` };
 }
 
 export async function startWorker(

@@ -80,7 +80,7 @@ spec:
       securityContext: { runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
       containers:
         - name: master
-          image: headpond:0.2.0
+          image: headpond:0.3.0
           command: ["sh", "/etc/headpond-start/start.sh"]
           envFrom:
             - configMapRef: { name: headpond-masters }

@@ -37,7 +37,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       containers:
         - name: worker
-          image: headpond:0.2.0
+          image: headpond:0.3.0
           args: ["worker", "--json"]
           envFrom:
             - configMapRef: { name: headpond-workers }

@@ -26,6 +26,7 @@ import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { BackupItem, JournalStatus } from "../rpc/journal-schemas.ts";
+import type { MasterMethods } from "../rpc/master-service.ts";
 import {
   type BackupRequest,
   type ChangeEvent,
@@ -39,7 +40,7 @@ import {
   type ServerInfo,
   type SyncProgress,
 } from "../rpc/master-service.ts";
-import type { Method } from "../rpc/method.ts";
+import type { Method, ReplyOf } from "../rpc/method.ts";
 import { Aliases } from "./aliases.ts";
 import type { DataPort } from "./data-port.ts";
 import { Egress } from "./egress.ts";
@@ -56,6 +57,7 @@ import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./mo
 import { Permissions } from "./permissions.ts";
 import { Policies } from "./policies.ts";
 import { PriceList } from "./prices.ts";
+import { LeasedCache } from "./read-leases.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "./read-options.ts";
 import { Session } from "./session.ts";
 import { type WatchOptions, watchChanges } from "./watch.ts";
@@ -149,8 +151,11 @@ export type ClientParts = {
   /** The worker to try first, and the fallback when no master lists any. A gateway passes its own worker. */
   readonly preferredWorker?: WorkerAddress | undefined;
   readonly staleOnUnavailable?: boolean | undefined;
+  readonly readLeases?: boolean | undefined;
   readonly clientName?: string | undefined;
 };
+
+type Opened = Omit<ReplyOf<MasterMethods["open"]>, "workersTag" | "leaseMs">;
 
 /** The last worker list received from a master, with that master's tag for it. */
 type KnownWorkers = { readonly list: WorkerList; readonly tag?: string | undefined };
@@ -178,6 +183,7 @@ export class HeadpondClient implements AsyncDisposable {
   readonly #session: Session;
   readonly #health: WorkerHealth;
   readonly #metadataCache: MetadataCache | undefined;
+  readonly #leased: LeasedCache<Opened> | undefined;
   #workers: KnownWorkers = { list: { version: 0, workers: [] } };
 
   /** @internal */
@@ -187,6 +193,7 @@ export class HeadpondClient implements AsyncDisposable {
     this.#session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
     this.#health = new WorkerHealth(parts);
     this.leases = new Leases(parts);
+    if (parts.readLeases === true) this.#leased = new LeasedCache(parts);
     if (parts.staleOnUnavailable === true) {
       this.#metadataCache = new MetadataCache({ clock: parts.clock, reachesMasters: () => this.#reachesMasters() });
     }
@@ -414,14 +421,25 @@ export class HeadpondClient implements AsyncDisposable {
    * for await (const chunk of file.stream()) use(chunk);
    */
   async open(path: string, options: ReadOptions = {}): Promise<HeadpondFile> {
-    const request = { path, ...readFields(options) };
-    const { file, holders, workers, ticket, metadata } = await this.#lastKnown(`open ${path}`, async () => {
-      const known = this.#workers;
-      const reply = await this.#read(methods.open, { ...request, ...defined({ workersTag: known.tag }) }, options);
-      const { workersTag, ...answer } = reportReadInfo(reply, options);
-      return { ...answer, workers: this.#learn(known, answer.workers, workersTag) };
-    });
+    const leased = options.consistency === undefined ? this.#leased : undefined;
+    const { file, holders, workers, ticket, metadata } =
+      leased?.get(path) ??
+      (await this.#lastKnown(`open ${path}`, async () =>
+        leased === undefined
+          ? (
+              await this.#open(path, options, undefined)
+            ).value
+          : leased.fill(path, (holder) => this.#open(path, options, holder)),
+      ));
     return this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
+  }
+
+  async #open(path: string, options: ReadOptions, leaseHolder: string | undefined) {
+    const known = this.#workers;
+    const request = { path, ...readFields(options), ...defined({ workersTag: known.tag, leaseHolder }) };
+    const { workersTag, leaseMs, ...reply } = reportReadInfo(await this.#read(methods.open, request, options), options);
+    const value: Opened = { ...reply, workers: this.#learn(known, reply.workers, workersTag) };
+    return { value, leaseMs };
   }
 
   /**
@@ -855,6 +873,7 @@ export class HeadpondClient implements AsyncDisposable {
    */
   async close(): Promise<void> {
     this.leases.close();
+    await this.#leased?.close();
     await this.#session.close();
     await Promise.all([this.#parts.dataPort.close(), this.#masters.close()]);
   }

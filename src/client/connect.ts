@@ -142,6 +142,11 @@ export type ConnectOptions = {
   readonly follow?: boolean;
   /** Serve cached metadata instead of failing when no master is reachable. Default false. */
   readonly staleOnUnavailable?: boolean;
+  /**
+   * Cache the results of `open` under read leases. Needs a worker's permissions.
+   * @internal
+   */
+  readonly readLeases?: boolean;
   /** The worker to try first. A gateway passes its own worker. */
   readonly preferredWorker?: WorkerAddress;
   /** Default timeout of a call in milliseconds, including retries. Default 30,000. */
@@ -237,6 +242,7 @@ function connectParts(options: ConnectOptions): ClientParts {
     place: options.place === undefined ? undefined : parsePlace(options.place),
     preferredWorker,
     staleOnUnavailable: options.staleOnUnavailable,
+    readLeases: options.readLeases,
   };
 }
 

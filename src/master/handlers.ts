@@ -32,6 +32,7 @@ import type { StatusService } from "./services/status.ts";
 import type { UpgradeService } from "./services/upgrade.ts";
 import type { WorkerService } from "./services/workers.ts";
 import type { EventLog } from "./state/events.ts";
+import type { ReadLeases } from "./state/read-leases.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
 
 export type Services = {
@@ -50,6 +51,7 @@ export type Services = {
   readonly aliases: AliasService;
   readonly policies: PolicyService;
   readonly events: EventLog;
+  readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
   readonly workers: WorkerService;
   readonly status: StatusService;
@@ -123,6 +125,11 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     sync: leader((request, context) => namespace.sync(request, context)),
 
     open: (request) => data.open(request),
+    readLeaseRecalls: leader((request, context) => services.readLeases.attach(request.replaces, context.signal)),
+    releaseReadLeases: ({ holder, sequence }) => {
+      services.readLeases.release(holder, sequence);
+      return {};
+    },
     describe: (request) => data.describe(request),
     holders: (request) => data.holders(request),
     location: (request) => data.location(request),

@@ -223,6 +223,7 @@ export class Master {
     const { state, pauses } = this.#parts;
     const { journal, namespace } = this.#options;
     state.leaderClock.begin(namespace.nowMs);
+    state.readLeases.beginTerm();
     if (!(await this.#initializeFeatureLevel())) return false;
     // Housekeeping retries on failure.
     await pauses
@@ -249,6 +250,7 @@ export class Master {
   }
 
   async #stopLeading(): Promise<void> {
+    this.#parts.state.readLeases.endTerm();
     if (!this.#leading) return;
     const { leader, replication, orders, jobs, housekeeping, hooks } = this.#parts;
     this.#leading = false;

@@ -42,6 +42,23 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     "Changes that are being made in an under store",
     () => intents.drivenCount,
   );
+  const { readLeases } = parts.state;
+  metrics.gauge(
+    "headpond_master_read_leases",
+    "Opened files that gateways may serve without asking",
+    () => readLeases.size,
+  );
+  metrics.total("headpond_master_read_leases_granted_total", "Read leases granted", () => readLeases.counts.granted);
+  metrics.total(
+    "headpond_master_read_leases_recalled_total",
+    "Read leases recalled before a change",
+    () => readLeases.counts.recalled,
+  );
+  metrics.total(
+    "headpond_master_read_lease_recalls_expired_total",
+    "Recalls that a gateway did not confirm, so that a change waited for the lease to expire",
+    () => readLeases.counts.expired,
+  );
   const { writeCounts } = events;
   metrics.gauge(
     "headpond_master_open_writes",

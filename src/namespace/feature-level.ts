@@ -44,11 +44,16 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "abort-write": stagedWritesLevel,
 };
 
+/** From this level on, a new leader honours the read leases of the previous one. */
+const readLeasesLevel = 7;
+
 /** Settings that masters act on (aliases, policies, webhooks, budgets). An older leader would store but ignore them. */
 const newerSettings = /^(?:alias|policy|hook|budget)\//;
 
 /** The level that the state must have before `command` may be proposed. */
 export function featureLevelOf(command: Command): number {
+  if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
+    return readLeasesLevel;
   if (command.kind === "mount") {
     if (isWorkerStorage(command)) return workerStorageLevel;
     // Older software takes it for an option of the under store, which has none of that name.

@@ -322,6 +322,8 @@ export type BackupRequest = Static<typeof BackupRequest>;
 /** Maximum number of models that a worker reports as exported files. */
 export const shownModelsMax = 10_000;
 
+const LeaseHolder = Type.String({ minLength: 1, maxLength: 200 });
+
 export const masterService = service("headpond.master", 1, {
   // Sessions.
   openSession: unary(
@@ -526,7 +528,13 @@ export const masterService = service("headpond.master", 1, {
   // Data locations.
   open: unary(
     "open",
-    Type.Object({ path: PathText, ...read, ...workersTag }),
+    Type.Object({
+      path: PathText,
+      ...read,
+      ...workersTag,
+      /** Asks for a read lease for this holder of `readLeaseRecalls`. */
+      leaseHolder: Type.Optional(LeaseHolder),
+    }),
     Type.Object({
       file: FileDescriptor,
       holders: Type.Array(WorkerIdSchema),
@@ -536,8 +544,21 @@ export const masterService = service("headpond.master", 1, {
       ...ticket,
       /** Of the file that has this content, as in its status. */
       metadata: Type.Optional(Type.Object({ attributes: Attributes, contentVersion: Count })),
+      /** The reply may be cached for this long after the request was sent, or until it is recalled. */
+      leaseMs: Type.Optional(Count),
     }),
   ),
+  /**
+   * Registers a holder of read leases with the leader. The first item assigns its id, and each later one lists opened
+   * paths whose cached replies it must drop. `replaces` is its previous id, all of whose replies it has dropped.
+   */
+  readLeaseRecalls: stream(
+    "readLeaseRecalls",
+    Type.Object({ replaces: Type.Optional(LeaseHolder) }),
+    Type.Object({ holder: LeaseHolder, sequence: Count, paths: Type.Array(PathText) }),
+  ),
+  /** Confirms the recalls up to `sequence`. */
+  releaseReadLeases: unary("releaseReadLeases", Type.Object({ holder: LeaseHolder, sequence: Count }), Empty),
   describe: unary(
     "describe",
     Type.Object({ id: FileVersionIdSchema, ...read }),

@@ -76,6 +76,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       preferredWorker: worker.address(),
       localReader: worker.reader,
       staleOnUnavailable: true,
+      readLeases: true,
       // The Hub mirror mounts on a client's first read, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,
       clientName: `gateway of ${worker.id}`,

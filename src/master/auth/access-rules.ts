@@ -214,6 +214,9 @@ export const rules: Rules = {
     }),
   },
   holders: part,
+  // A holder can delay changes.
+  readLeaseRecalls: part,
+  releaseReadLeases: part,
   location: to("read"),
   workers: member,
   authorize: to("read"),

@@ -119,6 +119,8 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   keepers: "quiet",
   reportEgress: "quiet",
   workerChanges: "quiet",
+  readLeaseRecalls: "quiet",
+  releaseReadLeases: "quiet",
   renewCertificate: "change",
 };
 

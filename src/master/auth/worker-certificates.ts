@@ -42,6 +42,8 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   keepers: ownWorker,
   reportEgress: ownWorker,
   workerChanges: true,
+  readLeaseRecalls: true,
+  releaseReadLeases: true,
   describe: true,
   holders: true,
   signpost: true,

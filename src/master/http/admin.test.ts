@@ -107,6 +107,8 @@ describe("a master over HTTP", () => {
         "signpost",
         "secretKeys",
         "workerChanges",
+        "readLeaseRecalls",
+        "releaseReadLeases",
         "lookAtStores",
       ].includes(name);
       assert.equal(Object.hasOwn(document.paths, `/api/v1/rpc/${name}`), !isWorkers, name);

@@ -16,6 +16,8 @@ const workerMethods: ReadonlySet<string> = new Set([
   "reportEgress",
   "signpost",
   "workerChanges",
+  "readLeaseRecalls",
+  "releaseReadLeases",
   "lookAtStores",
   "renewCertificate",
 ]);

@@ -47,6 +47,7 @@ import { MemberService } from "./members.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceService } from "./namespace.ts";
 import { PriceService } from "./prices.ts";
+import { withReadLeases } from "./read-lease-middleware.ts";
 import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
 import { StatusService } from "./status.ts";
@@ -167,7 +168,9 @@ export function makeServices(context: MasterContext, parts: Components) {
   addAccessMetrics(context.metrics, access);
   const owners = new WorkerOwners({ registry, access });
   const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
+  const { readLeases } = parts.state;
   const handlers = masterHandlers({
+    readLeases,
     hooks: hooks.service,
     access: new AccessService({ access, leadership, owners, secrets: secretKeys }),
     leadership,
@@ -235,7 +238,8 @@ export function makeServices(context: MasterContext, parts: Components) {
   const trees = new RevisionTrees({ namespace, blockMap });
   const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
   const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
-  const limited = limitWorkerCertificates(redacted(aliased(authorized, { aliases, leadership }), access, where), {
+  const leased = withReadLeases(aliased(authorized, { aliases, leadership }), { leases: readLeases, leadership });
+  const limited = limitWorkerCertificates(redacted(leased, access, where), {
     access,
     registry,
     hub: context.hub,

@@ -10,6 +10,7 @@ import { MachineClocks } from "./machine-clocks.ts";
 import { MountSecrets } from "./mount-secrets.ts";
 import { NewestNotices } from "./notices.ts";
 import { Proposer } from "./proposer.ts";
+import { ReadLeases } from "./read-leases.ts";
 import { TimeSlices } from "./time-slices.ts";
 import { UnderStores } from "./under-stores.ts";
 
@@ -34,9 +35,16 @@ export function makeState(context: MasterContext) {
   });
   const leaderClock: LeaderClock = new LeaderClock({ clock, clocks });
   const features = new FeatureLevels({ id, namespace, journal, clock });
-  const proposer = new Proposer({ journal, clock: leaderClock, features });
+  let holderCount = 0;
+  const readLeases = new ReadLeases({
+    namespace,
+    save: (key, value) => proposer.propose({ kind: "set-setting", key, value, timeMs: proposer.nowMs() }),
+    newId: () => `${id}-${clock.wallMs().toString(36)}-${++holderCount}`,
+    clock,
+  });
+  const proposer: Proposer = new Proposer({ journal, clock: leaderClock, features, leases: readLeases });
   const slices = new TimeSlices({ clock });
   const stores = new UnderStores({ open: openUnderStore, secrets, clock, logger });
   const notices = new NewestNotices({ logger });
-  return { secretKeys, secrets, events, clocks, leaderClock, features, proposer, slices, stores, notices };
+  return { secretKeys, secrets, events, clocks, leaderClock, features, proposer, readLeases, slices, stores, notices };
 }

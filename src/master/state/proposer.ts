@@ -1,7 +1,8 @@
 /**
  * Proposes commands to the journal, which makes them durable and applies them. A command that fails when applied
  * rejects with its own error, and a journal failure with the journal's. Commands above the cluster's feature level are
- * refused as `unsupported` (feature-levels.ts). `alone` blocks other proposals during an exclusive change.
+ * refused as `unsupported` (feature-levels.ts). `alone` blocks other proposals during an exclusive change. A
+ * command waits until the read leases in its scope have ended (read-leases.ts), so later commands can overtake it.
  */
 
 import { errorFromDocument } from "../../base/errors.ts";
@@ -10,11 +11,15 @@ import type { Command, CommandResult, CommandResults } from "../../namespace/com
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import type { FeatureLevels } from "./feature-levels.ts";
 import type { LeaderClock } from "./leader-clock.ts";
+import type { ReadLeases } from "./read-leases.ts";
+
+type Leases = Pick<ReadLeases, "isActive" | "track" | "recall">;
 
 export class Proposer {
   readonly #journal: Journal<CommandResult>;
   readonly #clock: LeaderClock;
   readonly #features: Pick<FeatureLevels, "check">;
+  readonly #leases: Leases | undefined;
   /** Set during `alone`; other proposals wait for it. */
   #exclusive: Promise<void> | undefined;
 
@@ -22,10 +27,12 @@ export class Proposer {
     readonly journal: Journal<CommandResult>;
     readonly clock: LeaderClock;
     readonly features: Pick<FeatureLevels, "check">;
+    readonly leases?: Leases;
   }) {
     this.#journal = dependencies.journal;
     this.#clock = dependencies.clock;
     this.#features = dependencies.features;
+    this.#leases = dependencies.leases;
   }
 
   /** The time to stamp a command with. */
@@ -56,24 +63,36 @@ export class Proposer {
     this.#exclusive = exclusive.promise;
     try {
       // A no-op: once it is applied, so are all earlier commands.
-      await this.#propose({ kind: "renew-sessions", sessionIds: [], timeMs: 0 });
-      await work((command) => this.#propose(command));
+      await this.#propose({ kind: "renew-sessions", sessionIds: [], timeMs: 0 }, true);
+      await work((command) => this.#propose(command, true));
     } finally {
       this.#exclusive = undefined;
       exclusive.resolve();
     }
   }
 
-  async #propose<C extends Command>(command: C): Promise<CommandResults[C["kind"]]> {
+  async #propose<C extends Command>(command: C, isAlone = false): Promise<CommandResults[C["kind"]]> {
     this.#features.check(command);
-    const { result } = await this.#journal.propose(encodeCommand(command));
+    const payload = encodeCommand(command);
+    const leases = this.#activeLeases();
+    const { result } = await (leases === undefined
+      ? this.#journal.propose(payload)
+      : leases.track(command, async () => {
+          const obstacle = () => leases.recall(command) ?? (isAlone ? undefined : this.#exclusive);
+          for (let wait = obstacle(); wait !== undefined; wait = obstacle()) await wait;
+          return this.#journal.propose(payload);
+        }));
     if (!result.ok) throw errorFromDocument(result.error);
     return result as CommandResults[C["kind"]];
   }
 
+  #activeLeases(): Leases | undefined {
+    return this.#journal.role === "leader" && this.#leases?.isActive === true ? this.#leases : undefined;
+  }
+
   /** Like `propose`, with one promise fewer and the reply built in the same tick. For the hottest command. */
   proposeWith<C extends Command, R>(command: C, reply: (result: CommandResults[C["kind"]]) => R): Promise<R> {
-    if (this.#exclusive !== undefined) return this.propose(command).then(reply);
+    if (this.#exclusive !== undefined || this.#activeLeases() !== undefined) return this.propose(command).then(reply);
     this.#features.check(command);
     return this.#journal.propose(encodeCommand(command)).then(({ result }) => {
       if (!result.ok) throw errorFromDocument(result.error);

@@ -161,6 +161,17 @@ export class MetadataSync {
     return policy.kind === "interval" && this.#isListedWithin(parentPath(path) as Path, policy.intervalMs);
   }
 
+  /** How much longer `isFresh` holds for a file; 0 or less if it does not. */
+  freshForMs(path: Path, mount: SyncedMount): number {
+    const policy = this.#policyOf(mount);
+    if (policy.kind !== "interval") return policy.kind === "never" ? Number.POSITIVE_INFINITY : 0;
+    const syncedMs = this.#deps.view.inode(parentPath(path) ?? path)?.syncedMs ?? 0;
+    if (syncedMs > 0) return policy.intervalMs - this.#deps.proposer.ageMs(syncedMs);
+    // In a directory that was never listed, each file is checked by itself.
+    const checkedMs = this.#checked.get(path);
+    return checkedMs === undefined ? 0 : checkedMs + policy.intervalMs - this.#deps.clock.monotonicMs();
+  }
+
   /** Like `isFresh`, for the children of a directory. */
   isListingFresh(path: Path, mount: SyncedMount): boolean {
     const inode = this.#deps.view.inode(path);
