@@ -96,7 +96,7 @@ async function bundle(directory) {
     sourcemap: true,
     sourcesContent: false,
     // Packages in the older format ask for Node's modules by `require`.
-    banner: { js: 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);' },
+    banner: { js: 'const require = process.getBuiltinModule("node:module").createRequire(import.meta.url);' },
     metafile: true,
     logLevel: "warning",
   });
