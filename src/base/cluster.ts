@@ -157,6 +157,8 @@ export const ClusterStatus = Type.Object({
   featureLevelBlockers: Type.Optional(Type.Array(Type.String())),
   /** The leader is new and waits for workers to register, so `workers` may be incomplete. */
   awaitsWorkers: Type.Optional(Type.Boolean()),
+  /** Pinned repositories that the Hub no longer has, and `hub.*` settings that are not in effect. Since 0.3.0. */
+  hubWarnings: Type.Optional(Type.Array(Type.String())),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;
 

@@ -181,7 +181,7 @@ function joinParts(context: Context): JoinParts {
 }
 
 function showStatus(status: ClusterStatus, output: Output): void {
-  for (const warning of status.warnings ?? []) output.note(warning);
+  for (const warning of [...(status.warnings ?? []), ...(status.hubWarnings ?? [])]) output.note(warning);
   if (status.awaitsWorkers === true) output.note("the leader is new: more workers may still register");
   output.facts([
     ["cluster", `${status.name} (${status.clusterId})`],
@@ -230,9 +230,10 @@ const overviewColumns: readonly Column<ClusterStatus>[] = [
   { title: "FILES", value: ({ files }) => String(files), align: "right" },
   {
     title: "PROBLEMS",
-    value: ({ masters, workers, warnings = [] }) => {
+    value: ({ masters, workers, warnings = [], hubWarnings = [] }) => {
       const problems = [
         ...warnings,
+        ...hubWarnings,
         ...masters.flatMap(({ id, notReady, problems: own = [] }) =>
           [notReady ?? [], own].flat().map((problem) => `${id}: ${problem}`),
         ),

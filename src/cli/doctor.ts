@@ -90,6 +90,7 @@ async function checkCluster(context: Context): Promise<Finding[]> {
     );
     findings.push(...checkUpgrade(status));
     for (const message of status.warnings ?? []) findings.push({ check: "open ports", state: "warning", message });
+    for (const message of status.hubWarnings ?? []) findings.push({ check: "hub", state: "warning", message });
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
     findings.push(...(await checkPolicies(context)));
     findings.push(...(await checkHooks(context)));

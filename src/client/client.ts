@@ -79,6 +79,11 @@ export type MountOptions = ChangeOptions & {
   readonly readOnly?: boolean;
   /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/reference/mount-options.md). */
   readonly options?: Readonly<Record<string, string>>;
+  /**
+   * Replace the options of the automatic Hub mount.
+   * @internal
+   */
+  readonly replaces?: boolean;
 };
 /** Options of `list`. */
 export type ListOptions = ReadOptions & {
@@ -209,10 +214,10 @@ export class HeadpondClient implements AsyncDisposable {
    * await client.mount("/models", "s3://weights/prod", { readOnly: true });
    */
   mount(path: string, uri: string, options: MountOptions = {}): Promise<MountInfo> {
-    const { readOnly, options: storeOptions } = options;
+    const { readOnly, options: storeOptions, replaces } = options;
     return this.#session.change(
       methods.mount,
-      { path, uri, ...defined({ readOnly, options: storeOptions }), ...requested(options) },
+      { path, uri, ...defined({ readOnly, options: storeOptions, replaces }), ...requested(options) },
       options,
     );
   }
@@ -702,17 +707,30 @@ export class HeadpondClient implements AsyncDisposable {
 
   /**
    * Checks whether the under store lets the holder of `token` list (`names`) or read (`bytes`) a path. Returns the
-   * store's notes on the path, e.g. its licence. Throws `unauthenticated`, `denied` or `not-found`.
+   * store's notes on the path, e.g. its licence. Throws `unauthenticated`, `denied` or `not-found`. With `orMount`, the
+   * mount's own token suffices too.
    *
    * @example
    * const { license } = await client.authorize("/hub/models--acme--tiny", { to: "bytes", token: "hf_..." });
    */
   async authorize(
     path: string,
-    access: CallOptions & { readonly to: "names" | "bytes"; readonly token?: string },
+    access: CallOptions & { readonly to: "names" | "bytes"; readonly token?: string; readonly orMount?: boolean },
   ): Promise<Readonly<Record<string, string>>> {
-    const { to, token } = access;
-    return (await this.#read(methods.authorize, { path, to, ...defined({ token }) }, access)).notes;
+    const { to, token, orMount } = access;
+    return (await this.#read(methods.authorize, { path, to, ...defined({ token, orMount }) }, access)).notes;
+  }
+
+  /**
+   * Lists the branches and tags of the Hub repository that contains `path`.
+   * @internal
+   */
+  async hubRefs(
+    path: string,
+    options: CallOptions & { readonly token?: string | undefined },
+  ): Promise<readonly { readonly ref: string; readonly commit: string }[]> {
+    const request = { path, to: "names", withRefs: true, ...defined({ token: options.token }) } as const;
+    return (await this.#read(methods.authorize, request, options)).refs ?? [];
   }
 
   // Access.

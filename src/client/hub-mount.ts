@@ -6,7 +6,13 @@
 
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileStatus, MountInfo } from "../base/file.ts";
-import { type HubSettings, hubMountOptions, wholeHubUri } from "../base/models/hub-settings.ts";
+import {
+  type HubSettings,
+  hasOwnHubSource,
+  hubMountOptions,
+  isAutomaticHubMount,
+  wholeHubUri,
+} from "../base/models/hub-settings.ts";
 import { commitPattern, directoryOfRepository, type HubRepository } from "../base/models/hub-uri.ts";
 import { baseName, type Path, parsePath } from "../base/path.ts";
 import type { CallOptions } from "./master-calls.ts";
@@ -19,7 +25,11 @@ export type HubMountClient = {
   mount(
     path: string,
     uri: string,
-    options: CallOptions & { readonly readOnly: boolean; readonly options: Readonly<Record<string, string>> },
+    options: CallOptions & {
+      readonly readOnly: boolean;
+      readonly replaces?: boolean;
+      readonly options: Readonly<Record<string, string>>;
+    },
   ): Promise<MountInfo>;
 };
 
@@ -111,6 +121,15 @@ export class HubMount {
     if (commit === undefined || !commitPattern.test(commit)) return undefined;
     const snapshot = parsePath(`${directory}/snapshots/${commit}`);
     return (await stat(snapshot))?.kind === "directory" ? { directory: snapshot, commit } : undefined;
+  }
+
+  /** Applies this process's endpoint and token file to an existing automatic mount, if they are set and differ. */
+  async applySettings(): Promise<void> {
+    const mount = (await this.#client.mounts(this.#call)).find(({ path }) => path === this.path);
+    if (mount === undefined || !isAutomaticHubMount(mount) || !hasOwnHubSource(this.#settings)) return;
+    const options = hubMountOptions(this.#settings);
+    if (Object.entries(options).every(([name, value]) => mount.options[name] === value)) return;
+    await this.#client.mount(this.path, wholeHubUri, { ...this.#call, readOnly: true, options, replaces: true });
   }
 
   async #ensureMount(): Promise<void> {

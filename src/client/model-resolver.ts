@@ -42,8 +42,11 @@ export type ResolvedModel = {
 
 type ResolverClient = HubMountClient & {
   serverInfo(options: CallOptions): Promise<{ readonly hub?: HubSettings }>;
+  authorize(path: string, access: CallOptions & { to: "bytes"; token?: string; orMount: true }): Promise<unknown>;
   revision(path: string, revision: string, options: CallOptions): Promise<Revision>;
 };
+
+const accessTimeoutMs = 10_000;
 
 type ModelName = { readonly repository: HubRepository; readonly revision: string | undefined };
 
@@ -51,7 +54,7 @@ type ModelName = { readonly repository: HubRepository; readonly revision: string
 export async function resolveModel(
   client: ResolverClient,
   model: string,
-  { hubToken: _hubToken, offline = false, hub: overrides, ...call }: ResolveModelOptions,
+  { hubToken, offline = false, hub: overrides, ...call }: ResolveModelOptions,
 ): Promise<ResolvedModel> {
   const text = model.trim();
   if (text.startsWith("/")) return { path: parsePath(model.trimStart()), source: "cluster" };
@@ -87,12 +90,51 @@ export async function resolveModel(
     if (!isUri) return { ...local, source: "cluster" };
     throw new HeadpondError("unsupported", `${text}: the setting hub.endpoint is off, nothing is taken from the Hub`);
   }
+  // Older masters cannot use a caller's token.
+  const access = ofMasters === undefined ? undefined : { client, token: hubToken, call };
   try {
-    const { directory: path, commit } = await hub.snapshot(repository, revision ?? "main");
+    const { directory: path, commit } = await hub
+      .snapshot(repository, revision ?? "main")
+      .catch(async (error: unknown) => {
+        // A private repository appears only after a token with access has been presented.
+        if (access?.token === undefined || !isHubRefusal(error) || error.details?.["hubError"] === "RevisionNotFound")
+          throw error;
+        await hub.open(repository);
+        await requireAccess(found.repository, access);
+        return hub.snapshot(repository, revision ?? "main");
+      });
+    if (access !== undefined) await requireAccess(path, access);
     return { ...found, path, commit };
   } catch (error) {
     throw explained(error, repository, isUri ? undefined : local.path);
   }
+}
+
+/**
+ * Throws the Hub's refusal if neither the cluster's token nor the caller's may read the model, which would otherwise
+ * fail file by file during the load. Without a verdict it passes, so that cached models work during an outage.
+ */
+async function requireAccess(
+  path: Path,
+  {
+    client,
+    token,
+    call,
+  }: { readonly client: ResolverClient; readonly token: string | undefined; readonly call: CallOptions },
+): Promise<void> {
+  const access = { ...call, to: "bytes", orMount: true, timeoutMs: accessTimeoutMs } as const;
+  try {
+    await client.authorize(path, access).catch((error: unknown) => {
+      if (token === undefined || !isHubRefusal(error)) throw error;
+      return client.authorize(path, { ...access, token });
+    });
+  } catch (error) {
+    if (isHubRefusal(error) || call.signal?.aborted === true) throw error;
+  }
+}
+
+function isHubRefusal(error: unknown): error is HeadpondError {
+  return isHeadpondError(error, "unauthenticated", "denied", "not-found") && error.details?.["hubStatus"] !== undefined;
 }
 
 /** Returns undefined if the Hub decides: the name has no directory, or it is a mount of another Hub revision. */

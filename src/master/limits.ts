@@ -1,6 +1,7 @@
 /** Limits of the master itself, and overrides of its components' defaults. */
 
 import type { StoreRefreshLimits } from "./hooks/store-refresh.ts";
+import type { HubMonitorLimits } from "./hub/monitor.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
@@ -34,6 +35,7 @@ export type MasterLimits = {
   readonly deadVersions: Partial<DeadVersionLimits>;
   readonly events: Partial<EventLimits>;
   readonly storeLooks: Partial<StoreRefreshLimits>;
+  readonly hubMonitor: Partial<HubMonitorLimits>;
 };
 
 export const masterLimits: MasterLimits = {
@@ -53,4 +55,5 @@ export const masterLimits: MasterLimits = {
   deadVersions: {},
   events: {},
   storeLooks: {},
+  hubMonitor: {},
 };

@@ -133,7 +133,7 @@ export class TestMaster {
     });
   }
 
-  async open(): Promise<void> {
+  async open(rpcPort = 0): Promise<void> {
     const { disk, clock, clusterId } = this;
     this.namespace = new Namespace({ store: new MemoryStore() });
     this.journal = this.journalOf(this.namespace);
@@ -149,7 +149,7 @@ export class TestMaster {
       clock,
       logger: silentLogger,
       metrics: new Metrics(),
-      rpcAddress: { host: "127.0.0.1", port: 0 },
+      rpcAddress: { host: "127.0.0.1", port: rpcPort },
       httpAddress: { host: "127.0.0.1", port: 0 },
       journal: this.journal,
       namespace: this.namespace,
@@ -203,10 +203,11 @@ export class TestMaster {
     await this.namespace.close();
   }
 
-  /** Ends and starts again on the same disk. */
-  async restart(): Promise<void> {
+  /** Ends and starts again on the same disk. With `samePort`, real workers and clients find it again. */
+  async restart({ samePort = false } = {}): Promise<void> {
+    const { port } = this.master.rpcAddress;
     await this.close();
-    await this.open();
+    await this.open(samePort ? port : 0);
   }
 }
 

@@ -180,6 +180,8 @@ export type Mount = Stamp & {
   readonly repositoryDepth?: number;
   /** Only this directory of the store is shown, until `move-root`; nothing below the mount can be changed. */
   readonly root?: string;
+  /** If the path has a mount of the same URI, replace its options and keep its files. */
+  readonly replaces?: boolean;
 };
 
 /**

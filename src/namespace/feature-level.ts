@@ -31,6 +31,8 @@ export const workerStorageLevel = 5;
 export const stagedWritesLevel = 6;
 /** From this level on, loads and policies may select files. An older leader would load all of them. */
 const selectionsLevel = 7;
+/** From this level on masters record which Hub repositories are public, and can change a mount's options in place. */
+export const hubRecordsLevel = 7;
 
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
@@ -55,6 +57,7 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
     return readLeasesLevel;
   if (command.kind === "mount") {
+    if (command.replaces === true) return hubRecordsLevel;
     if (isWorkerStorage(command)) return workerStorageLevel;
     // Older software takes it for an option of the under store, which has none of that name.
     if (command.options["place"] !== undefined) return egressLevel;
@@ -62,6 +65,7 @@ export function featureLevelOf(command: Command): number {
     if (command.repositoryDepth !== undefined || command.root !== undefined) return contentsLevel;
   }
   if (hasSelection(command)) return selectionsLevel;
+  if (command.kind === "set-setting" && command.key.startsWith("hub/")) return hubRecordsLevel;
   if (command.kind === "set-setting" && command.value !== null && newerSettings.test(command.key)) return egressLevel;
   return levelsOfKinds[command.kind] ?? featureLevelMin;
 }

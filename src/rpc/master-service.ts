@@ -68,7 +68,7 @@ import {
 import { AccessUpdates } from "./access-updates.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";
-import { service, stream, unary } from "./method.ts";
+import { bytes, service, stream, unary } from "./method.ts";
 import { PriceChange, PriceState, PriceTableSchema } from "./price-schemas.ts";
 
 const PathText = Type.String({ minLength: 1, maxLength: 4096 });
@@ -486,6 +486,8 @@ export const masterService = service("headpond.master", 1, {
       readOnly: Type.Optional(Type.Boolean()),
       options: Type.Optional(Type.Record(Type.String(), Type.String())),
       ...mutation,
+      /** Replace the options of the automatic Hub mount, unless the masters' settings define them. Since 0.3.0. */
+      replaces: Type.Optional(Type.Boolean()),
     }),
     MountInfo,
   ),
@@ -596,8 +598,15 @@ export const masterService = service("headpond.master", 1, {
       path: PathText,
       token: Type.Optional(Type.String({ maxLength: 4096 })),
       to: oneOf("names", "bytes"),
+      /** The mount's own token suffices too, as it does for loads. Since 0.3.0. */
+      orMount: Type.Optional(Type.Boolean()),
+      /** Also return the branches and tags of a Hub repository. Since 0.3.0. */
+      withRefs: Type.Optional(Type.Boolean()),
     }),
-    Type.Object({ notes: Type.Record(Type.String(), Type.String()) }),
+    Type.Object({
+      notes: Type.Record(Type.String(), Type.String()),
+      refs: Type.Optional(Type.Array(Type.Object({ ref: Type.String(), commit: Type.String() }))),
+    }),
   ),
   /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */
   confirm: unary(
@@ -906,7 +915,7 @@ export const masterService = service("headpond.master", 1, {
       access: Type.Optional(AccessUpdates),
       /** Sent by the leader when the worker's table is out of date. */
       prices: Type.Optional(PriceTableSchema),
-      /** Tag of all aliases; changes whenever an alias is switched. */
+      /** Changes whenever an alias is switched or a Hub ref may have moved. */
       aliases: Type.Optional(Type.String()),
     }),
   ),
@@ -962,8 +971,14 @@ export const masterService = service("headpond.master", 1, {
   /** Leader only. Resolves the download location of a content (`UnderStore.signpost`) once for all workers. */
   signpost: unary(
     "signpost",
-    Type.Object({ mountId: MountIdSchema, key: Type.String(), etag: Type.String({ maxLength: 1024 }) }),
-    Type.Object({ text: Type.Optional(Type.String()) }),
+    Type.Object({
+      mountId: MountIdSchema,
+      key: Type.String(),
+      etag: Type.String({ maxLength: 1024 }),
+      /** Return these `bytes` instead, if the leader has a caller's token for them. At most one block. Since 0.3.0. */
+      range: Type.Optional(Type.Object({ position: Count, length: Count })),
+    }),
+    Type.Object({ text: Type.Optional(Type.String()), bytes: Type.Optional(bytes()) }),
   ),
   reportLoad: unary(
     "reportLoad",

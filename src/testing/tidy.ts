@@ -42,7 +42,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
   master: [
     ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],
-    ...["jobs", "replication", "policies", "hooks", "services", "http"],
+    ...["jobs", "replication", "policies", "hub", "hooks", "services", "http"],
   ],
   worker: [
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],

@@ -30,7 +30,7 @@ export function keyInMount({ uri, options }: Mounted, told: ChangedObject): stri
       const { repository } = parseHubUri(uri);
       const { kind, name } = told.repository;
       if (repository === undefined) return `${kind}s--${name.replaceAll("/", "--")}`;
-      return repository.kind === kind && repository.name === name ? "" : undefined;
+      return repository.kind === kind && repository.name.toLowerCase() === name.toLowerCase() ? "" : undefined;
     }
     default:
       return told satisfies never;

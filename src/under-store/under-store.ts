@@ -83,6 +83,8 @@ export type ReadOptions = {
   readonly budget?: ReadBudget;
   /** Gets the download location that `UnderStore.signpost` resolved on another node; undefined if unavailable. */
   readonly signpost?: (signal: AbortSignal) => Promise<string | undefined>;
+  /** Reads a range through the leader, which may have a caller's token. Undefined if it cannot. */
+  readonly relay?: (position: number, length: number) => Promise<Uint8Array | undefined>;
   /**
    * Called before `read` resolves if the store has a checksum. A caller that passes it must verify the bytes itself,
    * because the store may then deliver them unverified.
@@ -104,6 +106,16 @@ export type WriteOptions = {
 
 export type CallOptions = { readonly signal?: AbortSignal | undefined };
 
+export type HeadOptions = CallOptions & {
+  /** The caller knows the entry. If its whole repository is gone, throw (`isWithdrawn`) instead of reporting absence. */
+  readonly isKnown?: boolean;
+};
+
+/** Whether a store has deleted or hidden a whole repository. Known metadata stays, because caches may have its files. */
+export function isWithdrawn(error: unknown): boolean {
+  return error instanceof HeadpondError && error.details?.["withdrawn"] === true;
+}
+
 export type ChainOptions = CallOptions & {
   /** For the whole chain. */
   readonly timeoutMs?: number;
@@ -114,7 +126,12 @@ export type AccessRequest = {
   /** The caller's token for the store. */
   readonly token?: string;
   readonly to: "names" | "bytes";
+  /** The mount's own token suffices too, as it does for loads. */
+  readonly orMount?: boolean;
 };
+
+/** A branch or tag by its full name, such as `refs/tags/v1.0`. */
+export type StoreRef = { readonly ref: string; readonly commit: string };
 
 /** Information that the store gives to authorized readers, such as `{ license: "apache-2.0" }`. */
 export type AccessNotes = Readonly<Record<string, string>>;
@@ -160,7 +177,7 @@ export interface UnderStore {
   list(directoryKey: string, options?: ListOptions): Promise<ListPage>;
 
   /** Undefined if the key does not exist. */
-  head(key: string, options?: CallOptions): Promise<ListEntry | undefined>;
+  head(key: string, options?: HeadOptions): Promise<ListEntry | undefined>;
 
   /**
    * Reads bytes `[position, position + length)` of version `etag`. Also throws `not-found`, `invalid` for a range past
@@ -213,6 +230,12 @@ export interface UnderStore {
    * that rate-limits these lookups gets one per cluster. Absent: the store needs no lookup.
    */
   signpost?(key: string, etag: string, signal?: AbortSignal): Promise<string>;
+
+  /** Whether this instance reads `key` with a caller's token, which other nodes lack (`ReadOptions.relay`). */
+  usesCallerToken?(key: string): boolean;
+
+  /** The branches and tags of the repository that contains `key`. Undefined if the store cannot list them. */
+  refs?(key: string, signal?: AbortSignal): Promise<readonly StoreRef[] | undefined>;
 
   /**
    * The directory that the mount currently exposes, such as `snapshots/COMMIT`. Its subtree is immutable: new content

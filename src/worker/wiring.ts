@@ -359,6 +359,8 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       },
       shares: origins,
       signpost: ({ mountId, key, etag }) => links.signpost({ mountId, key, etag }),
+      relay: ({ mountId, key, etag }, position, length) =>
+        links.relay({ mountId, key, etag, range: { position, length } }),
       onBytes: (read, bytes) => {
         const { id, descriptor } = read.file;
         const { mountId } = descriptor;

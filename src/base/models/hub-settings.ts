@@ -37,3 +37,18 @@ export function hubMountOptions({
 }: Pick<HubSettings, "endpoint" | "tokenFile">): Record<string, string> {
   return { sync: "1m", endpoint, ...(tokenFile === undefined ? {} : { token: `file:${tokenFile}` }) };
 }
+
+/** Whether a mount has only the options of `hubMountOptions`. Others were made by hand. */
+export function isAutomaticHubMount(mount: {
+  readonly uri: string;
+  readonly options?: Readonly<Record<string, string>> | undefined;
+}): boolean {
+  const { sync, endpoint, token = "file:", ...others } = mount.options ?? {};
+  const hasOwnOptions = sync === "1m" && endpoint !== undefined && token.startsWith("file:");
+  return mount.uri === wholeHubUri && hasOwnOptions && Object.keys(others).length === 0;
+}
+
+/** Whether the endpoint or the token file differs from its default. */
+export function hasOwnHubSource({ endpoint, tokenFile }: Pick<HubSettings, "endpoint" | "tokenFile">): boolean {
+  return endpoint !== "off" && (tokenFile !== undefined || endpoint !== hubSettingsDefault.endpoint);
+}

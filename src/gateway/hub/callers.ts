@@ -43,12 +43,17 @@ export class HubCallers {
     return innermost?.uri.startsWith("hf://") === true ? innermost : undefined;
   }
 
+  /** Drops the caller's cached verdict, so that the next check presents its token to the leader again. */
+  forget(directory: Path, caller: HubCaller): void {
+    this.#verdicts.delete(keyOf(directory, caller));
+  }
+
   /**
    * Throws the error that the Hub would return to this caller. `name` is the repository name in the request. While no
    * master is reachable, repositories known to be public stay accessible and all others fail.
    */
   async authorize(directory: Path, name: string, { token, to }: HubCaller): Promise<HubNotes> {
-    const own = `${to} ${token === undefined ? "" : digestHex("sha256", token)} ${directory}`;
+    const own = keyOf(directory, { token, to });
     const nowMs = this.#clock.monotonicMs();
     const open = this.#verdicts.get(directory);
     const known = open ?? this.#verdicts.get(own);
@@ -67,6 +72,10 @@ export class HubCallers {
     this.#verdicts.set(key, { notes, untilMs: nowMs + verdictMs });
     return notes;
   }
+}
+
+function keyOf(directory: Path, { token, to }: HubCaller): string {
+  return `${to} ${token === undefined ? "" : digestHex("sha256", token)} ${directory}`;
 }
 
 function isPublic({ gated, private: isPrivate }: HubNotes): boolean {

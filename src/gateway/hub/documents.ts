@@ -46,11 +46,13 @@ export function repositoryDocument(
     return { rfilename: file.path, size: rest.size, blobId: blobId(file), ...lfsOf };
   };
   const date = isoDate(commit.modifiedMs);
-  const { license, gated } = notes;
+  const { license, gated, pipelineTag, libraryName } = notes;
   return {
     ...summaryDocument(repository),
     ...(license === undefined ? {} : { tags: [`license:${license}`], cardData: { license } }),
     ...(gated === undefined ? {} : { gated }),
+    ...(pipelineTag === undefined ? {} : { pipeline_tag: pipelineTag }),
+    ...(libraryName === undefined ? {} : { library_name: libraryName }),
     sha: commit.commit,
     lastModified: date,
     createdAt: date,
@@ -83,18 +85,32 @@ export function summaryDocument(repository: Repository): object {
 
 type NamedCommit = { readonly name: string; readonly commit: string };
 
+/** `ofHub`: the Hub's refs by their full names. This cluster's own take precedence, as they do in lookups. */
 export function refsDocument(
   { commit: main }: HubCommit,
-  { tags, branches }: { readonly tags: readonly NamedCommit[]; readonly branches: readonly NamedCommit[] },
+  {
+    tags,
+    branches,
+    ofHub,
+  }: {
+    readonly tags: readonly NamedCommit[];
+    readonly branches: readonly NamedCommit[];
+    readonly ofHub: readonly { readonly ref: string; readonly commit: string }[];
+  },
 ): object {
+  const heads = [{ name: "main", commit: main }, ...branches];
+  const taken = new Set([...heads, ...tags].map(({ name }) => name));
+  const list = (prefix: string, own: readonly NamedCommit[]): object[] => {
+    const named = ofHub
+      .filter(({ ref }) => ref.startsWith(prefix))
+      .map(({ ref, commit }) => ({ name: ref.slice(prefix.length), commit }));
+    const all = [...own, ...named.filter(({ name }) => !taken.has(name))];
+    return all.map(({ name, commit }) => ({ name, ref: prefix + name, targetCommit: commit }));
+  };
   return {
-    branches: [{ name: "main", commit: main }, ...branches].map(({ name, commit }) => ({
-      name,
-      ref: `refs/heads/${name}`,
-      targetCommit: commit,
-    })),
-    converts: [],
-    tags: tags.map((tag) => ({ name: tag.name, ref: `refs/tags/${tag.name}`, targetCommit: tag.commit })),
+    branches: list("refs/heads/", heads),
+    converts: list("refs/convert/", []),
+    tags: list("refs/tags/", tags),
     pullRequests: [],
   };
 }

@@ -98,7 +98,8 @@ export class HuggingFaceGateway {
     this.#refused = new AbortedDownloads(parts.clock);
     const timeoutMs = limits?.originTimeoutMs ?? originTimeoutDefault;
     const { clock, origin: settings } = parts;
-    const origin = settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs });
+    const origin =
+      settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs, logger: parts.logger });
     this.#repositories = new HubRepositories({
       client,
       origin,
@@ -153,11 +154,12 @@ export class HuggingFaceGateway {
       case "refs": {
         const { repository } = route;
         const commit = await this.#repositories.commit(repository, "main", caller);
-        const [tags, branches] = await Promise.all([
+        const [tags, branches, ofHub] = await Promise.all([
           this.#repositories.tags(repository),
-          this.#repositories.branches(repository),
+          this.#repositories.branches(repository, commit),
+          this.#repositories.hubRefs(repository, commit, caller),
         ]);
-        return response.json(200, refsDocument(commit, { tags, branches }));
+        return response.json(200, refsDocument(commit, { tags, branches, ofHub }));
       }
       case "commits":
         return response.json(

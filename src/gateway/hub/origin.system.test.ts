@@ -8,7 +8,6 @@ import { after, before, test } from "node:test";
 import * as javascript from "@huggingface/hub";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { type FakeHub, startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run, sha256 } from "../../testing/processes/hf-clients.ts";
@@ -28,12 +27,9 @@ before(async () => {
   hub.addCommit("acme/gated", files);
   hub.setTraits("acme/gated", { gated: "auto" });
   hub.addCommit("acme/open", files);
-  const disk = new MemoryDisk();
-  const token = await disk.open("/token", "create");
-  await token.write(Buffer.from(hub.tokens.good), 0);
-  await token.close();
-  const hubOrigin = { endpoint: hub.endpoint, path: "/hub", allow: ["*/*"], deny: [], tokenFile: "/token" };
-  world = await startMemoryGateways({ disk, hubOrigin });
+  hub.addTag("acme/open", "v1.0", await commitOf("acme/open"));
+  // The cluster has no token of its own.
+  world = await startMemoryGateways({ hubOrigin: { endpoint: hub.endpoint, path: "/hub", allow: ["*/*"], deny: [] } });
 });
 after(async () => {
   await world.close();
@@ -67,6 +63,23 @@ for (const version of ["2.4.0", "1.33.0", "0.36.2"]) {
     assert.match(refused.stdout + refused.stderr, /restricted|gated|authorized|approval/i);
   });
 }
+
+test("huggingface_hub: tags are listed and download by name, also after a restart during an outage", async (context) => {
+  const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+  if ("missing" in client) return context.skip(client.missing);
+  const script = `import huggingface_hub as h
+assert [tag.name for tag in h.list_repo_refs("acme/open").tags] == ["v1.0"]
+print(h.snapshot_download("acme/open", revision="v1.0"))`;
+  const download = async (): Promise<void> => {
+    const result = await run(path.join(client.bin, "python"), ["-c", script], { env: clientEnvironment(world.hub, newHome()) });
+    assert.equal(result.exitCode, 0, result.stderr);
+    assert.deepEqual(digestsBelow(result.stdout.trim()), digests);
+  };
+  await download();
+  context.after(await hub.away());
+  await world.cluster.master.restart({ samePort: true });
+  await download();
+});
 
 test("@huggingface/hub: a snapshot arrives whole, named by the Hub's commit", async () => {
   const target = await javascript.snapshotDownload({ repo: "acme/open", hubUrl: world.hub, cacheDir: newHome() });

@@ -188,3 +188,11 @@ test("a mounted repository keeps the Hub's commits and rights, and has its other
     assert.deepEqual([file.headers.get("x-repo-commit"), await file.text()], [commit, text]);
   }
 });
+
+test("a worker's changed token file replaces that of the mount, if the masters have no settings", async () => {
+  hub.addCommit("acme/tiny", { "config.json": "{}" });
+  await start({ tokenFile: "/token" });
+  await world.client.mount("/hub", "hf://", { readOnly: true, options: { sync: "1m", endpoint: hub.endpoint } });
+  assert.equal((await get("/api/models/acme/tiny")).status, 200);
+  assert.equal((await world.client.mounts()).find(({ path }) => path === "/hub")?.options["token"], "file:/token");
+});

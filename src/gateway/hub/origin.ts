@@ -6,6 +6,7 @@
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { HubMount, type HubMountSettings, type HubSnapshot } from "../../client/hub-mount.ts";
+import type { Logger } from "../../io/logger.ts";
 import { asHubAnswers } from "./error.ts";
 import type { Repository } from "./routes.ts";
 
@@ -14,14 +15,18 @@ export type HubOriginSettings = HubMountSettings;
 export class HubOrigin {
   readonly path: Path;
   readonly #mount: HubMount;
+  readonly #logger: Logger;
+  #applying: Promise<void> | undefined;
 
   constructor(parts: {
     readonly client: HeadpondClient;
     readonly settings: HubOriginSettings;
     readonly timeoutMs: number;
+    readonly logger: Logger;
   }) {
     this.#mount = new HubMount(parts.client, parts.settings, { timeoutMs: parts.timeoutMs });
     this.path = this.#mount.path;
+    this.#logger = parts.logger;
   }
 
   /** Returns the repository's directory, whether or not it exists. */
@@ -31,10 +36,29 @@ export class HubOrigin {
 
   /** Finds a revision's directory. Throws `RepoNotFound`, `RevisionNotFound`, or the error of the Hub request. */
   async snapshot(repository: Repository, revision: string): Promise<HubSnapshot> {
+    await this.#applySettings();
     try {
       return await this.#mount.snapshot(repository, revision);
     } catch (error) {
       throw asHubAnswers(error, repository.name);
     }
+  }
+
+  /** Whether the settings allow the repository, and the Hub is mounted. */
+  isOpen(repository: Repository): Promise<boolean> {
+    return this.#mount.open(repository).then(
+      () => true,
+      () => false,
+    );
+  }
+
+  /** Once per process. Only the first requests wait for it, so that an unreachable Hub does not delay later ones. */
+  #applySettings(): Promise<void> {
+    this.#applying ??= this.#mount.applySettings().catch((error: unknown) => {
+      this.#logger.warn("this worker's hub.endpoint and hub.tokenFile are not in effect: set them on the masters", {
+        error,
+      });
+    });
+    return this.#applying;
   }
 }

@@ -15,7 +15,7 @@ import type { GatewayCaller } from "../gateway-callers.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { HubCaller, HubCallers, HubNotes } from "./callers.ts";
 import { HubCommit, type HubFile } from "./commit.ts";
-import { HubError, repositoryNeedsToken, repositoryNotFound, revisionNotFound } from "./error.ts";
+import { asHubAnswers, HubError, repositoryNeedsToken, repositoryNotFound, revisionNotFound } from "./error.ts";
 import { cachedRepositoryName, commitPattern, NamedCommits } from "./named-commits.ts";
 import type { HubOrigin } from "./origin.ts";
 import type { Repository, RepositoryKind } from "./routes.ts";
@@ -86,11 +86,51 @@ export class HubRepositories {
    */
   async commit(repository: Repository, revision: string, caller: MirrorCaller): Promise<HubCommit> {
     const { identity } = caller;
-    const commit = await (identity.isLimited
-      ? this.#readable(repository, revision, identity)
-      : this.#commit(repository, revision));
+    const find = async (): Promise<HubCommit> =>
+      identity.isLimited ? this.#readable(repository, revision, identity) : this.#commit(repository, revision);
+    const commit = await find().catch(async (error: unknown) => {
+      if (!(await this.#presentToken(repository, caller, error))) throw error;
+      return find();
+    });
     await this.notes(repository, commit, caller);
     return commit;
+  }
+
+  /** The cluster may be unable to see a repository without the caller's token. Returns whether to look it up again. */
+  async #presentToken(repository: Repository, caller: MirrorCaller, failure: unknown): Promise<boolean> {
+    const origin = this.#origin;
+    const error = asHubAnswers(failure, repository.name);
+    const isHidden = error instanceof HubError && (error.code === "RepoNotFound" || error.code === "GatedRepo");
+    if (origin === undefined || caller.token === undefined || !isHidden) return false;
+    const directory = origin.directory(repository);
+    if (!caller.identity.mayDo("read", directory) || !(await origin.isOpen(repository))) return false;
+    const access = { token: caller.token, to: "bytes" } as const;
+    this.#callers.forget(directory, access);
+    await this.#callers.authorize(directory, repository.name, access);
+    return true;
+  }
+
+  /** After the Hub refused a download: a new leader does not have the caller's token yet. */
+  forgetVerdict({ directory }: HubCommit, { token }: MirrorCaller): void {
+    this.#callers.forget(directory, { token, to: "bytes" });
+  }
+
+  /** Lists the Hub's own branches and tags, if this mirror resolves them. */
+  async hubRefs(
+    repository: Repository,
+    { directory, isOfHub }: HubCommit,
+    { token }: MirrorCaller,
+  ): ReturnType<HeadpondClient["hubRefs"]> {
+    if (!isOfHub || this.#origin === undefined) return [];
+    const isPulled = isWithin(directory, this.#origin.directory(repository));
+    if (!isPulled && (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") !== hubUri(repository))
+      return [];
+    return this.#client
+      .hubRefs(directory, { token, timeoutMs: this.#limits.metadataTimeoutMs })
+      .catch((error: unknown) => {
+        if (isUnreachable(error)) return [];
+        throw asHubAnswers(error, repository.name);
+      });
   }
 
   /** Returns the Hub's metadata, if the repository comes from the Hub. */
@@ -180,8 +220,12 @@ export class HubRepositories {
   }
 
   /** Lists the repository's aliases, which move like branches. */
-  async branches(repository: Repository): Promise<readonly { readonly name: string; readonly commit: string }[]> {
-    const directory = this.#directory(repository);
+  async branches(
+    repository: Repository,
+    main: HubCommit,
+  ): Promise<readonly { readonly name: string; readonly commit: string }[]> {
+    const pulled = this.#origin?.directory(repository);
+    const directory = pulled !== undefined && isWithin(main.directory, pulled) ? pulled : this.#directory(repository);
     const options = { timeoutMs: this.#limits.metadataTimeoutMs };
     const aliases = await this.#client.aliases
       .list({ path: directory, historyMax: 0, ...options })
@@ -303,6 +347,10 @@ export class HubRepositories {
     const now = await this.#revision(directory, revision);
     if (now !== undefined && !isClientCache(now)) return now;
     const status = now === undefined ? await this.#status(directory) : undefined;
+    // An alias needs no directory: `acme/chat@prod` may point to a model on the Hub.
+    const isNamed = now === undefined && status === undefined && revision !== "main";
+    const aliased = isNamed ? await this.#aliased(directory, revision) : undefined;
+    if (aliased !== undefined) return aliased;
     const cache = now === undefined && status === undefined ? this.#clientCache(repository) : directory;
     const snapshot = await this.#named.snapshot(cache, revision);
     const cached = snapshot === undefined ? undefined : await this.#revision(snapshot.directory, "main");
@@ -319,6 +367,14 @@ export class HubRepositories {
         : await this.#downloaded(directory, revision);
     if (named === undefined) throw revisionNotFound(repository.name, revision);
     return commitPattern.test(revision) ? { ...named, commit: revision } : named;
+  }
+
+  #aliased(directory: Path, revision: string): Promise<Revision | undefined> {
+    const options = { timeoutMs: this.#limits.metadataTimeoutMs };
+    return this.#client.revision(directory, revision, options).catch((error: unknown) => {
+      if (isAbsent(error)) return undefined;
+      throw error;
+    });
   }
 
   async #downloaded(directory: Path, revision: string): Promise<Revision | undefined> {

@@ -114,6 +114,12 @@ async function serveFile(
     } as const;
     await sendFile(request, response, { ...body, headers: { ...responseHeaders, "x-linked-size": sizeBytes } });
   } catch (error) {
+    if (commit.isOfHub && caller.token !== undefined && isHeadpondError(error, "unauthenticated", "denied")) {
+      repositories.forgetVerdict(commit, caller);
+      // The Hub has approved this caller, so its retry, which presents the token again, should succeed.
+      if (error.details?.["hubStatus"] !== 402)
+        throw new HeadpondError("overloaded", error.message, { cause: error, details: { retryAfterMs: 1000 } });
+    }
     if (response.headSent || !isHeadpondError(toHeadpondError(error), "not-found", "compacted")) throw error;
     throw fileReplaced(repository.name, path, revision);
   }

@@ -107,6 +107,7 @@ test("a worker certificate mounts only the Hub, and cannot have the master send 
   const mirror = { path: "/hub", uri: "hf://", readOnly: true, options };
   for (const change of [
     { uri: "memory://other" },
+    { replaces: true },
     { path: "/models" },
     { options: { ...options, token: "file:/var/lib/headpond/master/secrets.key" } },
     { options: { ...options, endpoint: "https://other.example" } },

@@ -210,11 +210,11 @@ class WorkerLimits {
  * the endpoint, so with a token both must be the master's own settings.
  */
 function isMirrorMount(
-  { path, uri, readOnly, options = {} }: RequestOf<MasterMethods["mount"]>,
+  { path, uri, readOnly, replaces, options = {} }: RequestOf<MasterMethods["mount"]>,
   hub: HubSettings,
 ): boolean {
   const { sync: _sync, endpoint, token, ...others } = options;
   const isOwnToken = hub.tokenFile !== undefined && token === `file:${hub.tokenFile}` && endpoint === hub.endpoint;
-  const isHub = uri === wholeHubUri && readOnly === true && path === hub.path;
+  const isHub = uri === wholeHubUri && readOnly === true && replaces !== true && path === hub.path;
   return isHub && Object.keys(others).length === 0 && (token === undefined || isOwnToken);
 }

@@ -1,6 +1,7 @@
 /** Change notices from webhook senders, and their mapping from under store locations to namespace paths. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { isWithin, joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import { type StoreLook, storeLooksMax } from "../../rpc/hook-schemas.ts";
@@ -23,6 +24,8 @@ export type ChangeMessage = {
 export type KnownMounts = {
   readonly mounts: () => readonly MountRow[];
   readonly mountOf: (path: Path) => MountRow | undefined;
+  /** The directories of a Hub repository that are known under another name or spelling. */
+  readonly hubDirectories?: (repository: HubRepository) => readonly Path[];
 };
 
 /** The distinct mounted paths to refresh at or below `within`. A bucket is refreshed in every mount that exposes it. */
@@ -48,6 +51,8 @@ export function pathsToRefresh(changes: readonly Change[], within: Path, known: 
       add(path, true);
       continue;
     }
+    if (change.place.store === "hf")
+      for (const path of known.hubDirectories?.(change.place.repository) ?? []) add(path, true);
     for (const mount of mounts) {
       const path = pathIn(mount, change.place);
       if (path === undefined || known.mountOf(path)?.id !== mount.id) continue;

@@ -17,6 +17,7 @@ import { errorTable, HeadpondError, toHeadpondError } from "../../base/errors.ts
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { directoriesOf } from "../hub/names.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { pathsToRefresh } from "./change-notices.ts";
 import type { HookStore } from "./hook-store.ts";
@@ -112,6 +113,7 @@ export class IncomingHooks {
     const found = pathsToRefresh(message.changes, proof.hook.path, {
       mounts: () => leadership.mounts(),
       mountOf: (path) => leadership.mountOf(path),
+      hubDirectories: (repository) => directoriesOf(repository, leadership),
     });
     const timeout = new AbortController();
     try {

@@ -70,7 +70,7 @@ ${style}
 ${data.user === undefined ? "" : `<form method="post" action="sign-out">${text(data.user)} <button>Sign out</button></form>`}
 <h1>Headpond ${text(cluster.name)}</h1>
 <p>${head.map(text).join(" &middot; ")}</p>
-${(cluster.warnings ?? []).map((warning) => `<p class="bad">${text(warning)}</p>`).join("")}
+${[...(cluster.warnings ?? []), ...(cluster.hubWarnings ?? [])].map((warning) => `<p class="bad">${text(warning)}</p>`).join("")}
 ${data.notReady === undefined ? "" : `<p class="bad">Not ready: ${text(data.notReady)}</p>`}
 ${table(
   "Masters",

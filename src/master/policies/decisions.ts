@@ -19,7 +19,9 @@ export type Version = {
   /** The reason why this partly uploaded version is not published yet. */
   readonly waits?: string | undefined;
   /** Set if it has no place in the order of versions, so that policies leave it alone. `waits` has the reason. */
-  readonly ignored?: "stray" | "ambiguous" | undefined;
+  readonly ignored?: "stray" | "ambiguous" | "off-main" | undefined;
+  /** Whether it is the commit of `main` in a Hub repository, and so the newest. */
+  readonly isMain?: boolean;
   readonly isAliased: boolean;
   /** Whether the next rollback of an alias returns to it. */
   readonly isRollback?: boolean;

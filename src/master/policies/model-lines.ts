@@ -5,7 +5,9 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import type { MountId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
 import {
   hubRootDefault,
@@ -141,7 +143,8 @@ export class ModelLines {
   }
 
   #arranged(line: Line): Line {
-    const { series, governing: found, versions } = line;
+    const { series, governing: found } = line;
+    const versions = found === undefined ? line.versions : this.#followingMain(line, found);
     if (found === undefined) return { ...line, versions: versions.toSorted(compareVersions) };
     if (versions.length === 1 && versions[0]?.publishedMs !== undefined) return line;
     const { aliases } = this.#deps;
@@ -149,6 +152,22 @@ export class ModelLines {
     const leading = alias === undefined ? aliases.of(series)[0] : aliases.get(`${series}@${alias}` as Path);
     const required = this.#deps.versions.requiredOf(series);
     return { ...line, versions: arrangeVersions(versions, { aliased: leading?.target.path, marker, required }) };
+  }
+
+  /**
+   * In a mount of the whole Hub, a policy follows `main`. Any client can make a tag or a pull request appear beside it,
+   * and that must not be rolled out unless the policy names the commit.
+   */
+  #followingMain({ series, versions }: Line, { rule }: Governing): readonly Version[] {
+    const { leadership, namespace } = this.#deps;
+    const mountId = versions[0]?.files[0]?.mountId;
+    if (mountId === undefined || leadership.mountById(mountId as MountId)?.uri !== wholeHubUri) return versions;
+    const main = namespace.find(`${series}/refs/main` as Path)?.etag;
+    return versions.map((version): Version => {
+      if (version.commit === main) return { ...version, isMain: true };
+      if (version.publishedMs !== undefined || rule.patterns.some(({ base }) => base === version.path)) return version;
+      return { ...version, ignored: "off-main", waits: "the policy follows main, which is another commit" };
+    });
   }
 
   /**

@@ -27,8 +27,9 @@ export function arrangeVersions(versions: readonly Version[], context: OrderCont
   return [...strays, ...placed.filter(({ ignored }) => ignored !== undefined), ...requireFiles(ordered, context)];
 }
 
-/** Newest last: by name for version names, otherwise by publication time. */
+/** Newest last: a Hub repository's `main`, by name for version names, otherwise by publication time. */
 export function compareVersions(a: Version, b: Version): number {
+  if (a.isMain !== b.isMain) return a.isMain === true ? 1 : -1;
   if (a.path === b.path)
     return Number(a.isCurrent) - Number(b.isCurrent) || (a.publishedMs ?? 0) - (b.publishedMs ?? 0);
   if (isNamed(a) && isNamed(b)) return compareVersionNames(baseName(a.path), baseName(b.path));

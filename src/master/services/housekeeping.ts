@@ -41,6 +41,8 @@ export type HousekeepingDependencies = {
   readonly pauses: Pick<Pauses, "look">;
   /** Starts a check for root changes of mounts that switch atomically. */
   readonly followRoots: () => void;
+  /** Starts the checks of Hub mounts that are due. */
+  readonly followHub?: (signal: AbortSignal) => void;
   readonly intents: Intents;
   readonly writes: Pick<StagedWriteService, "reset" | "sweep">;
   readonly deadVersions: DeadVersions;
@@ -92,6 +94,7 @@ export class Housekeeping {
         const nowMs = clock.monotonicMs();
         await this.#deps.pauses.look();
         this.#deps.followRoots();
+        this.#deps.followHub?.(signal);
         await this.#deps.writes.sweep();
         await this.#expireTtl(signal);
         if (nowMs - sweptMs >= this.#limits.sweepIntervalMs) {

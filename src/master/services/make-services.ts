@@ -6,6 +6,7 @@
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import { type InodeId, type JobId } from "../../base/ids.ts";
+import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { type Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
@@ -19,6 +20,10 @@ import { WorkerOwners } from "../auth/worker-owners.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
 import { masterHandlers } from "../handlers.ts";
 import { type Hooks } from "../hooks/make-hooks.ts";
+import { HubAccess } from "../hub/access.ts";
+import { addHubMetrics, HubMonitor } from "../hub/monitor.ts";
+import { HubMountSettings } from "../hub/mount-settings.ts";
+import { HubRecords } from "../hub/records.ts";
 import { Jobs } from "../jobs/jobs.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { Pauses } from "../leader/pauses.ts";
@@ -103,7 +108,39 @@ export function makeServices(context: MasterContext, parts: Components) {
     logger,
     limits: limits.writes,
   });
+  const records = new HubRecords({ namespace, proposer });
+  const hubAccess = new HubAccess({
+    records,
+    leadership,
+    stores,
+    files,
+    notices: parts.state.notices,
+    clock,
+    closing: life.closing,
+  });
+  const hubMonitor = new HubMonitor({
+    access: hubAccess,
+    records,
+    leadership,
+    events,
+    clock,
+    logger,
+    limits: limits.hubMonitor,
+  });
+  addHubMetrics(context.metrics, hubMonitor);
+  const hubMountSettings = new HubMountSettings({
+    settings: context.hub,
+    leadership,
+    replace: (path, options, signal) =>
+      mounts.apply({ path, uri: wholeHubUri, readOnly: true, options, replaces: true }, signal),
+    clock,
+    logger,
+  });
   const housekeeping = new Housekeeping({
+    followHub: (signal) => {
+      hubMountSettings.tick(signal);
+      hubMonitor.tick(signal);
+    },
     writes,
     namespace,
     followRoots: () => sync.followRoots(leadership.mounts()),
@@ -142,7 +179,9 @@ export function makeServices(context: MasterContext, parts: Components) {
     },
     onRemoved: () => housekeeping.removed(),
   });
-  const mounts = new MountService({
+  const mounts: MountService = new MountService({
+    hubAccess,
+    hubSettings: context.hub,
     leadership,
     stores,
     secrets,
@@ -203,13 +242,21 @@ export function makeServices(context: MasterContext, parts: Components) {
       access,
       owners,
       prices,
-      aliases,
-      selections,
+      namesTag: () => `${aliases.tag} ${selections.tag} ${hubMonitor.tag}`,
       egress: recorder,
       writeTargets,
     }),
     backups: new BackupService({ id, clusterId, leadership, disk: context.disk, clock }),
-    status: new StatusService({ master: context, leadership, registry, members, clocks, upgrade, orders }),
+    status: new StatusService({
+      master: context,
+      leadership,
+      registry,
+      members,
+      clocks,
+      upgrade,
+      orders,
+      hubWarnings: () => [...hubMountSettings.warnings(), ...hubMonitor.warnings()],
+    }),
     upgrade,
     members,
     lists,

@@ -3,8 +3,9 @@
 import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
+import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
@@ -13,6 +14,9 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { isClusterUri } from "../../under-store/cluster/uri.ts";
 import { locationOfStore } from "../../under-store/location.ts";
+import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
+import type { HubAccess } from "../hub/access.ts";
+import { isHubMount } from "../hub/records.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import { originBudget, storeOptions, syncPolicy } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
@@ -35,6 +39,8 @@ export type MountServiceDependencies = {
   readonly names: StoreNames;
   readonly secrets: Pick<MountSecrets, "seal">;
   readonly onChanged: () => void;
+  readonly hubAccess: Pick<HubAccess, "authorize" | "refs">;
+  readonly hubSettings: HubSettings | undefined;
   /** This cluster. */
   readonly self: ClusterLink;
 };
@@ -45,6 +51,9 @@ const chainTimePart = 0.8;
 /** Maximum inodes counted to report what a forced unmount would lose. */
 const countedMax = 100_000;
 const countedAtOnce = 500;
+/** Limits on one relayed read, and on the buffers of all running ones. */
+const relayedRangeBytesMax = 16 * MiB;
+const relayedBytesMax = 256 * MiB;
 
 export class MountService {
   readonly #leadership: Leadership;
@@ -53,6 +62,9 @@ export class MountService {
   readonly #secrets: Pick<MountSecrets, "seal">;
   readonly #onChanged: () => void;
   readonly #self: ClusterLink;
+  readonly #hubAccess: MountServiceDependencies["hubAccess"];
+  readonly #hubSettings: HubSettings | undefined;
+  #relayedBytes = 0;
 
   constructor(dependencies: MountServiceDependencies) {
     this.#leadership = dependencies.leadership;
@@ -61,9 +73,17 @@ export class MountService {
     this.#secrets = dependencies.secrets;
     this.#onChanged = dependencies.onChanged;
     this.#self = dependencies.self;
+    this.#hubAccess = dependencies.hubAccess;
+    this.#hubSettings = dependencies.hubSettings;
   }
 
   async mount(request: Request<"mount">, context: RequestContext): Promise<Reply<"mount">> {
+    if (request.replaces === true) this.#requireReplaceable(request);
+    return this.apply(request, context.signal);
+  }
+
+  /** Like `mount`, for this master's own requests. */
+  async apply(request: Request<"mount">, signal: AbortSignal): Promise<Reply<"mount">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
     const options = request.options ?? {};
@@ -76,7 +96,7 @@ export class MountService {
     const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
     // Rejects already encrypted values before contacting the store.
     this.#secrets.seal({ path, options, secretOptions });
-    const { warning, ...facts } = await this.#stores.check(path, { uri, options }, this.#self, context.signal);
+    const { warning, ...facts } = await this.#stores.check(path, { uri, options }, this.#self, signal);
     const command: Mount = {
       kind: "mount",
       path,
@@ -86,6 +106,7 @@ export class MountService {
       secretOptions,
       readOnly: request.readOnly ?? false,
       ...facts,
+      ...(request.replaces === true ? { replaces: true } : {}),
       ...stampOf(request, leadership.proposer.nowMs()),
     };
     const done = await leadership.proposer.propose(command);
@@ -97,15 +118,36 @@ export class MountService {
     return warning === undefined ? mount : { ...mount, warning };
   }
 
-  async authorize(request: Request<"authorize">, context: RequestContext): Promise<Reply<"authorize">> {
+  #requireReplaceable(request: Request<"mount">): void {
+    const mount = this.#leadership.mounts().find(({ path }) => path === request.path);
+    const ours = this.#hubSettings;
+    const isOfMasters =
+      ours !== undefined &&
+      hasOwnHubSource(ours) &&
+      (ours.tokenFile !== undefined || ours.endpoint !== request.options?.["endpoint"]);
+    if (mount !== undefined && isAutomaticHubMount(mount) && isAutomaticHubMount(request) && !isOfMasters) return;
+    throw new HeadpondError(
+      "already-exists",
+      `the options of ${request.path} were set by hand or by the masters' hub.* settings`,
+    );
+  }
+
+  async authorize(request: Request<"authorize">, { signal }: RequestContext): Promise<Reply<"authorize">> {
     const path = parsePath(request.path);
     const mount = this.#leadership.mountOf(path);
     if (mount === undefined) return { notes: {} };
-    const store = await this.#stores.of(mount);
-    const { token, to } = request;
+    const { token, to, orMount = false } = request;
     const access = { to, ...(token === undefined ? {} : { token }) };
-    const notes = await store.authorize?.(keyOf(mount, path), access, { signal: context.signal });
-    return { notes: { ...notes } };
+    if (!isHubMount(mount)) {
+      const store = await this.#stores.of(mount);
+      return { notes: { ...(await store.authorize?.(keyOf(mount, path), access, { signal })) } };
+    }
+    const notes = { ...(await this.#hubAccess.authorize(mount, path, { ...access, orMount }, signal)) };
+    // Lookups that failed without this caller's token may succeed now.
+    if (notes["private"] !== undefined) this.#leadership.sync.forgetAbsent();
+    return request.withRefs === true
+      ? { notes, refs: [...(await this.#hubAccess.refs(mount, path, signal))] }
+      : { notes };
   }
 
   /** Stores without `confirm` are trusted. */
@@ -117,11 +159,44 @@ export class MountService {
     return { isThere: await store.confirm(keyOf(mount, path), etag, signal) };
   }
 
-  async signpost({ mountId, key, etag }: Request<"signpost">, { signal }: RequestContext): Promise<Reply<"signpost">> {
+  async signpost(
+    { mountId, key, etag, range }: Request<"signpost">,
+    { signal }: RequestContext,
+  ): Promise<Reply<"signpost">> {
     const mount = this.#leadership.namespace.mounts().find(({ id }) => id === mountId);
     const store = mount === undefined ? undefined : await this.#stores.of(mount);
+    if (range !== undefined) {
+      return store?.usesCallerToken?.(key) === true
+        ? { bytes: await this.#relay(store, key, { ...range, etag, signal }) }
+        : {};
+    }
     const text = await store?.signpost?.(key, etag, signal);
     return text === undefined ? {} : { text };
+  }
+
+  /** Reads for a worker, so that a caller's token never leaves this process. */
+  async #relay(store: UnderStore, key: string, range: Omit<ReadOptions, "onChunk">): Promise<Uint8Array> {
+    const { length } = range;
+    if (length > relayedRangeBytesMax)
+      throw new HeadpondError("invalid", `cannot relay ${formatBytes(length)} at once`);
+    if (this.#relayedBytes + length > relayedBytesMax) {
+      throw new HeadpondError("overloaded", "the leader is relaying too many reads from the Hub", {
+        details: { retryAfterMs: 100 },
+      });
+    }
+    this.#relayedBytes += length;
+    try {
+      const bytes = new Uint8Array(length);
+      let filledBytes = 0;
+      const onChunk = (chunk: Uint8Array): void => {
+        bytes.set(chunk, filledBytes);
+        filledBytes += chunk.length;
+      };
+      await store.read(key, { ...range, onChunk });
+      return bytes;
+    } finally {
+      this.#relayedBytes -= length;
+    }
   }
 
   /** Forwards the check to each cluster that is mounted within `path`. */

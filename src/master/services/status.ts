@@ -24,6 +24,7 @@ export type StatusServiceDependencies = {
   readonly clocks: Pick<MachineClocks, "workerProblem">;
   readonly upgrade: Pick<UpgradeService, "status">;
   readonly orders: Pick<WorkerOrders, "isSettled">;
+  readonly hubWarnings: () => string[];
 };
 
 export class StatusService {
@@ -40,6 +41,7 @@ export class StatusService {
     const { id, version, clusterId, clusterName, life } = this.#deps.master;
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
+    const hubWarnings = this.#deps.hubWarnings();
     const leader = role === "leader" ? life.addresses().rpc : leadership.journal.leaderAddress;
     return {
       clusterId,
@@ -57,6 +59,7 @@ export class StatusService {
       ...this.#warnings(),
       ...upgrade.status(),
       ...(role === "leader" && !orders.isSettled ? { awaitsWorkers: true } : {}),
+      ...(hubWarnings.length === 0 ? {} : { hubWarnings }),
     };
   }
 

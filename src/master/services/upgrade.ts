@@ -23,7 +23,11 @@ export const featureLevels: readonly { readonly level: number; readonly release:
     },
     { level: 5, release: "0.1.0 (build a514ed5)", enables: "workers:// mounts" },
     { level: 6, release: "0.2.0", enables: "staged writes with an atomic commit" },
-    { level: 7, release: "0.3.0", enables: "file selections in loads and policies" },
+    {
+      level: 7,
+      release: "0.3.0",
+      enables: "file selections in loads and policies, serving Hub models through outages and deletions, changing hub.* settings",
+    },
   ];
 
 /** Maximum nodes named in one message. */

@@ -11,8 +11,6 @@ import type { EgressRecorder } from "../egress/recorder.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
-import type { AliasStore } from "../policies/alias-store.ts";
-import type { SelectionStore } from "../policies/selection-store.ts";
 import type { WriteTargets } from "../replication/write-targets.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -31,8 +29,8 @@ export type WorkerServiceDependencies = {
   readonly owners: Pick<WorkerOwners, "heard">;
   readonly egress: Pick<EgressRecorder, "take">;
   readonly prices: Pick<PriceStore, "newsFor">;
-  readonly aliases: Pick<AliasStore, "tag">;
-  readonly selections: Pick<SelectionStore, "tag">;
+  /** Changes when an alias, a file selection or a Hub ref may have changed. */
+  readonly namesTag: () => string;
 };
 
 export class WorkerService {
@@ -64,7 +62,7 @@ export class WorkerService {
       nextMs: registry.beatMs("leader"),
       access: access.news(),
       ...(prices === undefined ? {} : { prices: { ...prices, links: [...prices.links] } }),
-      aliases: `${this.#deps.aliases.tag} ${this.#deps.selections.tag}`,
+      aliases: this.#deps.namesTag(),
     };
   }
 

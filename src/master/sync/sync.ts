@@ -16,7 +16,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { SyncProgress } from "../../rpc/master-service.ts";
-import type { ListEntry, UnderStore } from "../../under-store/under-store.ts";
+import { isWithdrawn, type ListEntry, type UnderStore } from "../../under-store/under-store.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -228,7 +228,7 @@ export class MetadataSync {
       const error = toHeadpondError(thrown);
       const known = this.#deps.view.inode(path);
       const isKnown = known !== undefined && (known.kind === "file" || known.syncedMs > 0);
-      if (signal.aborted || !error.retryable || !isKnown) throw error;
+      if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown) throw error;
       this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
     }
   }
@@ -423,8 +423,12 @@ export class MetadataSync {
     const listingBeganVersion = view.version;
     let entry: ListEntry | undefined;
     try {
-      entry = await store.head(keyOf(now, path));
+      entry = await store.head(keyOf(now, path), { isKnown: view.inode(path) !== undefined });
     } catch (thrown) {
+      if (isWithdrawn(thrown)) {
+        this.#checked.set(path, clock.monotonicMs());
+        return true;
+      }
       const error = toHeadpondError(thrown);
       if (error.retryable) this.#pause(mount);
       const where = `${path}: under store ${store.uri} of mount ${mount.path} did not answer`;
@@ -509,7 +513,8 @@ export class MetadataSync {
     try {
       await work;
     } catch (error) {
-      if (isHeadpondError(error, "cancelled")) return;
+      // A deleted repository says nothing about the others in the mount.
+      if (isHeadpondError(error, "cancelled") || isWithdrawn(error)) return;
       this.#pause(mount);
       const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });

@@ -63,14 +63,15 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
   return { ok: true, inodeId: point.id, version: point.version, mountId: id };
 }
 
-/** Remounting would lose the files of a mount without an under store, so its options may be changed in place. */
+/** Changes options in place, where remounting would lose files (`workers://`) or pins and cached data (`replaces`). */
 function changeMount(tree: Tree, mount: MountRow, command: CommandOf<"mount">): ResultOf<"mount"> {
-  const { options, readOnly, uri } = command;
+  const { options, secretOptions, readOnly, uri } = command;
   const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount);
-  if (!isWorkerStorage(mount) || uri !== mount.uri || isSame) {
+  const mayChange = command.replaces === true || (isWorkerStorage(mount) && !isSame);
+  if (!mayChange || uri !== mount.uri) {
     return fail("already-exists", `${quote(mount.path)} is a mount already`);
   }
-  tree.registry.setMount({ ...mount, options, readOnly });
+  tree.registry.setMount({ ...mount, options, readOnly, ...(command.replaces === true ? { secretOptions } : {}) });
   tree.changedTree();
   return { ok: true, inodeId: mount.inodeId, version: tree.state.header.version, mountId: mount.id };
 }

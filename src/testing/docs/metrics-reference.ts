@@ -11,6 +11,7 @@ import { journalMetrics } from "../../journal/state/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
+import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
@@ -26,6 +27,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addMasterMetrics(inert({ metrics }), inert()),
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
+    addHubMetrics(metrics, inert()),
     addBudgetMetrics(metrics, inert()),
   ],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],

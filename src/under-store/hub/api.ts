@@ -2,6 +2,7 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { apiPath, commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
+import type { StoreRef } from "../under-store.ts";
 import type { HubCall, HubClient } from "./client.ts";
 import { type HubTree, HubTreeBuilder } from "./tree.ts";
 
@@ -14,12 +15,12 @@ export type RepositoryFacts = {
   readonly gated: false | "auto" | "manual";
   readonly license: string | undefined;
   readonly tags: readonly string[];
+  readonly pipelineTag?: string;
+  readonly libraryName?: string;
 };
 
 /** `refusal` carries the Hub's own error. */
 export type AuthVerdict = { readonly allowed: true } | { readonly allowed: false; readonly refusal: HeadpondError };
-
-export type HubRef = { readonly name: string; readonly commit: string };
 
 type CallContext = Omit<HubCall, "repository">;
 
@@ -40,6 +41,7 @@ export class HubApi {
   async repository(repository: HubRepository, context: CallContext): Promise<RepositoryFacts> {
     const { value } = await this.#client.getJson(apiPath(repository), { ...context, repository });
     const { id, sha, gated, tags, cardData, ...facts } = record(value);
+    const { pipeline_tag: pipelineTag, library_name: libraryName } = facts;
     const allTags = Array.isArray(tags) ? tags.filter((tag) => typeof tag === "string") : [];
     const tagged = allTags.find((tag) => tag.startsWith("license:"))?.slice("license:".length);
     const license = tagged ?? record(cardData)["license"];
@@ -51,6 +53,8 @@ export class HubApi {
       gated: gated === false ? false : gated === "auto" ? "auto" : "manual",
       license: typeof license === "string" ? license : undefined,
       tags: allTags,
+      ...(typeof pipelineTag === "string" ? { pipelineTag } : {}),
+      ...(typeof libraryName === "string" ? { libraryName } : {}),
     };
   }
 
@@ -91,7 +95,7 @@ export class HubApi {
   }
 
   /** Branches, tags and conversions, but not pull requests (often hundreds). Undefined if the endpoint cannot list. */
-  async refs(repository: HubRepository, signal: AbortSignal): Promise<readonly HubRef[] | undefined> {
+  async refs(repository: HubRepository, signal: AbortSignal): Promise<readonly StoreRef[] | undefined> {
     const lists = await this.#orNothing(`${apiPath(repository)}/refs`, { repository, signal });
     if (lists === undefined) return undefined;
     const { branches, tags, converts } = record(lists);
@@ -99,7 +103,7 @@ export class HubApi {
     return all.slice(0, refsMax).flatMap((item) => {
       const { ref, targetCommit } = record(item);
       if (typeof ref !== "string" || typeof targetCommit !== "string" || !commitPattern.test(targetCommit)) return [];
-      return [{ name: ref.replace(/^refs\/(heads|tags)\//, ""), commit: targetCommit }];
+      return [{ ref, commit: targetCommit }];
     });
   }
 

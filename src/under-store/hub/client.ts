@@ -15,6 +15,7 @@ import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, requested } from "../requests/range-reader.ts";
+import { CallerTokens } from "./caller-tokens.ts";
 import { hubError } from "./errors.ts";
 
 export type HubGates = {
@@ -52,6 +53,8 @@ export type HubCall = {
   readonly signal: AbortSignal | undefined;
   /** Overrides the mount's token; null sends none. */
   readonly token?: string | null;
+  /** Use the mount's token even if a caller's is available for the repository. */
+  readonly isOfMount?: boolean;
 };
 
 export type HubDocument = {
@@ -69,12 +72,14 @@ const redirectStatuses: readonly number[] = [301, 302, 303, 307, 308];
 
 export class HubClient {
   readonly endpoint: string;
+  readonly callerTokens: CallerTokens;
   readonly #deps: HubClientDependencies;
   readonly #origin: URL;
   #token: string | undefined;
 
   constructor(dependencies: HubClientDependencies) {
     this.endpoint = dependencies.endpoint;
+    this.callerTokens = new CallerTokens(dependencies.clock);
     this.#deps = dependencies;
     this.#origin = new URL(dependencies.endpoint);
     this.#token = dependencies.token;
@@ -158,7 +163,7 @@ export class HubClient {
       repository: call.repository,
       endpoint,
       hasToken,
-      isOfMount: call.token === undefined,
+      isOfMount: call.token === undefined && this.#callerToken(call) === undefined,
       wallMs: this.#deps.clock.wallMs(),
     });
   }
@@ -200,6 +205,14 @@ export class HubClient {
   async #send(method: string, url: URL, headers: HttpHeaders, call: HubCall): Promise<HttpClientResponse> {
     const token = url.origin === this.#origin.origin ? this.#tokenOf(call) : undefined;
     const response = await this.#sendWith(token, method, url, headers, call);
+    if (token !== undefined && call.repository !== undefined && token === this.#callerToken(call)) {
+      const isRevoked =
+        response.status === 401 || /^(GatedRepo|RepoNotFound)$/.test(response.headers["x-error-code"] ?? "");
+      if (!isRevoked) return response;
+      response.destroy();
+      this.callerTokens.delete(call.repository, token);
+      return this.#send(method, url, headers, call);
+    }
     const isRefused = response.status === 401 && token !== undefined && call.token === undefined;
     if (!isRefused || !(await this.#hasOtherToken(token))) return response;
     response.destroy();
@@ -236,8 +249,13 @@ export class HubClient {
     return this.#token !== refused;
   }
 
-  #tokenOf({ token }: HubCall): string | undefined {
-    return token === undefined ? this.#token : (token ?? undefined);
+  #tokenOf(call: HubCall): string | undefined {
+    return call.token === undefined ? (this.#callerToken(call) ?? this.#token) : (call.token ?? undefined);
+  }
+
+  #callerToken({ token, repository, isOfMount }: HubCall): string | undefined {
+    const mayUse = token === undefined && repository !== undefined && isOfMount !== true;
+    return mayUse ? this.callerTokens.get(repository) : undefined;
   }
 
   /** Makes a next-page link relative to the endpoint: the Hub names its own host even behind a proxy. */

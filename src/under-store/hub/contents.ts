@@ -6,8 +6,12 @@
  * Neither the Hub nor its CDN supports conditional requests, and the CDN has its own ETags. So the version is verified
  * by the Hub's etag for the file at that commit, by the size in every response, and, for a small file read whole, by
  * its Git hash. Workers verify a large file against its SHA-256 once it is fully cached.
+ *
+ * Only the leader has callers' tokens. If the Hub refuses a worker, the worker reads that range through the leader. On
+ * the real Hub this affects small files only, because signed URLs need no token.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
 import { MiB } from "../../base/units.ts";
@@ -43,6 +47,8 @@ export type HubContentsDependencies = {
 };
 
 const placesMax = 10_000;
+/** After a refusal, a file is read through the leader for this long. Short, because its signed URL may only have expired. */
+const relayedMs = 2000;
 /** Signed URLs are valid for an hour, and are not used in their last minutes. */
 const placeMsMax = 60 * 60 * 1000;
 const placeMarginMs = 5 * 60 * 1000;
@@ -54,6 +60,7 @@ const wholeBodyBytesMax = 16 * MiB;
 export class HubContents {
   readonly #deps: HubContentsDependencies;
   readonly #places: HubResponses<Place>;
+  readonly #relayedUntilMs = new BoundedMap<string, number>({ entriesMax: placesMax });
 
   constructor(dependencies: HubContentsDependencies) {
     this.#deps = dependencies;
@@ -61,6 +68,34 @@ export class HubContents {
   }
 
   async read(file: HubFile, options: ReadOptions): Promise<void> {
+    const { relay, position, length, onChunk } = options;
+    if (relay === undefined || length === 0) return this.#read(file, options);
+    let doneBytes = 0;
+    const viaLeader = async (): Promise<boolean> => {
+      const bytes = await relay(position + doneBytes, length - doneBytes);
+      options.signal?.throwIfAborted();
+      if (bytes?.length !== length - doneBytes) return false;
+      await handOver(onChunk, bytes);
+      return true;
+    };
+    const key = cacheKey(file);
+    const { clock } = this.#deps;
+    if ((this.#relayedUntilMs.get(key) ?? 0) > clock.monotonicMs() && (await viaLeader())) return;
+    const onCounted: ReadOptions["onChunk"] = (chunk) => {
+      doneBytes += chunk.length;
+      return onChunk(chunk);
+    };
+    try {
+      await this.#read(file, { ...options, onChunk: onCounted });
+    } catch (error) {
+      const cause = unwrapCaller(error);
+      const isRefused = isHeadpondError(cause) && [401, 403, 404].includes(Number(cause.details?.["hubStatus"]));
+      if (!isRefused || !(await viaLeader())) throw error;
+      this.#relayedUntilMs.set(key, clock.monotonicMs() + relayedMs);
+    }
+  }
+
+  async #read(file: HubFile, options: ReadOptions): Promise<void> {
     const { position, length, etag } = options;
     if (length === 0) {
       await this.#checkedPlace(file, etag, options.signal);

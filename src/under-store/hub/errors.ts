@@ -23,6 +23,7 @@ export type HubRefusal = {
 };
 
 const messageLengthMax = 300;
+export const tokenRemedy = "set HF_TOKEN to a token of that account, or give the cluster one with hub.tokenFile";
 
 export function hubError(refusal: HubRefusal): HeadpondError {
   const { status, headers, hasToken, isOfMount } = refusal;
@@ -50,7 +51,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   if (code === "GatedRepo") {
     const remedy = hasToken
       ? ` is gated, and the account of the token has no access yet: ask for it at ${page}`
-      : ` is gated: accept its conditions at ${page}, then give a token of that account${option}`;
+      : ` is gated: accept its conditions at ${page}, then ${isOfMount ? `${tokenRemedy}${option}` : "give a token of that account"}`;
     return make(status === 401 ? "unauthenticated" : "denied", remedy);
   }
   if (status === 401) {

@@ -26,11 +26,13 @@ import {
   type CallOptions,
   checkFileKey,
   checkKey,
+  type HeadOptions,
   handOver,
   type ListEntry,
   type ListOptions,
   type ListPage,
   type ReadOptions,
+  type StoreRef,
   type UnderStore,
   type UnderStoreTraits,
   unwrapCaller,
@@ -60,6 +62,8 @@ type ParsedKey =
   | { readonly kind: "snapshots"; readonly repository: HubRepository }
   | { readonly kind: "commit"; readonly repository: HubRepository; readonly commit: string; readonly path: string };
 
+/** `refs` is undefined if the endpoint cannot list them. */
+type Refs = HubTree & { readonly refs: readonly StoreRef[] | undefined };
 type CommitTree = { readonly tree: HubTree; readonly modifiedMs: number };
 
 const listPageMax = 1000;
@@ -68,6 +72,8 @@ const treesBytesMax = 64 * MiB;
 const treeItemBytes = 300;
 /** Cache lifetime of a tree that was listed without access to the repository. */
 const redactedMs = 60_000;
+/** Cache lifetime of the error for a commit of a missing repository. */
+const withdrawnMs = 60_000;
 /** Long enough that all pages of a listing show the same revisions. */
 const refsMs = 5000;
 /** Reads of a `refs/` file reuse a resolution up to this age. */
@@ -87,8 +93,8 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
   readonly #contents: HubContents;
   readonly #metrics: UnderStoreMetrics;
   readonly #commits: HubResponses<string | undefined>;
-  readonly #refs: HubResponses<HubTree>;
-  readonly #trees: HubResponses<CommitTree>;
+  readonly #refs: HubResponses<Refs>;
+  readonly #trees: HubResponses<CommitTree | HeadpondError>;
   #isReached = false;
 
   constructor({ place, client, clock, metrics, requestTimeoutMs }: HubUnderStoreDependencies) {
@@ -99,7 +105,7 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     if (repository !== undefined) this.currentRoot = (signal) => this.#rootAt(repository, revision, signal);
     this.#client = client;
     this.#api = new HubApi(client);
-    this.#permissions = new HubPermissions(this.#api, clock);
+    this.#permissions = new HubPermissions(this.#api, client, clock);
     this.#metrics = metrics;
     this.#commits = new HubResponses(clock, rememberedMax);
     this.#refs = new HubResponses(clock, treesBytesMax);
@@ -134,21 +140,18 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
       return await this.#list(directoryKey, this.#parseKey(directoryKey), options);
     } catch (error) {
       // A deleted or inaccessible repository must not look like one with empty directories.
-      const isRoot = this.#own === undefined || directoryKey === "";
-      if (isRoot || !isHeadpondError(error, "not-found") || !isAboutRepository(error)) throw error;
-      throw new HeadpondError("denied", error.message, {
-        cause: error,
-        ...(error.details && { details: error.details }),
-      });
+      const isRoot = this.#own !== undefined && directoryKey === "";
+      throw !isRoot && isAboutRepository(error) ? withdrawn(error) : error;
     }
   }
 
-  async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {
+  async head(key: string, { signal, isKnown = false }: HeadOptions = {}): Promise<ListEntry | undefined> {
     checkKey(key);
     throwIfCancelled(signal);
     try {
       return await this.#head(key, this.#parseKey(key), signal);
     } catch (error) {
+      if (isKnown && isAboutRepository(error)) throw withdrawn(error);
       const isAbsent = isHeadpondError(error, "not-found") && (this.#own === undefined || !isAboutRepository(error));
       if (isAbsent) return undefined;
       throw error;
@@ -182,6 +185,16 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     const place = this.#parseKey(key);
     if (place.kind === "commit") return this.#contents.signpost(place, etag, signal);
     throw this.#absent(key);
+  }
+
+  usesCallerToken(key: string): boolean {
+    const place = this.#parseKey(key);
+    return "repository" in place && this.#client.callerTokens.get(place.repository) !== undefined;
+  }
+
+  async refs(key: string, signal?: AbortSignal): Promise<readonly StoreRef[] | undefined> {
+    const place = this.#parseKey(key);
+    return "repository" in place ? (await this.#refsOf(place.repository, signal)).refs : undefined;
   }
 
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
@@ -340,25 +353,39 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
   }
 
   /** The revisions that the endpoint lists, as a tree with one file per revision whose etag is the commit. */
-  #refsOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<HubTree> {
+  #refsOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<Refs> {
     return this.#refs.get(nameOf(repository), signal, async (until) => {
-      const refs = (await this.#api.refs(repository, until)) ?? [];
+      const refs = await this.#api.refs(repository, until);
+      const files = (refs ?? []).map(({ ref, commit }) => {
+        return { type: "file", path: ref.replace(/^refs\/(heads|tags)\//, ""), oid: commit, size: commit.length };
+      });
       const builder = new HubTreeBuilder();
-      builder.add(refs.map(({ name, commit }) => ({ type: "file", path: name, oid: commit, size: commit.length })));
-      return { value: builder.finish(), ttlMs: refsMs, weight: treeItemBytes * (refs.length + 1) };
+      builder.add(files);
+      return { value: { ...builder.finish(), refs }, ttlMs: refsMs, weight: treeItemBytes * (files.length + 1) };
     });
   }
 
-  #tree(repository: HubRepository, commit: string, signal: AbortSignal | undefined): Promise<CommitTree> {
-    return this.#trees.get(cacheKey(repository, commit), signal, async (until) => {
-      const [tree, modifiedMs] = await Promise.all([
-        this.#api.tree(repository, commit, until),
-        // The modification time is optional.
-        this.#api.dateOf(repository, commit, until).catch(() => 0),
-      ]);
-      const ttlMs = tree.isRedacted ? redactedMs : Number.POSITIVE_INFINITY;
-      return { value: { tree, modifiedMs }, ttlMs, weight: treeItemBytes * (tree.itemCount + 1) };
+  async #tree(repository: HubRepository, commit: string, signal: AbortSignal | undefined): Promise<CommitTree> {
+    const key = cacheKey(repository, commit);
+    const hasCallerToken = this.#client.callerTokens.get(repository) !== undefined;
+    if (hasCallerToken && this.#trees.last(key)?.value instanceof HeadpondError) this.#trees.forget(key);
+    const found = await this.#trees.get(key, signal, async (until) => {
+      try {
+        const [tree, modifiedMs] = await Promise.all([
+          this.#api.tree(repository, commit, until),
+          // The modification time is optional.
+          this.#api.dateOf(repository, commit, until).catch(() => 0),
+        ]);
+        const ttlMs = tree.isRedacted ? redactedMs : Number.POSITIVE_INFINITY;
+        return { value: { tree, modifiedMs }, ttlMs, weight: treeItemBytes * (tree.itemCount + 1) };
+      } catch (error) {
+        // Every request for a cached model of a deleted repository would ask again.
+        if (isAboutRepository(error)) return { value: error, ttlMs: withdrawnMs, weight: treeItemBytes };
+        throw error;
+      }
     });
+    if (found instanceof HeadpondError) throw found;
+    return found;
   }
 
   /** Verifies once that the endpoint responds and accepts the token. */
@@ -398,7 +425,16 @@ function cacheKey(repository: HubRepository, about: string): string {
   return `${nameOf(repository)} ${about}`;
 }
 
-/** Whether the Hub reported a missing repository, as opposed to a missing revision or file. */
-function isAboutRepository({ details }: HeadpondError): boolean {
-  return details?.["hubStatus"] === 404 && !/^(Revision|Entry)NotFound$/.test(String(details["hubError"]));
+/** Whether the Hub reported a missing or private repository, as opposed to a missing revision or file. */
+function isAboutRepository(error: unknown): error is HeadpondError {
+  const { hubStatus, hubError, hubMessage } = (isHeadpondError(error) && error.details) || {};
+  // This is how the Hub reports it to anonymous callers.
+  if (hubStatus === 401) return hubError === undefined && !/credentials/i.test(String(hubMessage));
+  return hubStatus === 404 && !/^(Revision|Entry)NotFound$/.test(String(hubError));
+}
+
+/** Never `not-found`, which would remove the known files from the namespace. */
+function withdrawn(error: HeadpondError): HeadpondError {
+  const code = error.code === "not-found" ? "denied" : error.code;
+  return new HeadpondError(code, error.message, { cause: error, details: { ...error.details, withdrawn: true } });
 }

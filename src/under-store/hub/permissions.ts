@@ -4,6 +4,8 @@
  * Public repositories are open to all; that status is checked without a token and cached for ten minutes. In a gated
  * repository, names are public but contents need the Hub's approval. An approval is cached for five minutes, a denial
  * for one. Without a verdict access is denied, except that a public repository stays public during a Hub outage.
+ *
+ * If the Hub approves a caller but not the mount's own token, the caller's token is used to fetch the repository.
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -12,6 +14,8 @@ import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessNotes, AccessRequest } from "../under-store.ts";
 import type { HubApi, RepositoryFacts } from "./api.ts";
+import type { HubClient } from "./client.ts";
+import { tokenRemedy } from "./errors.ts";
 import { type Answer, HubResponses } from "./responses.ts";
 
 /** The public metadata, or the error that anonymous callers get. */
@@ -28,12 +32,14 @@ const rememberedMax = 10_000;
 
 export class HubPermissions {
   readonly #api: HubApi;
+  readonly #client: Pick<HubClient, "hasToken" | "callerTokens">;
   readonly #publicity: HubResponses<Publicity>;
-  /** Keyed by repository and a hash of the token; callers' tokens are not stored. */
+  /** Keyed by repository and a hash of the token; `mount` stands for the mount's own. */
   readonly #verdicts: HubResponses<Verdict>;
 
-  constructor(api: HubApi, clock: Clock) {
+  constructor(api: HubApi, client: Pick<HubClient, "hasToken" | "callerTokens">, clock: Clock) {
     this.#api = api;
+    this.#client = client;
     this.#publicity = new HubResponses(clock, rememberedMax);
     this.#verdicts = new HubResponses(clock, rememberedMax);
   }
@@ -41,19 +47,32 @@ export class HubPermissions {
   /** Throws the error that the Hub gives this caller. */
   async authorize(
     repository: HubRepository,
-    { token, to }: AccessRequest,
+    { token, to, orMount = false }: AccessRequest,
     signal: AbortSignal | undefined,
   ): Promise<AccessNotes> {
     const publicity = await this.#publicityOf(repository, signal);
     const facts = "facts" in publicity ? publicity.facts : undefined;
     if (facts !== undefined && !facts.private && (facts.gated === false || to === "names")) return notesOf(facts);
+    const notes = facts === undefined ? { private: "true" } : notesOf(facts);
+    if (orMount && (await this.#mayMountRead(repository, signal))) return notes;
     if (token === undefined) {
       throw "refusal" in publicity ? publicity.refusal : gatedError(repository);
     }
-    const key = `${to} ${digestHex("sha256", token)} ${repository.kind} ${repository.name}`;
-    const { refusal } = await this.#verdicts.get(key, signal, (until) => this.#judge(repository, token, until));
+    const { refusal } = await this.#verdict(repository, token, signal);
     if (refusal !== undefined) throw refusal;
-    return facts === undefined ? { private: "true" } : notesOf(facts);
+    if (!(await this.#mayMountRead(repository, signal).catch(() => false)))
+      this.#client.callerTokens.add(repository, token);
+    return notes;
+  }
+
+  async #mayMountRead(repository: HubRepository, signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#client.hasToken && (await this.#verdict(repository, undefined, signal)).refusal === undefined;
+  }
+
+  /** `token` is undefined for the mount's own. */
+  #verdict(repository: HubRepository, token: string | undefined, signal: AbortSignal | undefined): Promise<Verdict> {
+    const key = `${token === undefined ? "mount" : digestHex("sha256", token)} ${repository.kind} ${repository.name}`;
+    return this.#verdicts.get(key, signal, (until) => this.#judge(repository, token, until));
   }
 
   async #publicityOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<Publicity> {
@@ -77,8 +96,11 @@ export class HubPermissions {
     }
   }
 
-  async #judge(repository: HubRepository, token: string, signal: AbortSignal): Promise<Answer<Verdict>> {
-    const verdict = await this.#api.authCheck(repository, { signal, token });
+  async #judge(repository: HubRepository, token: string | undefined, signal: AbortSignal): Promise<Answer<Verdict>> {
+    const verdict = await this.#api.authCheck(
+      repository,
+      token === undefined ? { signal, isOfMount: true } : { signal, token },
+    );
     if (verdict.allowed) return { value: { refusal: undefined }, ttlMs: allowedMs };
     return { value: { refusal: verdict.refusal }, ttlMs: refusedMs };
   }
@@ -89,13 +111,14 @@ function gatedError({ kind, name }: HubRepository): HeadpondError {
   const message = `Access to ${kind} ${name} is restricted. You must have access to it and be authenticated to access it. Please log in.`;
   return new HeadpondError(
     "unauthenticated",
-    `${kind} ${name} is gated: ask with a token of an account that may read it`,
+    `${kind} ${name} is gated: accept its conditions on the Hub, then ${tokenRemedy}`,
     {
       details: { hubStatus: 401, hubError: "GatedRepo", hubMessage: message },
     },
   );
 }
 
-function notesOf({ id, gated, license }: RepositoryFacts): AccessNotes {
-  return { id, ...(gated === false ? {} : { gated }), ...(license === undefined ? {} : { license }) };
+function notesOf({ id, gated, license, pipelineTag, libraryName }: RepositoryFacts): AccessNotes {
+  const notes = Object.entries({ id, gated, license, pipelineTag, libraryName });
+  return Object.fromEntries(notes.filter((note): note is [string, string] => typeof note[1] === "string"));
 }

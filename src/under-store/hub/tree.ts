@@ -71,7 +71,8 @@ export class HubTreeBuilder {
     if (typeof etag === "string" && /^\*+$/.test(etag)) {
       throw new HeadpondError(
         "denied",
-        "the Hub hides the file hashes of a gated repository: use a token that has access to it",
+        "the Hub hides the file hashes of a gated repository: set HF_TOKEN to a token that has access to it, or give the cluster one with hub.tokenFile",
+        { details: { hubStatus: 401, hubError: "GatedRepo" } },
       );
     }
     const isLarge = large !== undefined;

@@ -12,6 +12,7 @@
 import type { SelectionStatus, ShownModel } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -67,6 +68,8 @@ export type ModelCatalogue = {
   aliases(): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
   /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
   main(path: Path): Promise<string | undefined>;
+  /** That repository's other branches and tags that clients have requested, with their commits. */
+  refs?(path: Path): Promise<ReadonlyMap<string, string>>;
 };
 
 type Tree = {
@@ -107,8 +110,8 @@ export class ModelFiles implements CacheExports {
   /** The aliases among `#names`, and the masters' tag for the current state of all aliases. */
   readonly #aliases = new Set<string>();
   #aliasesTag: string | undefined;
-  /** Per Hub repository: the commits that were here when `main` was last resolved. */
-  readonly #asked = new Map<string, string>();
+  /** Per Hub repository: its last known refs, and the commits here and the masters' tag at that time. */
+  readonly #refs = new Map<string, { readonly state: string; readonly refs: ReadonlyMap<string, string> }>();
   /** Linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Set<FileVersionId>();
   /** By subject. */
@@ -200,7 +203,7 @@ export class ModelFiles implements CacheExports {
     if (this.#catalogue !== undefined) this.#scheduleReconcile(this.#deps.limits.settleMs);
   }
 
-  /** A changed tag means that an alias has changed. */
+  /** A changed tag means that an alias or a Hub ref may have moved. */
   noteAliases(tag: string): void {
     if (tag === this.#aliasesTag) return;
     this.#aliasesTag = tag;
@@ -372,20 +375,20 @@ export class ModelFiles implements CacheExports {
       } else if (fromHub.has(name)) fromHub.get(name)?.trees.push(tree);
       else fromHub.set(name, { path, trees: [tree] });
     }
+    const tagged = new Map<string, Tree>();
     for (const [name, { path, trees }] of fromHub) {
       // A namespace directory takes precedence over the Hub repository of the same name.
-      const asked = trees
-        .map(({ record }) => keyOf(record))
-        .sort()
-        .join();
-      if (mounted.has(name) || this.#asked.get(name) === asked) continue;
-      const main = await catalogue.main(path);
-      this.#asked.set(name, asked);
-      const tree = trees.find(({ record }) => record.commit === main);
-      if (tree !== undefined) await this.#work.run(() => this.#point(tree));
+      if (mounted.has(name)) continue;
+      for (const [ref, commit] of await this.#refsOf(catalogue, name, path, trees)) {
+        const tree = trees.find(({ record }) => record.commit === commit);
+        // A literal `%2F` or `@` would be read back as another ref.
+        if (tree === undefined || /%2F|@/.test(ref)) continue;
+        if (ref !== "main") tagged.set(`${name}@${ref.replaceAll("/", "%2F")}`, tree);
+        else if (this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
+      }
     }
-    for (const name of this.#asked.keys()) if (!fromHub.has(name)) this.#asked.delete(name);
-    for (const tree of await this.#followAliases(catalogue, byPath)) current.add(tree);
+    for (const name of this.#refs.keys()) if (!fromHub.has(name)) this.#refs.delete(name);
+    for (const tree of await this.#followAliases(catalogue, byPath, tagged)) current.add(tree);
     for (const tree of this.#trees.values()) {
       if (current.has(tree)) tree.replacedMs = undefined;
       else tree.replacedMs ??= clock.monotonicMs();
@@ -417,10 +420,35 @@ export class ModelFiles implements CacheExports {
     return trees;
   }
 
-  /** An alias points to its current version or is absent, never to an outdated one. Returns the aliases' targets. */
-  async #followAliases(catalogue: ModelCatalogue, byPath: ReadonlyMap<Path, Tree>): Promise<readonly Tree[]> {
+  async #refsOf(
+    catalogue: ModelCatalogue,
+    name: string,
+    path: Path,
+    trees: readonly Tree[],
+  ): Promise<ReadonlyMap<string, string>> {
+    const commits = trees.map(({ record }) => record.commit);
+    const state = `${this.#aliasesTag} ${commits.sort().join()}`;
+    const known = this.#refs.get(name);
+    // With several commits here, `main` may move between them although no client asks the Hub.
+    if (known?.state === state && commits.length === 1) return known.refs;
+    const main = await catalogue.main(path);
+    const refs = new Map(known?.state === state ? known.refs : await catalogue.refs?.(path));
+    if (main !== undefined) refs.set("main", main);
+    this.#refs.set(name, { state, refs });
+    return refs;
+  }
+
+  /**
+   * An alias or a Hub tag points to its current version or is absent, never to an outdated one. An alias hides a tag of
+   * the same name. Returns their targets.
+   */
+  async #followAliases(
+    catalogue: ModelCatalogue,
+    byPath: ReadonlyMap<Path, Tree>,
+    tagged: ReadonlyMap<string, Tree>,
+  ): Promise<readonly Tree[]> {
     const { hubRoot } = this.#deps;
-    const led = new Map<string, Tree>();
+    const led = new Map(tagged);
     const kept: Tree[] = [];
     const subsets = Map.groupBy(
       [...this.#trees.values()].filter(({ record }) => record.subset !== undefined),
@@ -428,8 +456,11 @@ export class ModelFiles implements CacheExports {
     );
     for (const { name: alias, path, commit } of await catalogue.aliases()) {
       const model = repositoryName(path, hubRoot);
-      const name = isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
-      if (model === undefined || name === "" || name.split("/").length > 2) continue;
+      if (model === undefined) continue;
+      const { series, name: ref } = splitAlias(alias);
+      const isOfHub = model.commit !== undefined && isWithin(path, series);
+      const name = isOfHub ? `${model.name}@${ref}` : isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
+      if (name === "" || name.split("/").length > 2) continue;
       let tree = byPath.get(path);
       if (commit !== undefined) {
         const wanted = { name: model.name, commit };
@@ -438,7 +469,8 @@ export class ModelFiles implements CacheExports {
         kept.push(...selected);
         tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root: path }, commit)) ?? selected[0];
       }
-      if (tree !== undefined) led.set(name, tree);
+      if (tree === undefined) led.delete(name);
+      else led.set(name, tree);
     }
     await this.#work.run(async () => {
       for (const name of [...this.#aliases]) if (!led.has(name)) await this.#unpoint(name);

@@ -187,7 +187,7 @@ export class ModelTrees {
     const { ref } = revisionOf(name);
     const hub = this.#hubDirectory(name);
     const path = `${this.path}/${name}`;
-    await this.#disk.makeDirectory(`${hub}/refs`);
+    await this.#disk.makeDirectory(parentOf(`${hub}/refs/${ref}`));
     const spare = `${this.#staging}/${++this.#made}`;
     await this.#write(spare, Buffer.from(tree.commit));
     await this.#disk.rename(spare, `${hub}/refs/${ref}`);
@@ -200,7 +200,10 @@ export class ModelTrees {
 
   async unpoint(name: string): Promise<void> {
     await this.#unlink(`${this.path}/${name}`);
-    await this.#unlink(`${this.#hubDirectory(name)}/refs/${revisionOf(name).ref}`);
+    const refs = `${this.#hubDirectory(name)}/refs`;
+    const ref = `${refs}/${revisionOf(name).ref}`;
+    await this.#unlink(ref);
+    await this.#removeEmpty(parentOf(ref), refs);
     await this.#removeEmpty(parentOf(`${this.path}/${name}`), this.path);
   }
 
@@ -370,17 +373,24 @@ export class ModelTrees {
 
   async #tidyHub(repository: string): Promise<void> {
     await this.#removeStrayNames(`${repository}/snapshots`, 1);
-    for (const ref of await this.#disk.list(`${repository}/refs`).catch(() => [])) {
-      const file = await this.#disk.open(`${repository}/refs/${ref}`, "read");
+    await this.#tidyRefs(repository, `${repository}/refs`);
+    await this.#removeEmpty(`${repository}/snapshots`, parentOf(repository));
+  }
+
+  async #tidyRefs(repository: string, directory: string): Promise<void> {
+    for (const name of await this.#disk.list(directory).catch(() => [])) {
+      const ref = `${directory}/${name}`;
+      if ((await this.#links.look(ref))?.kind === "directory") {
+        await this.#tidyRefs(repository, ref);
+        continue;
+      }
+      const file = await this.#disk.open(ref, "read");
       const bytes = Buffer.alloc(64);
       const commit = bytes.subarray(0, await file.read(bytes, 0)).toString("latin1");
       await file.close();
-      if (!(await this.#leadsSomewhere(`${repository}/snapshots/${commit}`))) {
-        await this.#unlink(`${repository}/refs/${ref}`);
-      }
+      if (!(await this.#leadsSomewhere(`${repository}/snapshots/${commit}`))) await this.#unlink(ref);
     }
-    await this.#removeEmpty(`${repository}/refs`, repository);
-    await this.#removeEmpty(`${repository}/snapshots`, parentOf(repository));
+    await this.#removeEmpty(directory, parentOf(directory));
   }
 
   #leadsSomewhere(path: string): Promise<boolean> {
@@ -406,13 +416,13 @@ export class ModelTrees {
   }
 }
 
-/** For Hub clients, `org/name`, `org/name/v12` and `org/name@prod` are revisions of one repository. */
+/** For Hub clients, `org/name`, `org/name/v12` and `org/name@prod` are revisions of one repository. `%2F` stands for a slash in a ref. */
 function revisionOf(name: string): { readonly repository: string; readonly ref: string } {
   const [org = "", model, version] = name.split("/");
   if (model !== undefined && version !== undefined) return { repository: `${org}/${model}`, ref: version };
   const at = name.lastIndexOf("@");
   return at > name.lastIndexOf("/") + 1
-    ? { repository: name.slice(0, at), ref: name.slice(at + 1) }
+    ? { repository: name.slice(0, at), ref: name.slice(at + 1).replaceAll("%2F", "/") }
     : { repository: name, ref: "main" };
 }
 

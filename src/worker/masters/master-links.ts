@@ -200,6 +200,11 @@ export class MasterLinks {
     return (await this.inCharge()?.master.signpost(request))?.text;
   }
 
+  /** The bytes of `request.range`, if the leader can read them with a caller's token. */
+  async relay(request: SignpostRequest): Promise<Uint8Array | undefined> {
+    return (await this.inCharge()?.master.signpost(request))?.bytes;
+  }
+
   async close(): Promise<void> {
     this.#closed = true;
     await Promise.all([...this.all().map((link) => link.close()), ...this.#closing]);

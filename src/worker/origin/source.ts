@@ -55,6 +55,12 @@ export type OriginDependencies = {
   readonly shares: Pick<OriginShares, "of">;
   /** The masters' cached value for `ReadOptions.signpost`. */
   readonly signpost: (file: Pick<FileDescriptor, "mountId" | "key" | "etag">) => Promise<string | undefined>;
+  /** `ReadOptions.relay`. Absent: the worker reads only with the mount's own credentials. */
+  readonly relay?: (
+    file: Pick<FileDescriptor, "mountId" | "key" | "etag">,
+    position: number,
+    length: number,
+  ) => Promise<Uint8Array | undefined>;
   /** Every byte that arrived, also of attempts that failed. */
   readonly onBytes: (fill: Pick<Fill, "file">, bytes: number) => void;
   /** Bytes that arrived in addition to the requested ones. */
@@ -181,6 +187,7 @@ async function readOnce(
       },
       onUnused: (bytes) => onUnused?.(fill, bytes),
       signpost: () => dependencies.signpost(descriptor),
+      relay: async (position, length) => dependencies.relay?.(descriptor, position, length),
       budget: { throttled, beforeRequest: (by) => watch.unhurried(beforeRequest(by)), backoffMs: limits.backoffMs },
     });
     reading.catch(() => {});

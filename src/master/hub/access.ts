@@ -1,0 +1,198 @@
+/**
+ * Decides who may read a Hub repository. The Hub's answer counts, with two exceptions for repositories that were last
+ * seen public (records.ts): they stay public while the Hub is unreachable, and their pinned commits stay public after
+ * the repository is deleted.
+ *
+ * To anonymous callers a private repository looks deleted. As soon as any token shows that it exists, its record is
+ * removed, so commits that were fetched with a token never become public.
+ */
+
+import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import { keyOf, type MountRow } from "../../namespace/registry.ts";
+import type { AccessNotes, AccessRequest, StoreRef } from "../../under-store/under-store.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { Notices } from "../state/notices.ts";
+import type { UnderStores } from "../state/under-stores.ts";
+import type { HubRecord, HubRecords, MountedRepository } from "./records.ts";
+
+/** Time that a request waits for the Hub before it uses the record. Hub clients give up after ten seconds. */
+const recordedAfterMs = 2500;
+
+type HubAccessDependencies = {
+  readonly records: HubRecords;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer">;
+  readonly stores: Pick<UnderStores, "of">;
+  readonly files: Pick<TreeFiles, "forEach" | "describe" | "isHeld">;
+  readonly notices: Notices;
+  readonly clock: Clock;
+  readonly closing: AbortSignal;
+};
+
+export class HubAccess {
+  readonly #deps: HubAccessDependencies;
+  /** Running checks by repository. Each may resolve early with the record, and stays here until the Hub responds. */
+  readonly #checks = new Map<Path, Promise<AccessNotes | undefined>>();
+
+  constructor(dependencies: HubAccessDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Like `UnderStore.authorize`, for a path under an `hf://` mount. */
+  async authorize(mount: MountRow, path: Path, access: AccessRequest, signal: AbortSignal): Promise<AccessNotes> {
+    const repository = repositoryAt(mount, path);
+    if (repository === undefined) return {};
+    const visible = await untilAborted(this.check(mount, repository), signal);
+    if (visible !== undefined && (visible["gated"] === undefined || access.to === "names")) return visible;
+    const { records } = this.#deps;
+    const isKept = records.get(repository)?.missingSinceMs !== undefined && (await this.isPinned(path));
+    try {
+      const asked = this.#ask(mount, repository, access, signal);
+      if (!isKept) return await asked;
+      // The Hub is asked only to learn whether the repository is private, which must not delay a pinned model.
+      return (await this.#orLate(asked, () => records.get(repository)?.notes)) ?? (await asked);
+    } catch (error) {
+      const record = records.get(repository);
+      if (!isKept || record === undefined) throw error;
+      return record.notes;
+    }
+  }
+
+  /** Returns what anonymous callers may know, or undefined if the repository is hidden from them. Updates its record. */
+  check(mount: MountRow, repository: MountedRepository): Promise<AccessNotes | undefined> {
+    return getOrCreate(this.#checks, repository.path, async () => {
+      const asked = this.#observe(mount, repository).finally(() => this.#checks.delete(repository.path));
+      const recorded = (): HubRecord | undefined => this.#deps.records.get(repository);
+      const found = await this.#orLate(
+        asked.then((notes) => ({ notes })),
+        () => recorded() && { notes: visibleNotes(recorded()) },
+      );
+      return found === undefined ? asked : found.notes;
+    });
+  }
+
+  /** Whether a pin, a policy or an alias keeps any file at or below `path`. */
+  async isPinned(path: Path): Promise<boolean> {
+    const { files, leadership, closing } = this.#deps;
+    if (leadership.namespace.find(path) === undefined) return false;
+    let isPinned = false;
+    await files.forEach(
+      path,
+      (status) => {
+        const file = isPinned ? undefined : files.describe(status);
+        isPinned ||= file !== undefined && (file.pinned || files.isHeld(file.id));
+      },
+      closing,
+    );
+    return isPinned;
+  }
+
+  /** The repository's branches and tags. During an outage, those that the namespace knows. */
+  async refs(mount: MountRow, path: Path, signal: AbortSignal): Promise<readonly StoreRef[]> {
+    const repository = repositoryAt(mount, path);
+    if (repository === undefined) return [];
+    const known = (): StoreRef[] => {
+      const { namespace } = this.#deps.leadership;
+      const directory = joinPath(repository.path, "refs");
+      if (mount.root !== undefined || namespace.find(directory) === undefined) return [];
+      return namespace.list(directory, { limit: knownRefsMax }).flatMap(({ path: ref, etag }) => {
+        const name = relativePath(ref, directory);
+        return etag ? [{ ref: `refs/${name === "main" ? "heads" : "tags"}/${name}`, commit: etag }] : [];
+      });
+    };
+    const asked = this.#deps.stores.of(mount).then((store) => store.refs?.(keyOf(mount, repository.path), signal));
+    return (await this.#orLate(asked, known).catch(() => undefined)) ?? known();
+  }
+
+  async #observe(mount: MountRow, repository: MountedRepository): Promise<AccessNotes | undefined> {
+    const { records, leadership, closing } = this.#deps;
+    let notes: AccessNotes;
+    try {
+      notes = await this.#ask(mount, repository, { to: "names" }, closing);
+    } catch (thrown) {
+      const error = toHeadpondError(thrown);
+      const { hubStatus, hubError } = error.details ?? {};
+      const record = records.get(repository);
+      const isHidden = hubError === undefined ? hubStatus === 401 || hubStatus === 404 : hubError === "RepoNotFound";
+      if (isHidden) {
+        if (record !== undefined) await this.#noteMissing(mount, record);
+        return undefined;
+      }
+      if (isHeadpondError(error, "unauthenticated", "denied", "not-found")) {
+        // Without an error code it is probably a proxy's refusal, which says nothing about the repository.
+        if (hubError !== undefined || hubStatus === 451) await records.change(repository, () => undefined);
+        return undefined;
+      }
+      if (record === undefined) throw error;
+      return visibleNotes(record);
+    }
+    if (leadership.namespace.find(repository.path) !== undefined) {
+      await records.change(repository, () => ({ ...repository, notes }));
+    }
+    return notes;
+  }
+
+  async #noteMissing(mount: MountRow, record: HubRecord): Promise<void> {
+    const { records, leadership, notices, closing } = this.#deps;
+    if (record.notes["gated"] !== undefined) return records.change(record, () => undefined);
+    // Removes the record if the cluster's own token can still see the repository.
+    await this.#ask(mount, record, { to: "names", orMount: true }, closing).catch(() => {});
+    const now = records.get(record);
+    if (now === undefined || now.isReported === true) return;
+    const missing = { ...now, missingSinceMs: now.missingSinceMs ?? leadership.proposer.nowMs() };
+    const isReported = await this.isPinned(record.path);
+    if (isReported) {
+      notices.tell({ kind: "failed", path: record.path, reason: missingWarning(missing) });
+      await notices.kept;
+    }
+    await records.change(record, (latest) => latest && (isReported ? { ...missing, isReported } : missing));
+  }
+
+  async #ask(
+    mount: MountRow,
+    repository: MountedRepository,
+    access: AccessRequest,
+    signal: AbortSignal,
+  ): Promise<AccessNotes> {
+    const store = await this.#deps.stores.of(mount);
+    const notes = (await store.authorize?.(keyOf(mount, repository.path), access, { signal })) ?? {};
+    if (notes["private"] !== undefined) await this.#deps.records.change(repository, () => undefined);
+    return notes;
+  }
+
+  /** Resolves with `fallback()` if `asked` takes long. `asked` continues. */
+  async #orLate<T>(asked: Promise<T>, fallback: () => T | undefined): Promise<T | undefined> {
+    const late = Promise.withResolvers<T | undefined>();
+    const timer = this.#deps.clock.timer(recordedAfterMs, () => late.resolve(fallback()));
+    try {
+      return await Promise.race([asked, late.promise]);
+    } finally {
+      timer.clear();
+    }
+  }
+}
+
+const knownRefsMax = 1000;
+
+export function missingWarning({ path, notes, missingSinceMs = 0 }: HubRecord): string {
+  const since = `${new Date(missingSinceMs).toISOString().slice(0, 16)}Z`;
+  return (
+    `${notes["id"] ?? path} was deleted from the Hub or made private (first noticed ${since}). Its pinned files are still ` +
+    `served from the cache, but cannot be fetched again: copy ${path} to your own store, or unpin it`
+  );
+}
+
+/** Undefined for the root of a mount of the whole Hub. */
+function repositoryAt(mount: MountRow, path: Path): MountedRepository | undefined {
+  if (mount.repositoryDepth !== 1) return { mountId: mount.id, path: mount.path };
+  const [name] = path === mount.path ? [] : relativePath(path, mount.path).split("/");
+  return name === undefined ? undefined : { mountId: mount.id, path: joinPath(mount.path, name) };
+}
+
+function visibleNotes(record: HubRecord | undefined): AccessNotes | undefined {
+  return record?.missingSinceMs === undefined ? record?.notes : undefined;
+}

@@ -1,0 +1,87 @@
+/**
+ * Durable records of what the Hub last told anonymous callers about each mounted repository. They let a new leader
+ * serve public models while the Hub is unreachable. Nothing is recorded below `hubRecordsLevel`.
+ */
+
+import type { MountId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { hubRecordsLevel } from "../../namespace/feature-level.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { MountRow } from "../../namespace/registry.ts";
+import type { AccessNotes } from "../../under-store/under-store.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+
+/** A repository's directory: a child of a mount of the whole Hub, or a mount of one repository. */
+export type MountedRepository = { readonly mountId: MountId; readonly path: Path };
+
+export type HubRecord = MountedRepository & {
+  /** As `UnderStore.authorize` returned them. */
+  readonly notes: AccessNotes;
+  /** When the Hub first stopped showing this public repository. */
+  readonly missingSinceMs?: number;
+  /** Whether the `failed` event for that has been sent. */
+  readonly isReported?: boolean;
+};
+
+const hubRecordsMax = 10_000;
+
+export class HubRecords {
+  readonly #namespace: Pick<Namespace, "featureLevel">;
+  readonly #stored: StoredDocuments<HubRecord>;
+
+  constructor(parts: {
+    readonly namespace: Pick<Namespace, "documents" | "featureLevel">;
+    readonly proposer: StoredDocumentsParts["proposer"];
+  }) {
+    const { namespace, proposer } = parts;
+    this.#namespace = namespace;
+    this.#stored = new StoredDocuments(
+      { documents: () => namespace.documents, proposer },
+      "hub/repository/",
+      hubRecordsMax,
+    );
+  }
+
+  get(repository: MountedRepository): HubRecord | undefined {
+    return this.#stored.get(nameOf(repository));
+  }
+
+  all(): HubRecord[] {
+    return this.#stored.all();
+  }
+
+  /** Another leader may have changed the records. */
+  forget(): void {
+    this.#stored.forget();
+  }
+
+  /** `step` returns the new record, or undefined to remove it. Only changes are journaled. */
+  async change(
+    repository: MountedRepository,
+    step: (now: HubRecord | undefined) => HubRecord | undefined,
+  ): Promise<void> {
+    if (this.#namespace.featureLevel < hubRecordsLevel) return;
+    await this.#stored.change(nameOf(repository), (now) => {
+      if (now === undefined && this.#stored.isFull) return now;
+      const next = step(now);
+      return JSON.stringify(next) === JSON.stringify(now) ? now : next;
+    });
+  }
+}
+
+export function isHubMount({ uri }: Pick<MountRow, "uri">): boolean {
+  return uri.startsWith("hf://");
+}
+
+/** The repositories of a Hub mount that the namespace knows. */
+export function mountedRepositories(
+  { id: mountId, path, repositoryDepth }: MountRow,
+  namespace: Pick<Namespace, "list">,
+): MountedRepository[] {
+  if (repositoryDepth !== 1) return [{ mountId, path }];
+  return namespace.list(path, { limit: hubRecordsMax }).map((child) => ({ mountId, path: child.path }));
+}
+
+function nameOf({ mountId, path }: MountedRepository): string {
+  return `${mountId}${path}`;
+}
