@@ -205,10 +205,10 @@ export const settings = {
   ),
   "hub.endpoint": endpointOrOff(
     "https://huggingface.co",
-    "Upstream from which the Hub mirror fetches repositories that are not mounted. With `off`, it serves only mounted ones.",
+    "Upstream from which the Hub mirror fetches repositories that are not mounted. With `off`, it serves only mounted ones. Set it on masters and workers.",
   ),
   "hub.tokenFile": optionalText(
-    "File with the mirror's Hub token, at the same path on all masters and workers. Gated models need a token whose account has access.",
+    "File with the cluster's Hub token, at the same path on all masters and workers. It raises the rate limits, and lets policies load gated models. Without it, those need the caller's `HF_TOKEN`.",
   ),
   "hub.allow": names(
     ["*/*", "*"],

@@ -10,6 +10,7 @@ import { newWebhookSecret } from "../io/http/webhook-signature.ts";
 import { type HookKind, hookFormats, noticeKinds } from "../rpc/hook-schemas.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
+import { modelPattern } from "./core/hub-path.ts";
 
 /** The webhook kind for each URI scheme. */
 const kinds: Readonly<Record<string, HookKind>> = { s3: "s3", gs: "gcs", az: "azure", hf: "hub" };
@@ -123,7 +124,7 @@ function addOutgoing(add: Command, signal: AbortSignal): void {
         secret,
         on: parseWords("--on", String(flags["on"]), noticeKinds),
         format: parseWords("--format", String(flags["format"]), hookFormats)[0] ?? "json",
-        ...(flags["match"] === undefined ? {} : { match: String(flags["match"]) }),
+        ...(flags["match"] === undefined ? {} : { match: await matchOf(context, String(flags["match"])) }),
       };
       await context.client().hooks.add(name, hook, { signal });
       context.output.result({ name, secret }, () => {
@@ -156,6 +157,12 @@ function parseWords<const T extends string>(flag: string, text: string, known: r
   const found = words.map((word) => known.find((each) => each === word.toLowerCase()));
   if (words.length > 0 && !found.includes(undefined)) return [...new Set(found as T[])];
   throw new HeadpondError("invalid", `${flag} ${text}: write one or more of ${known.join(",")}`);
+}
+
+/** Only Hub repositories need resolving: the masters parse other patterns themselves. */
+async function matchOf(context: Context, word: string): Promise<string> {
+  const { text } = await modelPattern(context, word);
+  return text.includes("/models--") ? text : word;
 }
 
 function subject({ path, kind, url, on, match }: HookStatus): string {

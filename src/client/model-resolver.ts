@@ -74,7 +74,12 @@ export async function resolveModel(
       if (offline || isHeadpondError(error, "denied")) return local.path;
       throw error;
     });
-    if (path !== undefined) return { ...local, path, source: "cluster" };
+    if (path !== undefined) {
+      // It may be a mount of one Hub repository. Its load reports any refusal.
+      if (hubToken !== undefined && !offline)
+        await requireAccess(path, { client, token: hubToken, call }).catch(() => {});
+      return { ...local, path, source: "cluster" };
+    }
   }
   const hub = new HubMount(client, settings, call);
   const found = { ...names, source: "hub", repository: hub.directory(repository) } as const;

@@ -6,6 +6,8 @@ import { parsePath } from "../../base/path.ts";
 import { formatCount, parseDurationMs } from "../../base/units.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
+import { modelHelp } from "../core/help.ts";
+import { knownModelPath, modelPath } from "../core/hub-path.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 import { parseCount } from "./list.ts";
 
@@ -134,9 +136,10 @@ function addCacheSettings({ fs, signal }: Commands): void {
   for (const [verb, pinned] of [["pin", true] as const, ["unpin", false] as const]) {
     const summary = pinned ? "Protect a file or tree from eviction" : "Allow a file or tree to be evicted again";
     leaf(fs, verb, summary, `headpond fs ${verb} /models/org/name`)
-      .argument("<path>", "File or directory")
+      .argument("<path>", modelHelp)
       .run(signal, async (context, _flags, word: string) => {
-        const ref = await context.client().pin(parsePath(word), pinned, { signal });
+        const path = await (pinned ? modelPath : knownModelPath)(context, word);
+        const ref = await context.client().pin(path, pinned, { signal });
         return done(context, ref, `${verb}ned ${word}`);
       });
   }
@@ -156,12 +159,12 @@ function addCacheSettings({ fs, signal }: Commands): void {
   leaf(fs, "replicas", "Set how many workers cache a file or tree", "headpond fs replicas /models/org/name 2 4", {
     details: "The masters add replicas up to the minimum and free those above the maximum.",
   })
-    .argument("<path>", "File or directory")
+    .argument("<path>", modelHelp)
     .argument("<min>", "Minimum number of replicas")
     .argument("<max>", "Maximum number of replicas")
     .run(signal, async (context, _flags, word: string, min: string, max: string) => {
       const range = { min: parseCount(min, "min"), max: parseCount(max, "max") };
-      const ref = await context.client().replicas(parsePath(word), range, { signal });
+      const ref = await context.client().replicas(await modelPath(context, word), range, { signal });
       return done(context, ref, `${word}: ${min} to ${max} replicas`);
     });
 }

@@ -28,7 +28,8 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
   const up = async (...settings: string[]): Promise<void> => {
     await server?.stop("SIGTERM");
     const set = ["--set", "worker.files=ready", `hub.endpoint=${hub.endpoint}`, ...settings];
-    server = (await startRole("up", ["up", "--dir", join(directory, "data"), "--port-base", `${port}`, ...set])).process;
+    server = (await startRole("up", ["up", "--dir", join(directory, "data"), "--port-base", `${port}`, ...set]))
+      .process;
   };
   const cli = (words: string, token = "") =>
     runCli([...words.split(" "), "--masters", masters], directory, undefined, { HF_TOKEN: token, HF_HOME: directory });
@@ -41,7 +42,8 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
     while (!(await condition())) await sleep(50, undefined, { signal: context.signal });
   };
   const files = join(directory, "data/worker-1/files");
-  const textOf = (name: string) => (existsSync(join(files, name)) ? readFileSync(join(files, name), "utf8") : undefined);
+  const textOf = (name: string) =>
+    existsSync(join(files, name)) ? readFileSync(join(files, name), "utf8") : undefined;
   const refs = ".hub/models--acme--m/refs";
   const old = hub.addCommit("acme/m", { "model.onnx": "old" });
   const proposed = hub.addCommit("acme/m", { "model.onnx": "proposed" }, { branch: "refs/pr/1" });
@@ -55,7 +57,8 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
   });
 
   await context.test("the name follows main to a commit that was loaded ahead", async () => {
-    for (const name of ["acme/m", "acme/m@refs/pr/1"]) await (await client.load((await client.resolveModel(name)).path)).done();
+    for (const name of ["acme/m", "acme/m@refs/pr/1"])
+      await (await client.load((await client.resolveModel(name)).path)).done();
     await until(() => textOf("acme/m/model.onnx") === "main" && textOf(`${refs}/refs/pr/1`) === proposed);
     hub.setBranch("acme/m", "main", proposed);
     for await (const _ of client.sync("/hub/models--acme--m/refs/main"));
@@ -74,11 +77,15 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
     hub.addCommit("acme/gated", { "model.onnx": "gated" });
     hub.setTraits("acme/gated", { gated: "manual" });
     assert.match((await cli("load acme/gated --path")).stderr, /is gated.*HF_TOKEN.*hub\.tokenFile/);
-    assert.equal(readFileSync(join(await ok("load acme/gated --path", hub.tokens.good), "model.onnx"), "utf8"), "gated");
+    assert.equal(
+      readFileSync(join(await ok("load acme/gated --path", hub.tokens.good), "model.onnx"), "utf8"),
+      "gated",
+    );
     await server?.stop("SIGTERM");
     assert.ok(!server?.log.includes(hub.tokens.good));
     for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
-      if (entry.isFile()) assert.ok(!readFileSync(join(entry.parentPath, entry.name)).includes(hub.tokens.good), entry.name);
+      if (entry.isFile())
+        assert.ok(!readFileSync(join(entry.parentPath, entry.name)).includes(hub.tokens.good), entry.name);
     }
   });
 

@@ -115,7 +115,8 @@ export function addLoad({ program, signal }: Commands): void {
         return 0;
       }
       if (wantsPath) {
-        const { state, reason = finished.failed[0]?.message ?? "headpond jobs show says why" } = finished;
+        const { state } = finished;
+        const reason = finished.failed[0]?.message ?? finished.reason ?? "headpond jobs show says why";
         context.output.note(`${path} was not fully loaded: job ${finished.id} ${state}: ${reason}`);
         return code;
       }

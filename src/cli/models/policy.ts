@@ -1,9 +1,7 @@
 /** `policy`: rules that load, alias and retire published model versions. `set` shows the plan before applying it. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { directoryOfRepository } from "../../base/models/hub-uri.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
   freeAfterMsDefault,
@@ -13,14 +11,13 @@ import {
   type PolicyStatus,
 } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
-import { parsePath, rootPath } from "../../base/path.ts";
-import { PathPattern } from "../../base/path-pattern.ts";
+import type { PathPattern } from "../../base/path-pattern.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { localHubSettings, resolveModel } from "../core/hub-path.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
+import { modelPattern } from "../core/hub-path.ts";
 import { parseCount } from "../fs/list.ts";
 
 type Flags = Readonly<Record<string, unknown>>;
@@ -111,7 +108,7 @@ async function policyOf(
 ): Promise<{ readonly policy: Policy; readonly isEverything: boolean }> {
   const words = (flags["match"] as readonly string[]).flatMap((word) => word.split(","));
   const patterns: PathPattern[] = [];
-  for (const word of words) patterns.push(await patternOf(context, word.trim()));
+  for (const word of words) patterns.push(await modelPattern(context, word));
   const number = (flag: string): number | undefined =>
     flags[flag] === undefined ? undefined : parseCount(String(flags[flag]), `--${flag}`);
   const replicas = number("replicas");
@@ -134,30 +131,6 @@ async function policyOf(
     ...selectionOfFlags(flags),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
-}
-
-/** A name without wildcards is resolved like any model. Wildcards match Hub repositories only after `hf://`. */
-async function patternOf(context: Context, word: string): Promise<PathPattern> {
-  if (word.startsWith("/")) return PathPattern.parse(word, rootPath);
-  const { hub } = await context.client().serverInfo({ signal: context.signal });
-  const settings = { ...hubSettingsDefault, ...hub, ...localHubSettings(context) };
-  const name = /^hf:\/\/(.*)$/is.exec(word)?.[1];
-  if (name !== undefined && /[*?]/.test(name)) {
-    return PathPattern.parse(directoryOfRepository({ kind: "model", name }), parsePath(settings.path));
-  }
-  const inCluster = (): PathPattern => PathPattern.parse(word, parsePath(settings.root));
-  if (/[*?]/.test(word) || word === "") return inCluster();
-  const model = await resolveModel(context, word).catch((error: unknown) => {
-    // A policy may be set before the model's first version is published.
-    if (name !== undefined || !isHeadpondError(error)) throw error;
-    context.output.note(`${word} matches nothing yet: ${error.message}`);
-  });
-  if (model?.source !== "hub") return inCluster();
-  const { path, repository = path, revision = "main" } = model;
-  context.output.note(
-    `${word} is a repository on the Hub: the policy ${revision === "main" ? "follows main" : `keeps commit ${model.commit}`}`,
-  );
-  return PathPattern.parse(revision === "main" ? repository : path, rootPath);
 }
 
 /** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */

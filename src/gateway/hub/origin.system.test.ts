@@ -71,7 +71,9 @@ test("huggingface_hub: tags are listed and download by name, also after a restar
 assert [tag.name for tag in h.list_repo_refs("acme/open").tags] == ["v1.0"]
 print(h.snapshot_download("acme/open", revision="v1.0"))`;
   const download = async (): Promise<void> => {
-    const result = await run(path.join(client.bin, "python"), ["-c", script], { env: clientEnvironment(world.hub, newHome()) });
+    const result = await run(path.join(client.bin, "python"), ["-c", script], {
+      env: clientEnvironment(world.hub, newHome()),
+    });
     assert.equal(result.exitCode, 0, result.stderr);
     assert.deepEqual(digestsBelow(result.stdout.trim()), digests);
   };

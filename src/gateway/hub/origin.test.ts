@@ -52,11 +52,12 @@ const errorOf = (answer: Response): readonly [number, string | null] => [
 
 test("a model that nobody mounted comes from the Hub, under its own commit and ids", async () => {
   const commit = hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights });
-  hub.setTraits("acme/tiny", { license: "mit" });
+  hub.setTraits("acme/tiny", { license: "mit", tags: ["transformers"] });
   await start();
   const info = (await (await get("/api/models/acme/tiny/revision/main")).json()) as Record<string, unknown>;
   assert.equal(info["sha"], commit);
   assert.deepEqual(info["cardData"], { license: "mit" });
+  assert.deepEqual([info["pipeline_tag"], info["library_name"]], ["text-generation", "transformers"]);
   const tree = (await (await get(`/api/models/acme/tiny/tree/${commit}`)).json()) as readonly {
     readonly path: string;
     readonly oid: string;

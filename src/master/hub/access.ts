@@ -22,6 +22,8 @@ import type { HubRecord, HubRecords, MountedRepository } from "./records.ts";
 
 /** Time that a request waits for the Hub before it uses the record. Hub clients give up after ten seconds. */
 const recordedAfterMs = 2500;
+/** Refs listed during an outage. */
+const knownRefsMax = 1000;
 
 type HubAccessDependencies = {
   readonly records: HubRecords;
@@ -175,8 +177,6 @@ export class HubAccess {
     }
   }
 }
-
-const knownRefsMax = 1000;
 
 export function missingWarning({ path, notes, missingSinceMs = 0 }: HubRecord): string {
   const since = `${new Date(missingSinceMs).toISOString().slice(0, 16)}Z`;

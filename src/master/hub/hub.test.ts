@@ -158,6 +158,11 @@ for (const setup of [{}, { clusterToken: "good" }] as const) {
       await (await fetch(`${cluster.master.http}/metrics`)).text(),
       /^headpond_master_hub_repositories_missing 1$/m,
     );
+    const failures = cluster.master.master.notices.newest.filter((notice) => notice.kind === "failed");
+    assert.deepEqual(
+      failures.map(({ path }) => path),
+      [repository],
+    );
     // A sync must not remove what the Hub no longer lists.
     await drain(client.sync(repository, { recursive: true })).catch(() => {});
     await drain(client.sync(`${repository}/refs/main`));
@@ -258,7 +263,9 @@ test("a webhook finds a repository under its former name and in another case", a
     return (await client.mounts()).some(({ root }) => root === `snapshots/${commit}`);
   });
   await cluster.until("the pulled repositories have moved", async () => {
-    const refs = [repository, "/hub/models--corp--new"].map((path) => client.stat(`${path}/refs/main`, { consistency: "local" }));
+    const refs = [repository, "/hub/models--corp--new"].map((path) =>
+      client.stat(`${path}/refs/main`, { consistency: "local" }),
+    );
     return (await Promise.all(refs)).every(({ etag }) => etag === commit);
   });
 });

@@ -75,17 +75,22 @@ export class HubMountSettings {
     if (namespace.featureLevel < hubRecordsLevel) {
       return differs ? notInEffect(settings, "run headpond cluster confirm-upgrade") : undefined;
     }
-    // A token that only the workers name stays until the masters' own settings conflict with it.
-    const isWorkersToken = settings.tokenFile === undefined && mount.options["endpoint"] === settings.endpoint;
     const hadToken = namespace.documents.setting(followsKey) === JSON.stringify({ hasToken: true });
-    if (differs && (!isWorkersToken || hadToken)) {
+    const hasToken = settings.tokenFile !== undefined;
+    const record = async (): Promise<void> => {
+      const value = isSet ? JSON.stringify({ hasToken }) : null;
+      if (value === (namespace.documents.setting(followsKey) ?? null)) return;
+      await proposer.propose({ kind: "set-setting", key: followsKey, value, timeMs: proposer.nowMs() });
+    };
+    // Record a token before it is applied and forget it afterwards, so that a crash cannot leave it behind.
+    if (hasToken) await record();
+    // A token that only the workers name stays as long as the endpoint does.
+    const isWorkersToken = !hasToken && !hadToken && mount.options["endpoint"] === settings.endpoint;
+    if (differs && !isWorkersToken) {
       await replace(settings.path, options, signal);
       logger.info("applied the hub.* settings to the Hub mount", { path: settings.path, endpoint: settings.endpoint });
     }
-    const value = isSet ? JSON.stringify({ hasToken: settings.tokenFile !== undefined }) : null;
-    if (value !== (namespace.documents.setting(followsKey) ?? null)) {
-      await proposer.propose({ kind: "set-setting", key: followsKey, value, timeMs: proposer.nowMs() });
-    }
+    await record();
     return undefined;
   }
 }

@@ -324,6 +324,7 @@ function describe({ kind, name, traits }: FakeRepository, commit: FakeCommit, wi
     lastModified: new Date(commit.dateMs).toISOString(),
     downloads: 0,
     likes: 0,
+    ...(traits.tags.includes("transformers") ? { pipeline_tag: "text-generation", library_name: "transformers" } : {}),
     tags: [...traits.tags, ...(license === undefined ? [] : [`license:${license}`]), "region:us"],
     ...(license === undefined ? {} : { cardData: { license } }),
     siblings: [...commit.files].map(([rfilename, { sizeBytes: size, gitId: blobId, lfs }]) => {
