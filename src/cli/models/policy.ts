@@ -16,8 +16,8 @@ import { egressDomain } from "../../base/place.ts";
 import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { modelPattern } from "../core/hub-path.ts";
+import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { parseCount } from "../fs/list.ts";
 
 type Flags = Readonly<Record<string, unknown>>;

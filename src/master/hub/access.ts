@@ -129,7 +129,7 @@ export class HubAccess {
         if (hubError !== undefined || hubStatus === 451) await records.change(repository, () => undefined);
         return undefined;
       }
-      if (record === undefined) throw error;
+      if (record === undefined) throw thrown;
       return visibleNotes(record);
     }
     if (leadership.namespace.find(repository.path) !== undefined) {
