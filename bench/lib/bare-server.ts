@@ -5,13 +5,14 @@
 
 import { openSync } from "node:fs";
 import { HttpServer } from "../../src/io/http/server.ts";
+import { IoThreads } from "../../src/io/io-threads.ts";
 import { silentLogger } from "../../src/io/logger.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { FileSender } from "../../src/io/sendfile/file-sender.ts";
 
 const [file = ""] = process.argv.slice(2);
 const descriptor = openSync(file, "r");
-const sender = await FileSender.open({ threads: 1, logger: silentLogger });
+const sender = await FileSender.open(await IoThreads.open({ countMax: 1, logger: silentLogger }));
 if (sender === undefined) throw new Error("files cannot be sent by threads here");
 
 const server = new HttpServer({
@@ -22,7 +23,7 @@ const server = new HttpServer({
     const position = Number(first);
     const lengthBytes = Number(last) + 1 - position;
     response.head(206, { "content-length": lengthBytes, "content-range": `bytes ${first}-${last}/*` });
-    await response.sendFile(sender, { descriptor, position, lengthBytes }, () => {});
+    await response.send(sender, { kind: "file", file: descriptor, position, lengthBytes });
     response.end();
   },
 });

@@ -171,9 +171,12 @@ export const settings = {
     "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/guides/model-files.md).",
   ),
   "worker.threads": integerOrAuto(
-    1,
+    0,
     256,
-    "Number of threads for each of receiving, sending and TLS. Send and TLS threads need Linux and the koffi package. `auto`: half the CPUs; with fewer than four CPUs, the main thread receives and handles TLS.",
+    "Maximum number of I/O threads, which receive, hash, write, encrypt and send blocks. They start on demand and take about 25 MB each. `auto`: three quarters of the CPUs, from 1 to 32. With 0, the main thread does this work.",
+  ),
+  "worker.peerRate": optionalSize(
+    "Limit on block traffic between this worker and other workers, in bytes per second and for each direction, such as `2GB`. Default: no limit.",
   ),
   "worker.fillBuffers": size(
     "96MiB",

@@ -5,11 +5,25 @@ import { present } from "../base/assert.ts";
 import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { readSmallFiles } from "./disk/file-reads.ts";
 import { endSha256, scanBlocks } from "./hash/scan-blocks.ts";
+import { closeHttpClient, httpRequest } from "./http/client.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
+import { hashBlock } from "./ring/writer.ts";
+import { sendBody } from "./sendfile/send.ts";
 import { joinMemory } from "./system/shared-buffers.ts";
 import { systemCalls } from "./system/system-calls.ts";
+import { acceptConnection, writeToConnection } from "./tls/thread-socket.ts";
 
-const operations: readonly Operation<never, unknown, unknown, never>[] = [scanBlocks, endSha256, readSmallFiles];
+const operations: readonly Operation<never, unknown, unknown, never>[] = [
+  httpRequest,
+  closeHttpClient,
+  acceptConnection,
+  writeToConnection,
+  sendBody,
+  hashBlock,
+  scanBlocks,
+  endSha256,
+  readSmallFiles,
+];
 
 const port = present(parentPort, "the main thread");
 const calls = new Map<number, ThreadCall>();

@@ -36,7 +36,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
   base: ["models", "egress", "auth"],
-  io: ["system", "hash", "disk", "crypto", "sendfile", "tls", "outbound", "http", "memory"],
+  io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "memory"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],

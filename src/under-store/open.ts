@@ -10,7 +10,8 @@ import { copiesDefault, copiesMax, workersUri } from "../base/worker-storage.ts"
 import type { AddressGuard } from "../io/address-guard.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
-import { HttpClient, type Lanes } from "../io/http/client.ts";
+import { HttpClient } from "../io/http/client.ts";
+import type { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Network } from "../io/network.ts";
@@ -45,7 +46,7 @@ export type OpenUnderStoreDependencies = {
   /** Restricts the addresses that stores may have; unrestricted if absent. */
   readonly guard?: AddressGuard | undefined;
   /** Receive threads for bulk reads. */
-  readonly lanes?: Lanes | undefined;
+  readonly threads?: IoThreads | undefined;
 };
 
 export type UnderStoreOptions = Readonly<Record<string, string>>;
@@ -431,11 +432,11 @@ function requestGate({ options, random, dependencies }: Opening, store: string, 
 
 /** Each store has its own client, with one connection per allowed request, and closes it. */
 function httpClient(
-  { clock, lanes, guard }: Pick<OpenUnderStoreDependencies, "clock" | "lanes" | "guard">,
+  { clock, threads, guard }: Pick<OpenUnderStoreDependencies, "clock" | "threads" | "guard">,
   requestsMax: number,
   servers: { readonly outbound: OutboundSettings | undefined } | { readonly parts: MutualTls | undefined },
 ): HttpClient {
-  return new HttpClient({ clock, lanes, guard, limits: { connectionsPerOriginMax: requestsMax }, ...servers });
+  return new HttpClient({ clock, threads, guard, limits: { connectionsPerOriginMax: requestsMax }, ...servers });
 }
 
 /** `file:///a/b%20c` → `/a/b c`. */

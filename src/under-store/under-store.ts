@@ -13,6 +13,7 @@ import { compareCodePoints } from "../base/compare.ts";
 import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
+import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { ObjectStaging } from "./staging.ts";
 
 export type ObjectInfo = {
@@ -78,8 +79,15 @@ export type ReadOptions = {
    * `onChunk`. It writes nothing there after `read` has settled or `signal` has fired. Other stores ignore it.
    */
   readonly into?: Uint8Array;
-  /** Read-ahead hint: another read of this many following bytes comes next, so one request can serve both. */
-  readonly aheadBytes?: number;
+  /**
+   * Takes the bytes directly from an HTTP response, in place of `onChunk`. A store with `traits.streamsRanges` may call
+   * it, with a body that starts at the next missing byte; `endsBody` is false if the body continues after the range. It
+   * must count with `onBytes` what it takes. An error that is not the response's must be a `CallerError`.
+   */
+  readonly receive?: (
+    response: HttpClientResponse,
+    body: { readonly endsBody: boolean; readonly onBytes: (bytes: number) => void },
+  ) => Promise<void>;
   readonly budget?: ReadBudget;
   /** Gets the download location that `UnderStore.signpost` resolved on another node; undefined if unavailable. */
   readonly signpost?: (signal: AbortSignal) => Promise<string | undefined>;
@@ -154,6 +162,8 @@ export type UnderStoreTraits = {
   readonly listPageMax: number;
   /** The read size at which the store is efficient. */
   readonly readBytesPreferred: number;
+  /** A read checks the version before its first byte, so the start of a long range may be used before its end. */
+  readonly streamsRanges?: boolean;
   /** The mount's idle timeout for reads, if it has one. */
   readonly silenceMsMax?: number;
 };

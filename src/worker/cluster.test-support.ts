@@ -15,7 +15,6 @@ import type { Disk } from "../io/disk/disk.ts";
 import type { Links } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import type { Lanes } from "../io/http/client.ts";
 import { HttpClient } from "../io/http/client.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import { IoThreads } from "../io/io-threads.ts";
@@ -233,7 +232,6 @@ export type TestWorkerOptions = {
   readonly place?: Place;
   readonly sender?: FileSender | undefined;
   readonly threads?: IoThreads;
-  readonly lanes?: Lanes;
   readonly links?: Links;
   readonly showsModels?: boolean;
   /** Overrides any other option. */
@@ -357,7 +355,6 @@ export class TestCluster {
       software: "test",
       threads: options.threads ?? IoThreads.none,
       sender: options.sender,
-      lanes: options.lanes,
       limits: { ...testLimits, ...options.limits },
       ...options.worker,
     });

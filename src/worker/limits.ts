@@ -55,7 +55,9 @@ export type WorkerLimits = {
   readonly connectionsMax: number;
   /** Connections to each other worker. */
   readonly peerConnectionsMax: number;
-  /** The same for control requests. */
+  /** How long an idle connection to a peer is kept; a new one costs a TLS handshake. Below the port's idle timeout. */
+  readonly peerIdleMs: number;
+  /** Connections to each other worker for control requests. */
   readonly peerControlConnectionsMax: number;
   readonly readerStreamsMax: number;
   readonly peerStreamsMax: number;
@@ -89,7 +91,7 @@ export const workerLimits: WorkerLimits = {
   keepHelpAfterMs: 15_000,
   scrub: scrubLimits,
   files: modelFilesLimits,
-  http: { stallTimeoutMs: 60_000 },
+  http: { stallTimeoutMs: 60_000, idleTimeoutMs: 330_000 },
   warmBlocksMax: 6,
   surgeBlocksMax: 128,
   lentBlocksMax: 12,
@@ -97,6 +99,7 @@ export const workerLimits: WorkerLimits = {
   pieceBytes: 1024 * 1024,
   connectionsMax: 10_000,
   peerConnectionsMax: 96,
+  peerIdleMs: 300_000,
   peerControlConnectionsMax: 8,
   readerStreamsMax: 2048,
   peerStreamsMax: 256,

@@ -129,7 +129,7 @@ export class WorkerMetrics {
 }
 
 export type MeasuredParts = {
-  readonly tlsThreads?: { readonly connectionCount: number } | undefined;
+  readonly threads?: { readonly connectionCount: number } | undefined;
   readonly access: { readonly isOn: boolean };
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
@@ -140,7 +140,7 @@ export type MeasuredParts = {
 };
 
 export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
-  const { cache, files, server, fetcher, pace, links, tlsThreads } = parts;
+  const { cache, files, server, fetcher, pace, links, threads } = parts;
   metrics.gauge(name("used_bytes"), "Bytes cached.", () => cache.usage().usedBytes);
   metrics.gauge(
     name("capacity_bytes"),
@@ -177,8 +177,8 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   metrics.gauge(name("active_fills"), "Blocks being fetched.", () => fetcher.activeFills);
   metrics.gauge(
     name("tls_thread_connections"),
-    "Connections whose TLS runs on dedicated threads.",
-    () => tlsThreads?.connectionCount ?? 0,
+    "Connections whose TLS runs on I/O threads.",
+    () => threads?.connectionCount ?? 0,
   );
   metrics.gauge(
     name("card_nodes"),

@@ -12,16 +12,18 @@ import { isWorkerStorage } from "../base/worker-storage.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Links } from "../io/disk/links.ts";
-import { HttpClient, type Lanes } from "../io/http/client.ts";
+import { HttpClient } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
 import type { IoThreads } from "../io/io-threads.ts";
+import { runInline } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
+import { hashBlock } from "../io/ring/writer.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
+import { isShared, refOf } from "../io/system/shared-buffers.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
-import type { TlsThreads } from "../io/tls/tls-threads.ts";
 import { partHeader } from "../rpc/access-updates.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
 import { Bottleneck } from "./bottleneck.ts";
@@ -52,6 +54,7 @@ import { WrittenVersions } from "./masters/written-versions.ts";
 import { addWorkerGauges, WorkerMetrics } from "./metrics.ts";
 import { OriginShares } from "./origin/shares.ts";
 import { type OpenUnderStore, UnderStores } from "./origin/under-stores.ts";
+import { peerBandwidth } from "./peers/bandwidth.ts";
 import { Holders } from "./peers/holders.ts";
 import { LoadingDomains } from "./peers/loading-domains.ts";
 import { Members } from "./peers/members.ts";
@@ -115,11 +118,11 @@ export type WorkerOptions = {
   readonly callerOf?: WorkerAdminOptions["callerOf"];
   /** The configuration is one for access control, so the worker enforces it until a master says otherwise. */
   readonly expectsAccess?: boolean;
-  /** I/O threads, where the system supports them. The caller closes them. */
+  /** The caller closes them. `sender` is absent where the system does not support it. */
   readonly threads: IoThreads;
   readonly sender?: FileSender | undefined;
-  readonly lanes?: Lanes | undefined;
-  readonly tlsThreads?: TlsThreads | undefined;
+  /** Bytes per second of block traffic to peers, and from peers. Absent: unlimited. */
+  readonly peerRate?: number | undefined;
   /** Machine utilization; without it no bottleneck is reported. */
   readonly machine?: { read(): MachineLoad };
   /** With `local`, the worker computes every file digest itself instead of relying on a peer. Default: `shared`. */
@@ -157,7 +160,7 @@ type Cluster = { readonly peering: Peering; readonly masters: Masters; readonly 
 export type WorkerParts = ReturnType<typeof makeWorker>;
 
 export function makeWorker(given: Given) {
-  const { id, incarnation, software, address, cache, files, clock, logger, tls, tlsThreads } = given;
+  const { id, incarnation, software, address, cache, files, clock, logger, tls, threads } = given;
   const metrics = new WorkerMetrics(given.metrics, clock);
   const masters = makeMasters(given);
   const { links, prices } = masters;
@@ -198,7 +201,7 @@ export function makeWorker(given: Given) {
     handler: (request, response) => admin.serve(request, response),
   });
   listenToCache(cache, { links, stores: origin.stores, fetcher, digests, scrub, files, damage, metrics });
-  addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, tlsThreads, access: given.access });
+  addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, threads, access: given.access });
   return { masters, peering, origin, fetching, serving, status, http };
 }
 
@@ -230,7 +233,7 @@ function makeMasters(given: Given) {
 
 /** Connections to other workers, and what is known about them. */
 function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
-  const { id, place, clock, random, limits, lanes, tls: parts } = given;
+  const { id, place, clock, random, limits, threads, tls: parts } = given;
   const members = new Members({ self: id, place, clock });
   const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
   const { partToken } = given;
@@ -239,8 +242,8 @@ function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
     clock,
     parts,
     headers,
-    lanes,
-    limits: { connectionsPerOriginMax: limits.peerConnectionsMax },
+    threads,
+    limits: { connectionsPerOriginMax: limits.peerConnectionsMax, keptMs: limits.peerIdleMs },
   });
   const control = new HttpClient({ clock, parts, headers, limits: few });
   const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
@@ -260,7 +263,7 @@ function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
       return address === undefined ? undefined : peers.holdings(address, file);
     },
   });
-  return { members, bulk, control, peers, pace, holders };
+  return { members, bulk, control, peers, pace, holders, bandwidth: peerBandwidth(clock, given.peerRate) };
 }
 
 /** Under stores, with their rate limits and egress accounting. */
@@ -343,7 +346,9 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     logger,
     members,
     buffers,
-    sum: given.lanes?.sum.bind(given.lanes),
+    sum: (bytes) => (isShared(bytes) ? given.threads.run(hashBlock, refOf(bytes)) : runInline(hashBlock, bytes)),
+    bandwidth: peering.bandwidth,
+    crcs: { crcFor: (file) => digests.crcFor(file), onCrc: (...block) => digests.onCrc(...block) },
     peers,
     limits: limits.fetcher,
     holders,
@@ -399,7 +404,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       },
     },
   });
-  const digests = new FileDigests({
+  const digests: FileDigests = new FileDigests({
     clock,
     logger,
     fetcher,
@@ -456,7 +461,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
   return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads };
 }
 
-function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
+function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
   const countMax = readsKept(limits.fetcher) + limits.warmBlocksMax;
   return new FillBuffers({
     bufferBytes: cache.limits.blockSizeBytesMax,
@@ -464,7 +469,7 @@ function makeBuffers({ cache, clock, limits, lanes }: Given): FillBuffers {
     // At least half of the buffers stay available for fills.
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax, clock },
-    isShared: lanes !== undefined,
+    isShared: threads.countMax > 0,
   });
 }
 
@@ -541,8 +546,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
       members,
       pace,
       descriptors,
-      buffers,
-      pool,
+      bandwidth: peering.bandwidth,
       clock,
       sender,
       streamsMax: limits.peerStreamsMax,
@@ -561,7 +565,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     },
     connectionsMax: limits.connectionsMax,
     tls: given.tls,
-    tlsThreads: given.tlsThreads,
+    threads: given.threads,
     httpLimits: limits.http,
   });
   return { reader, server, written, copies };

@@ -33,10 +33,10 @@ import { closeCacheToOthers } from "./cache-permissions.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { openS3 } from "./serve-s3.ts";
 import { modelCatalogue } from "./shown-models.ts";
-import { closeThreads, openThreads, type WorkerThreads } from "./worker-threads.ts";
+import { openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
-/** One block read per receive thread, up to this limit, since the thread pool has other users. */
+/** One block read per I/O thread, up to this limit, since the thread pool has other users. */
 const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
@@ -55,7 +55,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, callerOf }).catch(
     async (error: unknown) => {
       // Its threads would keep the process alive.
-      await closeThreads(threads);
+      await threads.threads.close();
       throw error;
     },
   );
@@ -67,7 +67,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     await audit.close();
     await client?.close();
     await worker.close();
-    await closeThreads(threads);
+    await threads.threads.close();
   };
   try {
     client = connect({
@@ -133,7 +133,7 @@ async function startWorker(
   const metrics = makeMetrics(runtime);
   const openUnderStore = openUnderStoreWith(runtime, metrics, {
     place: config["worker.place"],
-    lanes: parts.threads.lanes,
+    threads: parts.threads.threads,
   });
   const id = config["worker.id"];
   const { partToken: token } = runtime;
@@ -170,6 +170,7 @@ async function startWorker(
     data: config["worker.data"],
     http: config["worker.http"],
     advertisedHost: parts.host,
+    peerRate: config["worker.peerRate"],
     cardHosts: config["worker.cards"],
     gateways: parts.gateways,
     callerOf: parts.callerOf,
@@ -199,14 +200,14 @@ async function* openGateways(
   },
 ): AsyncGenerator<RunningGateway> {
   const { clock, logger } = runtime;
-  const { client, callers, sender, tlsThreads, audit } = parts;
+  const { client, callers, sender, threads, audit } = parts;
   const open = async (name: string, listen: Address, handler: HttpHandler): Promise<RunningGateway> => {
     const server = new HttpServer({
       clock,
       logger: logger.child({ gateway: name }),
       handler: audited(name, callers.revocable(handler), audit),
       tls: runtime.network.tls,
-      tlsThreads,
+      threads,
       admits: "anyone",
     });
     const { port } = await server.listen(listen);
@@ -263,13 +264,13 @@ function writeBehindBytes(): number {
 /** Converts the concurrency and buffer settings to worker limits. */
 function limitsOf(
   config: Config,
-  { threadCount }: WorkerThreads,
+  { threads }: WorkerThreads,
 ): Pick<WorkerLimits, "fetcher" | "claims" | "warmBlocksMax" | "surgeBlocksMax"> {
   const fetcher = {
     ...workerLimits.fetcher,
     originReadsMax: config["worker.originConcurrency"],
     peerReadsMax: config["worker.peerConcurrency"],
-    diskReadsMax: Math.max(workerLimits.fetcher.diskReadsMax, Math.min(threadCount, diskReadsMax)),
+    diskReadsMax: Math.max(workerLimits.fetcher.diskReadsMax, Math.min(threads.countMax, diskReadsMax)),
   };
   const blockBytes = workerLimits.cache.blockSizeBytesMax;
   const warmBlocksMax = Math.floor(config["worker.fillBuffers"] / blockBytes) - readsKept(fetcher);

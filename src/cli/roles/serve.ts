@@ -11,7 +11,7 @@ import { AuditLog } from "../../io/audit-log.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import type { Lanes } from "../../io/http/client.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -163,8 +163,8 @@ export type OpenUnderStore = (uri: string, options: Readonly<Record<string, stri
 export function openUnderStoreWith(
   { clock, disk, network, logger, storeGuard: guard }: Runtime,
   metrics: Metrics,
-  { place, lanes }: { readonly place?: Place; readonly lanes?: Lanes | undefined } = {},
+  { place, threads }: { readonly place?: Place; readonly threads?: IoThreads | undefined } = {},
 ): OpenUnderStore {
-  const common = { clock, disk, network, logger, metrics, lanes, guard, ...(place === undefined ? {} : { place }) };
+  const common = { clock, disk, network, logger, metrics, threads, guard, ...(place === undefined ? {} : { place }) };
   return async (uri, options) => openUnderStore(uri, options, { ...common, environment: process.env });
 }

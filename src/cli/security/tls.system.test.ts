@@ -268,12 +268,15 @@ test("a node that requires TLS says at its start that other machines use https",
   assert.match(printed, /^tls +required: clients on other machines use https:/m, up.log);
 });
 
-/** Runs in each thread before the thread's own code. Only those that speak TLS count what they have `taken`. */
+/** Runs in each thread before the thread's own code. */
 const inTlsThreads = (code: string): string => {
-  const module = `import { parentPort, workerData } from "node:worker_threads"; if (workerData?.taken) { ${code} }`;
+  const module = `import { parentPort } from "node:worker_threads"; if (parentPort) { ${code} }`;
   return `--import data:text/javascript,${encodeURIComponent(module)}`;
 };
-const dies = `let left = 3; parentPort.on("message", () => { if (left-- === 0) throw new Error("planted"); });`;
+const dies = `let left = 6; const on = parentPort.on; parentPort.on = (name, listener) => on.call(parentPort, name, (order) => {
+  if (order.name === "accept-connection" && left-- === 0) throw new Error("planted");
+  listener(order);
+});`;
 const threadFaults = [
   { what: "threads speak it", code: "", complaints: 0 },
   { what: "its threads die again and again", code: dies, complaints: 1 },
@@ -292,7 +295,7 @@ for (const { what, code, complaints } of threadFaults) {
         assert.ok(Buffer.from(await readModel({ masters: cluster.masterAddress, tls })).equals(weights));
       }
       const logs = cluster.workers.map(({ process }) => process.log).join("\n");
-      assert.equal(Math.min(1, logs.split("a TLS thread has failed").length - 1), complaints, logs);
+      assert.equal(Math.min(1, logs.split("an I/O thread has failed").length - 1), complaints, logs);
       assert.ok(cluster.workers.every(({ process }) => !process.hasExited));
       if (complaints > 0) return;
       await (await client.open(modelFile)).read({ position: 0, length: 10 });

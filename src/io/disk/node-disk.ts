@@ -138,6 +138,13 @@ export class NodeDisk implements Disk {
   }
 }
 
+/** An open file that is lent to an operation. Only a descriptor can be posted to another thread. */
+export type FileRef<Use extends keyof DiskFile> = number | Pick<DiskFile, Use | "descriptor">;
+
+export function fileAt<Use extends keyof DiskFile>(ref: FileRef<Use>): Pick<DiskFile, Use> {
+  return typeof ref === "number" ? new NodeFile(`descriptor ${ref}`, ref) : ref;
+}
+
 class NodeFile implements DiskFile {
   readonly path: string;
   #descriptor: number;

@@ -220,11 +220,6 @@ export class HttpClientResponse {
     return destination?.subarray(0, Math.min(bodyLeftBytes, readAtOnceBytes));
   }
 
-  /** For the exchange: the reader's whole remaining destination, if any. */
-  get place(): Uint8Array | undefined {
-    return this.#reader?.destination?.();
-  }
-
   /** Whether the whole body has been consumed. */
   get ended(): boolean {
     return this.#outcome !== undefined && this.#outcome.error === undefined;

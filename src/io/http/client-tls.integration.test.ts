@@ -11,12 +11,10 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import { xxh64Hex } from "../hash/hash.ts";
+import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
-import { makeSharedBuffers, SharedBuffer } from "../system/shared-buffers.ts";
 import { HttpClient } from "./client.ts";
-import { HttpLanes } from "./lanes.ts";
 
 const clock = new NodeClock();
 
@@ -92,19 +90,16 @@ test("bulk bodies arrive over TLS at the reader's pace, and an untrusted certifi
   });
 });
 
-test("over TLS a lane fills shared memory, and hashes it there", { skip }, async (context) => {
+test("a request on an I/O thread uses its client's TLS options", { skip }, async (context) => {
   assert.ok(certificate !== undefined);
   const content = Buffer.from(new Random(4).bytes(3_000_000));
   const url = await serve(context, (_request, response) => response.end(content));
-  const lanes = new HttpLanes({ threads: 1, logger: silentLogger });
-  const client = new HttpClient({ clock, lanes, tls: { ca: certificate.cert.toString() } });
-  context.after(() => client.close().then(() => lanes.close()));
-  const buffer = new SharedBuffer(makeSharedBuffers(1, 4_000_000));
-  buffer.hash.reset();
+  const threads = await IoThreads.open({ countMax: 1, logger: silentLogger });
+  const client = new HttpClient({ clock, threads, tls: { ca: certificate.cert.toString() } });
+  context.after(() => client.close().then(() => threads.close()));
   const response = await client.request({ method: "GET", url, isBulk: true });
-  assert.equal(await response.readInto(buffer.bytes), content.length);
-  assert.ok(content.equals(buffer.bytes.subarray(0, content.length)));
-  assert.equal(Buffer.from(buffer.hash.digest(content.length)).toString("hex"), xxh64Hex(content));
+  assert.equal(threads.activeCalls, 1);
+  assert.ok(content.equals(await response.bytes(content.length)));
 });
 
 test("decrypted bytes come into the reader's memory in their order, however they are sent, asked for and held up", {

@@ -8,18 +8,21 @@ import type tls from "node:tls";
 import { formatAddress } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
-import type { AddressGuard } from "../address-guard.ts";
+import { AddressGuard } from "../address-guard.ts";
 import type { Clock, Timer } from "../clock.ts";
+import type { IoThread, IoThreads, Operation } from "../io-threads.ts";
 import { LowWater } from "../low-water.ts";
+import { NodeClock } from "../node-clock.ts";
 import { connectionTimeout, proxyRefusal } from "../outbound/failures.ts";
 import { type Origin, originOf, type ProxyServer, proxyFor } from "../outbound/proxy-rules.ts";
 import type { OutboundSettings } from "../outbound/settings.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
-import type { MutualTls } from "../tls/mutual-tls.ts";
+import { MutualTls } from "../tls/mutual-tls.ts";
 import type { TlsOptions } from "../tls/options.ts";
 import { HttpClientConnection } from "./client-connection.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { type ExchangeRequest, HttpExchange } from "./exchange.ts";
+import { type ExchangeResult, type ExchangeUpdate, serveExchange, ThreadExchange } from "./thread-exchange.ts";
 
 export type HttpClientLimits = {
   readonly connectionsPerOriginMax: number;
@@ -53,29 +56,18 @@ export type HttpClientOptions = {
   readonly guard?: AddressGuard | undefined;
   /** Sent with every request. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Receive threads for bulk requests. The client does not close them. */
-  readonly lanes?: Lanes | undefined;
+  /** Run the bulk requests. The client does not close them. */
+  readonly threads?: IoThreads | undefined;
 };
 
 /** The options that can be posted to another thread to create the same client there. */
-export type PostableClientOptions = {
+type PostableClientOptions = {
   readonly limits: Partial<HttpClientLimits>;
   readonly tls: tls.ConnectionOptions;
   readonly parts: TlsOptions | undefined;
   readonly outbound: OutboundSettings | undefined;
   /** Use the default `AddressGuard`. */
   readonly isGuarded: boolean;
-};
-
-/** Receive threads that run requests for clients (`lanes.ts`). */
-export type Lanes = {
-  /** False if no thread can be started; clients then run all requests themselves. */
-  readonly isUsable: boolean;
-  addClient(options: PostableClientOptions): number;
-  removeClient(client: number): void;
-  request(client: number, request: HttpClientRequest): Promise<HttpClientResponse>;
-  /** The xxh64 of `bytes`, which must not change meanwhile. */
-  sum(bytes: Uint8Array): Promise<Uint8Array>;
 };
 
 export type HttpClientRequest = {
@@ -92,7 +84,7 @@ export type HttpClientRequest = {
   readonly idleTimeoutMs?: number;
   /** Called when the idle timeout expires. Return true to wait another period. */
   readonly goesOn?: (() => Promise<boolean>) | undefined;
-  /** Expect a large body and use a receive thread, if available. Default: true for large ranges. */
+  /** Expect a large body and use an I/O thread, if available. Default: true for large ranges. */
   readonly isBulk?: boolean;
 };
 
@@ -111,6 +103,8 @@ type Pool = {
 const bulkBytesMin = 256 * KiB;
 const repeatableMethods: readonly string[] = ["GET", "HEAD", "OPTIONS"];
 
+let lastClientId = 0;
+
 export class HttpClient {
   readonly #clock: Clock;
   readonly #limits: HttpClientLimits;
@@ -120,13 +114,14 @@ export class HttpClient {
   readonly #guard: AddressGuard | undefined;
   readonly #headers: Readonly<Record<string, string>> | undefined;
   readonly #pools = new Map<string, Pool>();
-  readonly #exchanges = new Set<HttpExchange>();
+  readonly #exchanges = new Set<HttpExchange | ThreadExchange>();
   /** Connections that are being opened. */
   readonly #opening = new Set<AbortController>();
   readonly #system: Promise<{ readonly calls: SystemCalls; readonly lowWater: LowWater } | undefined>;
-  readonly #lanes: Lanes | undefined;
-  /** This client's id in the receive threads. */
-  readonly #inLanes: number | undefined;
+  readonly #threads: IoThreads | undefined;
+  /** Identifies this client's counterparts, one in each thread of `#usedThreads`. */
+  readonly #id = ++lastClientId;
+  readonly #usedThreads = new Set<IoThread>();
   #closed = false;
 
   constructor(options: HttpClientOptions) {
@@ -140,14 +135,7 @@ export class HttpClient {
     this.#system = systemCalls().then((calls) =>
       calls === undefined ? undefined : { calls, lowWater: new LowWater(calls) },
     );
-    this.#lanes = options.lanes;
-    this.#inLanes = this.#lanes?.addClient({
-      limits: this.#limits,
-      tls: this.#tls,
-      parts: this.#parts?.options,
-      outbound: this.#outbound,
-      isGuarded: this.#guard !== undefined,
-    });
+    this.#threads = options.threads;
   }
 
   /**
@@ -168,10 +156,8 @@ export class HttpClient {
       goesOn: request.goesOn,
     };
     checkHead(exchangeRequest);
-    const lanes = this.#lanes?.isUsable === true ? this.#lanes : undefined;
-    if (lanes !== undefined && this.#inLanes !== undefined && isBulk(request, exchangeRequest.headers)) {
-      return lanes.request(this.#inLanes, { ...request, url });
-    }
+    const thread = isBulk(request, exchangeRequest.headers) ? this.#threads?.pick() : undefined;
+    if (thread !== undefined) return this.#requestOn(thread, request, url);
     const pool = this.#pool(url);
     // A proxy forwards plain HTTP request by request; https passes through a tunnel unchanged.
     const forwarder = pool.origin.secure ? undefined : pool.proxy;
@@ -213,7 +199,7 @@ export class HttpClient {
   /** Closes idle connections and aborts running requests. */
   async close(): Promise<void> {
     this.#closed = true;
-    if (this.#inLanes !== undefined) this.#lanes?.removeClient(this.#inLanes);
+    for (const thread of this.#usedThreads) thread.run(closeHttpClient, this.#id).catch(() => {});
     const reason = closedError();
     for (const exchange of this.#exchanges) exchange.abort(reason);
     for (const opening of this.#opening) opening.abort(reason);
@@ -225,6 +211,29 @@ export class HttpClient {
         pool.count--;
       }
     }
+  }
+
+  #requestOn(thread: IoThread, request: HttpClientRequest, url: URL): Promise<HttpClientResponse> {
+    if (this.#closed) throw closedError();
+    const { signal: _, goesOn, ...rest } = request;
+    request.signal?.throwIfAborted();
+    const order: ThreadRequest = {
+      client: this.#id,
+      options: this.#usedThreads.has(thread) ? undefined : this.#postableOptions(),
+      request: Object.assign(rest, { url: url.href }),
+      asks: goesOn !== undefined,
+    };
+    this.#usedThreads.add(thread);
+    const exchange = new ThreadExchange((options) => thread.run(httpRequest, order, options), request);
+    const forget = (): boolean => this.#exchanges.delete(exchange);
+    this.#exchanges.add(exchange);
+    exchange.result.then(forget, forget);
+    return exchange.head;
+  }
+
+  #postableOptions(): PostableClientOptions {
+    const isGuarded = this.#guard !== undefined;
+    return { limits: this.#limits, tls: this.#tls, parts: this.#parts?.options, outbound: this.#outbound, isGuarded };
   }
 
   #pool(url: URL): Pool {
@@ -351,6 +360,45 @@ export class HttpClient {
     const [first] = pool.waiters;
     first?.resolve();
   }
+}
+
+type ThreadRequest = {
+  readonly client: number;
+  /** Sent with a client's first request to a thread. */
+  readonly options: PostableClientOptions | undefined;
+  readonly request: HttpClientRequest;
+  /** On an idle timeout, ask the main thread whether to keep waiting. */
+  readonly asks: boolean;
+};
+
+/** In an I/O thread: its counterparts of the main thread's clients. */
+const counterparts = new Map<number, { readonly options: PostableClientOptions; client?: HttpClient }>();
+
+export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdate, unknown> = {
+  name: "http-request",
+  run: async ({ client, options, request, asks }, call) => {
+    if (options !== undefined) counterparts.set(client, { options });
+    const known = counterparts.get(client);
+    if (known === undefined) throw closedError();
+    known.client ??= counterpartOf(known.options);
+    const goesOn = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
+    return serveExchange(await known.client.request(Object.assign(request, { signal: call.signal, goesOn })), call);
+  },
+};
+
+export const closeHttpClient: Operation<number, void> = {
+  name: "close-http-client",
+  run: (id) => {
+    const client = counterparts.get(id)?.client;
+    counterparts.delete(id);
+    return client?.close();
+  },
+};
+
+function counterpartOf({ parts, isGuarded, ...options }: PostableClientOptions): HttpClient {
+  const clock = new NodeClock();
+  const guard = isGuarded ? new AddressGuard() : undefined;
+  return new HttpClient({ clock, guard, parts: parts && new MutualTls({ ...parts, clock }), ...options });
 }
 
 function parseUrl(text: string): URL {

@@ -5,12 +5,16 @@
 
 import type { ServerResponse } from "node:http";
 import type tls from "node:tls";
-import { assert } from "../../base/assert.ts";
+import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import { runInline } from "../io-threads.ts";
 import { descriptorOf } from "../low-water.ts";
 import type { FileSender } from "../sendfile/file-sender.ts";
+import { type Body, postable, sendBody } from "../sendfile/send.ts";
 import type { BufferPool } from "../system/aligned-buffer.ts";
+import { refOf } from "../system/shared-buffers.ts";
+import { ThreadSocket } from "../tls/thread-socket.ts";
 import type { HttpLimits } from "./limits.ts";
 import { clientGone, type HttpRequest } from "./request.ts";
 
@@ -27,6 +31,16 @@ export type ThreadSenders = {
   readonly sendShared: (bytes: Uint8Array) => Promise<void>;
 };
 
+export type SendOptions = {
+  /** Default: the request's signal. */
+  readonly signal?: AbortSignal;
+  /** Counts sent bytes. With `stepBytes` it is called after that many, and a returned promise pauses the send. */
+  readonly onSent?: (bytes: number) => Promise<void> | void;
+  readonly stepBytes?: number | undefined;
+};
+
+/** How long an I/O thread may delay its report of sent bytes. */
+const progressMs = 200;
 /** Buffers in flight per response: one being read, one queued and one being written. More gain nothing. */
 const buffersPerPump = 3;
 const nothing = Buffer.alloc(0);
@@ -46,8 +60,6 @@ export class HttpResponse {
   /** Writes held back by `encryptedWritesMax`, in order. */
   readonly #held: (() => void)[] = [];
   #handedOn = 0;
-  /** Whether the head has reached the kernel; the first write carries it. */
-  #headFlushed = false;
 
   constructor(request: HttpRequest, outgoing: ServerResponse, limits: HttpLimits, clock: Clock) {
     this.#request = request;
@@ -106,10 +118,8 @@ export class HttpResponse {
         timer.clear();
         this.#handedOn--;
         this.#held.shift()?.();
-        if (error === null || error === undefined) {
-          this.#headFlushed = true;
-          resolve();
-        } else reject(error instanceof HeadpondError ? error : clientGone(this.#request.remote, error));
+        if (error === null || error === undefined) resolve();
+        else reject(error instanceof HeadpondError ? error : clientGone(this.#request.remote, error));
       };
       const timer = this.#clock.timer(this.#limits.stallTimeoutMs, () => {
         const message = `the client ${this.#request.remote} took no bytes for ${this.#limits.stallTimeoutMs} ms`;
@@ -127,66 +137,36 @@ export class HttpResponse {
     });
   }
 
-  /**
-   * A non-blocking send that bypasses Node's stream overhead. Returns the number of bytes sent (0 while other writes
-   * are pending); `write` the rest. Only for fixed-length bodies, after their first `write`.
-   */
-  writeNow(sender: FileSender, bytes: Uint8Array): number {
-    if (this.#unflushed.size > 0 || !this.canSendFile || this.#outgoing.socket?.writableLength !== 0) return 0;
-    const descriptor = this.#headFlushed ? this.#descriptor() : undefined;
-    return descriptor === undefined ? 0 : sender.sendNow(descriptor, bytes);
-  }
-
-  /** Whether this response currently owns a plain-text socket and is not chunked. Valid after `head`. */
+  /** Whether an I/O thread can send the body: it has a fixed length, and its socket is accessible. Valid after `head`. */
   get canSendFile(): boolean {
-    return this.#descriptor() !== undefined && !this.#outgoing.chunkedEncoding;
+    return this.#sendableSocket() !== undefined && !this.#outgoing.chunkedEncoding;
   }
 
   /**
-   * Sends a file range with sendfile(2). All earlier writes must have resolved. Returns the number of bytes sent, which
-   * is short if the file is. Rejects like `write`; nothing can be sent after that.
+   * Sends part of the body, on an I/O thread if possible (`sendfile/send.ts`). All earlier writes must have resolved.
+   * Returns the number of bytes sent. Rejects like `write`; nothing can be sent after that.
    */
-  async sendFile(sender: FileSender, file: FileRange, onSent: (bytes: number) => void): Promise<number> {
-    return sender.send({
-      socket: await this.#bareSocket(),
-      file: file.descriptor,
-      position: file.position,
-      lengthBytes: file.lengthBytes,
-      stallTimeoutMs: this.#limits.stallTimeoutMs,
-      signal: this.#request.signal,
-      onSent,
-    });
+  async send(sender: FileSender | undefined, body: Body, options: SendOptions = {}): Promise<number> {
+    const { signal = this.#request.signal, stepBytes, onSent = () => {} } = options;
+    const order = { body, stepBytes, progressMs, stallTimeoutMs: this.#limits.stallTimeoutMs };
+    const call = { signal, onUpdate: onSent };
+    const posted = sender !== undefined && this.canSendFile ? postable(body) : undefined;
+    if (posted !== undefined)
+      return present(sender, "a sender").send(await this.#bareSocket(), { ...order, body: posted }, call);
+    return runInline(sendBody, { ...order, to: { write: (bytes) => this.write(bytes) } }, call);
   }
 
-  /**
-   * Like `sendFile`, for a shared buffer whose bytes are sent as they arrive. After an abort by `signal`, `onSent` has
-   * reported everything sent, and the rest may be sent another way.
-   */
-  async sendShared(
-    sender: FileSender,
-    bytes: Uint8Array,
-    options: { readonly signal: AbortSignal; readonly onSent: (bytes: number) => void },
-  ): Promise<void> {
-    await sender.sendShared({
-      socket: await this.#bareSocket(),
-      bytes,
-      stallTimeoutMs: this.#limits.stallTimeoutMs,
-      signal: options.signal,
-      onSent: options.onSent,
-    });
-  }
-
-  /** The sender-thread paths for this response, if available. `begin` runs before each send and writes the head. */
+  /** The I/O thread paths for this response, if available. `begin` runs before each send and writes the head. */
   pastThisThread(sender: FileSender | undefined, begin: () => void): ThreadSenders | undefined {
-    if (sender?.isUsable !== true || !this.canSendFile) return undefined;
+    if (sender === undefined || !this.canSendFile) return undefined;
     return {
-      sendFile: async (range, onSent) => {
+      sendFile: async ({ descriptor, position, lengthBytes }, onSent) => {
         begin();
-        return this.sendFile(sender, range, onSent);
+        return this.send(sender, { kind: "file", file: descriptor, position, lengthBytes }, { onSent });
       },
       sendShared: async (bytes) => {
         begin();
-        await this.sendShared(sender, bytes, { signal: this.#request.signal, onSent: () => {} });
+        await this.send(sender, { kind: "bytes", bytes: refOf(bytes) });
       },
     };
   }
@@ -277,8 +257,8 @@ export class HttpResponse {
     if (failure !== undefined) throw failure as Error;
   }
 
-  /** Flushes Node's stream and returns the descriptor for direct writes. */
-  async #bareSocket(): Promise<number> {
+  /** Flushes Node's stream and returns the socket for direct writes. */
+  async #bareSocket(): Promise<number | ThreadSocket> {
     assert(this.headSent && this.#unflushed.size === 0, "the body follows the head, and nothing is on its way");
     this.#outgoing.flushHeaders();
     const socket = this.#outgoing.socket;
@@ -286,16 +266,16 @@ export class HttpResponse {
     if (socket !== null && socket.writableLength > 0) {
       await new Promise<void>((resolve) => void socket.write(nothing, () => resolve()));
     }
-    const descriptor = this.#descriptor();
-    if (this.#outgoing.destroyed || descriptor === undefined) throw clientGone(this.#request.remote);
-    this.#headFlushed = true;
-    return descriptor;
+    const bare = this.#sendableSocket();
+    if (this.#outgoing.destroyed || bare === undefined) throw clientGone(this.#request.remote);
+    return bare;
   }
 
-  /** Undefined if an earlier pipelined response has the socket, or if it is closed or encrypted. */
-  #descriptor(): number | undefined {
+  /** Undefined if an earlier pipelined response has the socket, or if it is closed or encrypted on this thread. */
+  #sendableSocket(): number | ThreadSocket | undefined {
     const { socket } = this.#outgoing;
-    return socket === null ? undefined : descriptorOf(socket);
+    if (socket === null || socket.destroyed) return undefined;
+    return socket instanceof ThreadSocket ? socket : descriptorOf(socket);
   }
 
   #whole(status: number, headers: HttpHeaders, body: Uint8Array): void {

@@ -9,11 +9,11 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { errorTable, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import type { IoThreads } from "../io-threads.ts";
 import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { type Admission, TlsListener } from "../tls/tls-listener.ts";
-import type { TlsThreads } from "../tls/tls-threads.ts";
 import { browserHeaders } from "./browser-headers.ts";
 import { defaultHttpLimits, type HttpLimits } from "./limits.ts";
 import { refuseUnparsed } from "./refusal.ts";
@@ -37,7 +37,8 @@ export type HttpServerOptions = {
   readonly limits?: Partial<HttpLimits>;
   /** The cluster's TLS settings, if TLS is on. Used only with `listen`. */
   readonly tls?: MutualTls | undefined;
-  readonly tlsThreads?: TlsThreads | undefined;
+  /** Threads that terminate TLS. */
+  readonly threads?: IoThreads | undefined;
   /** Which clients are admitted when TLS is on. */
   readonly admits?: Admission;
   /** For `pages`: whether `handler` authenticates callers, so that no client certificate is required. */
@@ -88,7 +89,7 @@ export class HttpServer {
         : new TlsListener({
             tls,
             admits,
-            threads: options.tlsThreads,
+            threads: options.threads,
             connectionsMax: this.#limits.connectionsMax,
             knowsCallers: options.knowsCallers,
             onSocket: (socket) => this.handleConnection(socket),

@@ -4,12 +4,12 @@ import net from "node:net";
 import type { Address } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import type { IoThreads } from "../io-threads.ts";
 import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { TlsListener } from "../tls/tls-listener.ts";
-import type { TlsThreads } from "../tls/tls-threads.ts";
 import type { HttpServer } from "./server.ts";
 
 const methods = ["GET ", "HEAD ", "PUT ", "POST ", "DELETE ", "OPTIONS ", "PATCH ", "CONNECT ", "TRACE "];
@@ -25,7 +25,8 @@ export type SharedPortOptions = {
   readonly reusePort?: boolean;
   /** The cluster's TLS settings. If TLS is on, clients need a cluster certificate. */
   readonly tls?: MutualTls | undefined;
-  readonly tlsThreads?: TlsThreads | undefined;
+  /** Threads that terminate TLS. */
+  readonly threads?: IoThreads | undefined;
 };
 
 /** Closing the listener stops accepting; existing connections and the HTTP server continue. */
@@ -61,7 +62,7 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     socket.on("close", decided);
     socket.on("readable", onReadable);
   };
-  const { tls, tlsThreads: threads, connectionsMax = 20_000 } = options;
+  const { tls, threads, connectionsMax = 20_000 } = options;
   const tlsListener =
     tls === undefined ? undefined : new TlsListener({ tls, admits: "parts", onSocket, threads, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {

@@ -12,14 +12,16 @@ import { MiB } from "../../base/units.ts";
 import { NodeDisk } from "../disk/node-disk.ts";
 import { HttpClient } from "../http/client.ts";
 import { type HttpHandler, type HttpLimits, HttpServer } from "../http/server.ts";
+import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
+import { Ring } from "../ring/ring.ts";
 import { alignedBuffer } from "../system/aligned-buffer.ts";
-import { makeSharedBuffers, SharedBuffer } from "../system/shared-buffers.ts";
+import { refOf, sharedBuffer } from "../system/shared-buffers.ts";
 import { FileSender } from "./file-sender.ts";
 
 const clock = new NodeClock();
-const probe = await FileSender.open({ threads: 0, logger: silentLogger });
+const probe = await FileSender.open(IoThreads.none);
 const skip = probe === undefined && "this machine has no koffi, or is no Linux";
 
 type File = { readonly descriptor: number; readonly content: Buffer };
@@ -39,10 +41,10 @@ async function makeFile(context: TestContext, bytes: number, cold = false): Prom
   return { descriptor: file.descriptor ?? assert.fail(), content };
 }
 
-async function openSender(context: TestContext, threads = 1): Promise<FileSender> {
-  const sender = (await FileSender.open({ threads, logger: silentLogger })) ?? assert.fail();
-  context.after(() => sender.close());
-  return sender;
+async function openSender(context: TestContext, countMax = 1): Promise<{ sender: FileSender; threads: IoThreads }> {
+  const threads = await IoThreads.open({ countMax, logger: silentLogger });
+  context.after(() => threads.close());
+  return { sender: (await FileSender.open(threads)) ?? assert.fail(), threads };
 }
 
 async function serve(context: TestContext, handler: HttpHandler, limits: Partial<HttpLimits> = {}): Promise<number> {
@@ -58,7 +60,7 @@ function partsOf({ descriptor }: File, sender: FileSender, onOutcome: (sent: Pro
     const [from = 0, to = 0] = request.path.slice(1).split("-").map(Number);
     response.head(200, { "content-length": to - from });
     assert.ok(response.canSendFile);
-    const sent = response.sendFile(sender, { descriptor, position: from, lengthBytes: to - from }, () => {});
+    const sent = response.send(sender, { kind: "file", file: descriptor, position: from, lengthBytes: to - from });
     onOutcome(sent);
     if ((await sent) !== to - from) throw new Error("the file is too short");
     response.end();
@@ -106,7 +108,7 @@ test("parts of a file arrive byte for byte, one after another on one kept connec
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const file = await makeFile(context, 5 * MiB);
-  const sender = await openSender(context);
+  const { sender, threads } = await openSender(context);
   const port = await serve(
     context,
     partsOf(file, sender, () => {}),
@@ -117,7 +119,7 @@ test("parts of a file arrive byte for byte, one after another on one kept connec
     const to = random.between(from + 1, 5 * MiB);
     assert.ok((await get(client, port, `${from}-${to}`)).equals(file.content.subarray(from, to)), `${from}-${to}`);
   }
-  await until("the last send has ended", () => sender.activeSends === 0);
+  await until("the last send has ended", () => threads.activeCalls === 0);
 });
 
 test("many readers at once on two threads each get their own part, also of a file that is only on the disk", {
@@ -125,7 +127,7 @@ test("many readers at once on two threads each get their own part, also of a fil
 }, async (context) => {
   for (const cold of [true, false]) {
     const file = await makeFile(context, 8 * MiB, cold);
-    const sender = await openSender(context, 2);
+    const { sender } = await openSender(context, 2);
     const port = await serve(
       context,
       partsOf(file, sender, () => {}),
@@ -142,7 +144,7 @@ test("many readers at once on two threads each get their own part, also of a fil
 
 test("a reader that leaves ends its send, and no descriptor stays open", { skip }, async (context) => {
   const file = await makeFile(context, 16 * MiB);
-  const sender = await openSender(context);
+  const { sender, threads } = await openSender(context);
   const outcomes: Promise<number>[] = [];
   const port = await serve(
     context,
@@ -153,7 +155,7 @@ test("a reader that leaves ends its send, and no descriptor stays open", { skip 
     // The first round is the thread's start, which opens some of its own.
     if (i === 1) before = openDescriptors();
     const socket = deafClient(context, port, `0-${16 * MiB}`);
-    await until("it is being sent", () => sender.activeSends === 1);
+    await until("it is being sent", () => threads.activeCalls === 1);
     socket.destroy();
     await assert.rejects(outcomes[i] ?? assert.fail(), coded("cancelled"));
   }
@@ -164,13 +166,13 @@ test("a reader that takes nothing is cut after the time that it has, and others 
   skip,
 }, async (context) => {
   const file = await makeFile(context, 16 * MiB);
-  const sender = await openSender(context);
+  const { sender, threads } = await openSender(context);
   const outcomes: Promise<number>[] = [];
   const handler = partsOf(file, sender, (sent) => outcomes.push(sent));
   const port = await serve(context, handler, { stallTimeoutMs: 700 });
   const socket = deafClient(context, port, `0-${16 * MiB}`);
   const closed = new Promise((resolve) => socket.once("close", resolve));
-  await until("it is being sent", () => sender.activeSends === 1);
+  await until("it is being sent", () => threads.activeCalls === 1);
   const client = makeClient(context);
   assert.ok((await get(client, port, "7-1000007")).equals(file.content.subarray(7, 1_000_007)));
   await assert.rejects(outcomes[0] ?? assert.fail(), coded("timeout"));
@@ -182,7 +184,7 @@ test("a file that is shorter than was promised cuts the connection, and the send
   skip,
 }, async (context) => {
   const file = await makeFile(context, 3 * MiB);
-  const sender = await openSender(context);
+  const { sender } = await openSender(context);
   const outcomes: Promise<number>[] = [];
   const port = await serve(
     context,
@@ -190,58 +192,6 @@ test("a file that is shorter than was promised cuts the connection, and the send
   );
   await assert.rejects(get(makeClient(context), port, `${MiB}-${4 * MiB}`), coded("unavailable"));
   assert.equal(await outcomes[0], 2 * MiB);
-});
-
-test("an abort ends a send with its reason; after close, nothing is sent", { skip }, async (context) => {
-  const file = await makeFile(context, 16 * MiB);
-  const sender = (await FileSender.open({ threads: 1, logger: silentLogger })) ?? assert.fail();
-  const sockets: net.Socket[] = [];
-  const server = net.createServer((socket) => void sockets.push(socket.on("error", () => {})));
-  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
-  context.after(() => server.close());
-  const reader = net.connect((server.address() as net.AddressInfo).port, "127.0.0.1").pause();
-  context.after(() => reader.destroy());
-  await until("it is accepted", () => sockets.length === 1);
-  const [socket] = sockets;
-  const descriptor = (socket as unknown as { _handle: { fd: number } })._handle.fd;
-  const common = {
-    socket: descriptor,
-    file: file.descriptor,
-    position: 0,
-    lengthBytes: 16 * MiB,
-    stallTimeoutMs: 60_000,
-  };
-  let sentBytes = 0;
-  const onSent = (bytes: number): void => void (sentBytes += bytes);
-  const abort = new AbortController();
-  const aborted = sender.send({ ...common, signal: abort.signal, onSent });
-  const reason = new Error("changed my mind");
-  abort.abort(reason);
-  await assert.rejects(aborted, (error) => error === reason);
-  assert.ok(sentBytes < 16 * MiB);
-  const cut = sender.send({ ...common, onSent });
-  await Promise.all([assert.rejects(cut, coded("cancelled")), sender.close()]);
-  await assert.rejects(sender.send({ ...common, onSent }), coded("cancelled"));
-  socket?.destroy();
-});
-
-test("a thread that fails cuts the connection of what it was sending, and of nothing else", {
-  skip,
-}, async (context) => {
-  const file = await makeFile(context, 16 * MiB);
-  const sender = await openSender(context, 2);
-  const port = await serve(context, async ({ path }, response) => {
-    response.head(200, { "content-length": 16 * MiB });
-    const descriptor = path === "/broken" ? ("no number" as unknown as number) : file.descriptor;
-    await response.sendFile(sender, { descriptor, position: 0, lengthBytes: 16 * MiB }, () => {});
-    response.end();
-  });
-  const client = makeClient(context);
-  const slow = await client.request({ method: "GET", url: `http://127.0.0.1:${port}/whole` });
-  await until("it is being sent", () => sender.activeSends === 1);
-  await assert.rejects(get(client, port, "broken"), coded("unavailable"));
-  assert.equal(sender.isUsable, false);
-  assert.ok((await slow.bytes(16 * MiB)).equals(file.content));
 });
 
 test("requests that come before the answer to the one before wait for their turn; a body in chunks is not sent past the stream", async (context) => {
@@ -269,110 +219,46 @@ test("requests that come before the answer to the one before wait for their turn
   assert.equal(seen[2], "/chunks false");
 });
 
-test("bytes of memory leave at once as far as the socket takes them, the rest by writes, whatever the reader's pace", {
-  skip,
-}, async (context) => {
-  const seed = Date.now() >>> 0;
-  console.log(`seed ${seed}`);
-  const random = new Random(seed);
-  const sender = await openSender(context, 0);
-  const content = Buffer.from(random.bytes(12 * MiB));
-  let atOnceBytes = 0;
-  const port = await serve(context, async (_request, response) => {
-    response.head(200, { "content-length": content.length });
-    assert.equal(response.writeNow(sender, content), 0, "before the head nothing is taken");
-    await response.write(content.subarray(0, 1));
-    for (let at = 1; at < content.length; ) {
-      const piece = content.subarray(at, at + 1 + random.between(0, 700_000));
-      const now = response.writeNow(sender, piece);
-      atOnceBytes += now;
-      if (now < piece.length) {
-        const rest = response.write(piece.subarray(now));
-        assert.equal(response.writeNow(sender, piece), 0, "nothing overtakes what waits");
-        await rest;
-      }
-      at += piece.length;
-    }
-    response.end();
-  });
-  const response = await makeClient(context).request({ method: "GET", url: `http://127.0.0.1:${port}/` });
-  const pieces: Buffer[] = [];
-  await response.consume(async (bytes) => {
-    if (random.chance(0.2)) await clock.sleep(1);
-    pieces.push(Buffer.from(bytes));
-  });
-  assert.ok(Buffer.concat(pieces).equals(content));
-  assert.ok(atOnceBytes > 0, "some of it went at once");
-});
-
-test("a buffer is sent as any thread fills it, and never ahead of its fill level", {
-  skip,
-}, async (context) => {
-  const sender = await openSender(context, 2);
-  const content = Buffer.from(new Random(8).bytes(3 * MiB + 5));
-  const memory = makeSharedBuffers(2, 4 * MiB);
-  const port = await serve(context, async (request, response) => {
-    const buffer = new SharedBuffer(memory.subarray(4 * MiB));
-    buffer.cut(0);
-    buffer.bytes.fill(0);
-    const from = Number(request.path.slice(1));
-    response.head(200, { "content-length": content.length - from });
-    let sentBytes = 0;
-    const sending = response.sendShared(sender, buffer.bytes.subarray(from, content.length), {
-      signal: request.signal,
-      onSent: (bytes) => (sentBytes += bytes),
-    });
-    for (let at = 0; at < content.length; ) {
-      const piece = content.subarray(at, at + 300_000);
-      buffer.bytes.set(piece, at);
-      at += piece.length;
-      buffer.grow(at);
-      await clock.sleep(at % 2);
-    }
-    await sending;
-    assert.equal(sentBytes, content.length - from);
-    response.end();
-  });
-  const client = makeClient(context);
-  for (const from of [0, 1000, 2 * MiB])
-    assert.ok((await get(client, port, String(from))).equals(content.subarray(from)));
-  assert.equal(client.connectionCount, 1);
-  while (sender.activeSends > 0) await clock.sleep(1);
-});
-
-test("a buffer that stops growing is given up with a true count, or when its reader leaves", {
-  skip,
-}, async (context) => {
-  const sender = await openSender(context);
-  const buffer = new SharedBuffer(makeSharedBuffers(1, MiB));
-  const outcomes: unknown[] = [];
-  const stop = new AbortController();
-  const port = await serve(context, async (request, response) => {
-    buffer.cut(0);
-    buffer.grow(5000);
-    response.head(200, { "content-length": MiB });
-    let sentBytes = 0;
-    const onSent = (bytes: number): void => void (sentBytes += bytes);
-    const signal = request.path === "/stop" ? stop.signal : request.signal;
-    const sending = response.sendShared(sender, buffer.bytes, { signal, onSent });
-    await sending.catch((error: Error) => outcomes.push([error.message, sentBytes]));
-    if (request.path !== "/stop") return;
-    await response.write(Buffer.alloc(MiB - sentBytes, 7));
-    response.end();
-  });
-  const client = makeClient(context);
-  const stopped = await client.request({ method: "GET", url: `http://127.0.0.1:${port}/stop` });
-  assert.equal(await stopped.readInto(new Uint8Array(5000)), 5000);
-  stop.abort(new Error("enough"));
-  const rest = await stopped.bytes(MiB);
-  assert.equal(rest.length, MiB - 5000);
-  assert.ok(
-    rest.every((byte) => byte === 7),
-    "the rest came another way",
+test("closing the threads ends their sends, and later ones run on the main thread", { skip }, async (context) => {
+  const file = await makeFile(context, 16 * MiB);
+  const { sender, threads } = await openSender(context);
+  const outcomes: Promise<number>[] = [];
+  const port = await serve(
+    context,
+    partsOf(file, sender, (sent) => outcomes.push(sent)),
   );
-  assert.deepEqual(outcomes, [["enough", 5000]]);
-  const left = await client.request({ method: "GET", url: `http://127.0.0.1:${port}/leave` });
-  left.destroy();
-  while (outcomes.length < 2) await clock.sleep(5);
-  assert.equal(sender.activeSends, 0);
+  deafClient(context, port, `0-${16 * MiB}`);
+  await until("it is being sent", () => threads.activeCalls === 1);
+  await Promise.all([assert.rejects(outcomes[0] ?? assert.fail(), coded("cancelled")), threads.close()]);
+  assert.ok((await get(makeClient(context), port, `0-${16 * MiB}`)).equals(file.content));
+});
+
+test("shared memory and a filling ring arrive whole at a slow reader, with or without system calls", {
+  skip,
+}, async (context) => {
+  const { sender } = await openSender(context);
+  const content = Buffer.from(new Random(8).bytes(9 * MiB + 5));
+  const memory = sharedBuffer(content.length);
+  const port = await serve(context, async ({ path }, response) => {
+    const by = path === "/direct" ? sender : undefined;
+    const ring = Ring.create([memory.fill(0)], content.length, content.length);
+    ring.occupy(0);
+    response.head(200, { "content-length": 2 * content.length - 1000 });
+    const where = { ring: ring.ref, block: 0, offset: 1000, endBlock: 1 };
+    const sending = response.send(by, { kind: "ring", hasTails: false, source: undefined, ...where });
+    for (let at = 0; at < content.length; await clock.sleep(at % 2)) {
+      at += content.copy(memory, at, at, at + 700_001);
+      ring.set("received", at);
+    }
+    assert.equal(await sending, content.length - 1000);
+    await response.send(by, { kind: "bytes", bytes: refOf(memory) });
+    response.end();
+  });
+  const client = makeClient(context);
+  for (const path of ["direct", "copied"]) {
+    const response = await client.request({ method: "GET", url: `http://127.0.0.1:${port}/${path}` });
+    const pieces: Buffer[] = [];
+    await response.consume((bytes) => clock.sleep(pieces.push(Buffer.from(bytes)) % 2));
+    assert.ok(Buffer.concat(pieces).equals(Buffer.concat([content.subarray(1000), content])), path);
+  }
 });

@@ -7,7 +7,7 @@ import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { registerMemory } from "./in-place-hash.ts";
-import { makeSharedBuffers } from "./shared-buffers.ts";
+import { sharedBuffer } from "./shared-buffers.ts";
 import { hugePageBytes, type SystemCalls, systemCalls } from "./system-calls.ts";
 
 /** TypeScript declares this only in its browser library. */
@@ -150,9 +150,7 @@ export class BufferPool {
   #make(): void {
     const count = Math.min(buffersPerMemory, this.countMax - this.#madeCount);
     if (count === 0) return;
-    const memory = this.#isShared
-      ? makeSharedBuffers(count, this.bufferBytes)
-      : alignedBuffer(count * this.bufferBytes);
+    const memory = (this.#isShared ? sharedBuffer : alignedBuffer)(count * this.bufferBytes);
     // Disk requests have a limited number of segments, so small pages would split a block into many requests.
     if (this.bufferBytes >= hugePageBytes) this.#calls?.useHugePages(memory);
     for (let i = count - 1; i >= 0; i--) {

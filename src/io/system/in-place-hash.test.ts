@@ -4,7 +4,6 @@ import { Random } from "../../base/random.ts";
 import { xxh64, xxh64Hex } from "../hash/hash.ts";
 import { alignedBuffer } from "./aligned-buffer.ts";
 import { canHashInPlace, InPlaceHash } from "./in-place-hash.ts";
-import { makeSharedBuffers, SharedBuffer } from "./shared-buffers.ts";
 
 const seed = Date.now() >>> 0;
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
@@ -47,17 +46,6 @@ test("two hashes over one memory do not disturb each other, and one begins again
   whole.reset();
   assert.equal(hex(whole.digest(100_000)), xxh64Hex(copyOf(buffer)));
   assert.equal(hex(whole.digest(40_000)), xxh64Hex(copyOf(buffer.subarray(0, 40_000))), "a shorter one, too");
-});
-
-test("a buffer that threads share has the right sum from its first use on", () => {
-  const bytes = makeSharedBuffers(2, 65_536).subarray(65_536);
-  const shared = new SharedBuffer(bytes);
-  for (let use = 0; use < 2; use++) {
-    shared.cut(0);
-    bytes.set(new Random(seed + use).bytes(bytes.length));
-    shared.hash.update(40_000);
-    assert.equal(hex(shared.hash.digest(bytes.length)), xxh64Hex(copyOf(bytes)), `use ${use}`);
-  }
 });
 
 test("xxh64 hashes aligned buffers where they lie, to the same sum", () => {

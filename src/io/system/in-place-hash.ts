@@ -25,10 +25,6 @@ const pagesMax = 65_536;
 const wrap = (value: bigint): bigint => BigInt.asUintN(64, value);
 
 type Lane = { value: bigint };
-/** The four accumulators (the specification's lanes) and the number of bytes consumed. */
-export type HashState = BigInt64Array;
-export const hashStateLength = 5;
-const takenAt = 4;
 type Stripes = {
   /** Consumes one or more whole stripes between two addresses. */
   readonly run: (from: number, to: number) => void;
@@ -58,26 +54,24 @@ export function canHashInPlace(bytes: Uint8Array): boolean {
 export class InPlaceHash {
   readonly #bytes: Uint8Array;
   readonly #stripes: Stripes;
-  readonly #state: HashState;
+  /** The four accumulators, which the specification calls lanes. */
+  readonly #state = BigInt64Array.from(firstLanes);
+  /** Bytes consumed so far; always whole stripes. */
+  #takenBytes = 0;
 
-  /**
-   * `bytes` must pass `canHashInPlace`. A given `state` can be shared by threads that use it one at a time, and must be
-   * initialized with `reset`.
-   */
-  constructor(bytes: Uint8Array, state?: HashState) {
+  /** `bytes` must pass `canHashInPlace`. */
+  constructor(bytes: Uint8Array) {
     const stripes = stripesOf.get(bytes.buffer);
     assert(stripes !== undefined, "the bytes are not in memory of alignedBuffer");
     this.#bytes = bytes;
     this.#stripes = stripes;
-    this.#state = state ?? new BigInt64Array(hashStateLength);
-    if (state === undefined) this.reset();
   }
 
   /** Hashes up to `count`. Those bytes must be final, and the ones already consumed unchanged. */
   update(count: number): void {
     const whole = count - (count % stripeBytes);
     const state = this.#state;
-    const takenBytes = this.#takenBytes();
+    const takenBytes = this.#takenBytes;
     if (whole <= takenBytes) return;
     const { byteOffset } = this.#bytes;
     const { run, lane0, lane1, lane2, lane3 } = this.#stripes;
@@ -90,33 +84,25 @@ export class InPlaceHash {
     state[1] = lane1.value;
     state[2] = lane2.value;
     state[3] = lane3.value;
-    // Stored last, so that a thread that reads the count also sees the accumulators.
-    Atomics.store(state, takenAt, BigInt(whole));
+    this.#takenBytes = whole;
   }
 
   /** Bytes from `count` on may have changed. */
   rewind(count: number): void {
-    const takenBytes = this.#takenBytes();
-    // State in fresh memory is all zeros and still needs initializing.
-    if (count < takenBytes || takenBytes === 0) this.reset();
+    if (count < this.#takenBytes) this.reset();
   }
 
   reset(): void {
     this.#state.set(firstLanes);
-    Atomics.store(this.#state, takenAt, 0n);
-  }
-
-  /** Bytes consumed so far; always whole stripes. */
-  #takenBytes(): number {
-    return Number(Atomics.load(this.#state, takenAt));
+    this.#takenBytes = 0;
   }
 
   /** The hash of the first `count` bytes: 8 bytes, big-endian. */
   digest(count: number): Uint8Array {
     this.rewind(count);
     this.update(count);
-    const takenBytes = this.#takenBytes();
-    let sum = takenBytes === 0 ? prime5 : mixLanes(Array.from(this.#state.subarray(0, takenAt), wrap));
+    const takenBytes = this.#takenBytes;
+    let sum = takenBytes === 0 ? prime5 : mixLanes(Array.from(this.#state, wrap));
     sum = wrap(sum + BigInt(count));
     const view = new DataView(this.#bytes.buffer, this.#bytes.byteOffset, count);
     let at = takenBytes;

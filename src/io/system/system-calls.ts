@@ -2,11 +2,11 @@
  * Linux system calls that Node does not expose, through the optional package `koffi`. Without it, or on other systems,
  * `systemCalls()` resolves to undefined and callers fall back.
  *
- * Calls return the kernel's result or the negated errno, and never throw. They are synchronous, so the caller's memory
- * outlives them.
+ * Calls return the kernel's result or the negated errno, and never throw. Those that take memory are synchronous,
+ * so it outlives them.
  */
 
-import { assert } from "../../base/assert.ts";
+import fs from "node:fs";
 import { MiB } from "../../base/units.ts";
 
 export type SystemCalls = {
@@ -30,26 +30,14 @@ export type SystemCalls = {
    * unknown: another user's file, or a network file system.
    */
   isOpenElsewhere(file: number): boolean | undefined;
-  /**
-   * Prefetches a file range into the page cache, in huge pages where possible. Runs in the thread pool, so the calling
-   * thread must return to its event loop.
-   */
-  willNeed(file: number, position: number, lengthBytes: number): void;
+  /** Reads a file range into the page cache, in huge pages where possible. Runs in the thread pool; never rejects. */
+  willNeed(file: number, position: number, lengthBytes: number): Promise<void>;
+  /** Allocates disk space for a range inside the file (fallocate(2)). Runs in the thread pool, and ignores errors. */
+  allocate(file: number, position: number, lengthBytes: number): Promise<void>;
   /** Requests 2 MiB pages for anonymous memory that is touched from now on (`MADV_HUGEPAGE`, madvise(2)). */
   useHugePages(bytes: Uint8Array): void;
   /** Releases whole pages of anonymous memory, which then read as zeros. */
   discard(bytes: Uint8Array): void;
-  /** A non-blocking unix socket pair; the first has a send buffer of `bytes`. Undefined if out of descriptors. */
-  socketPair(bytes: number): readonly [number, number] | undefined;
-  epoll(): number;
-  /** Creates an eventfd. */
-  eventCounter(): number;
-  raise(counter: number): void;
-  reset(counter: number): void;
-  /** `wait` returns `key` (0 to 2^31). `events` is `epollIn`, `epollOut` or 0. */
-  watch(epoll: number, change: "add" | "modify" | "delete", descriptor: number, events: number, key: number): number;
-  /** Stores the keys of up to `keys.length` ready descriptors, and returns their count. */
-  wait(epoll: number, keys: Uint32Array, timeoutMs: number): number;
 };
 
 /** Receive statistics of a TCP socket. */
@@ -62,10 +50,7 @@ export type Arrivals = {
   readonly quietMs: number;
 };
 
-export const epollIn = 1;
-export const epollOut = 4;
-
-export const errorNumbers = { EINTR: 4, EIO: 5, EAGAIN: 11, EINVAL: 22, EPIPE: 32, ECONNRESET: 104 } as const;
+export const errorNumbers = { EINTR: 4, EIO: 5, EAGAIN: 11, EINVAL: 22 } as const;
 
 const fcntlDuplicateCloseOnExec = 1030;
 const fcntlSetSignal = 10;
@@ -74,8 +59,6 @@ const writeLease = 1;
 const noLease = 2;
 /** SIGURG is ignored by default. A lease's default signal would end the process. */
 const harmlessSignal = 23;
-const closeOnExec = 0o2000000;
-const nonBlocking = 0o4000;
 const readNoWait = 8;
 const adviceWillNeed = 3;
 const memoryDontNeed = 4;
@@ -92,25 +75,13 @@ const punchHole = 2;
 /** MSG_DONTWAIT | MSG_NOSIGNAL. */
 const sendFlags = 0x40 | 0x4000;
 const socketLevel = 1;
-const sendBuffer = 7;
 const receiveLowWater = 18;
-const localSockets = 1;
-const streamSocket = 1;
 const askUnread = 0x541b;
 const tcpLevel = 6;
 const tcpInfo = 11;
 /** `tcpi_last_data_recv` and `tcpi_rcv_space` of `struct tcp_info`. */
 const lastReceivedAt = 52;
 const receiveSpaceAt = 96;
-const epollChange = { add: 1, delete: 2, modify: 3 } as const;
-const eventsMax = 256;
-
-/** Layout of `struct epoll_event`, which is packed only on x64. */
-type Layout = { readonly bytes: number; readonly keyAt: number };
-const layouts: Readonly<Record<string, Layout>> = {
-  x64: { bytes: 12, keyAt: 4 },
-  arm64: { bytes: 16, keyAt: 8 },
-};
 
 let loaded: Promise<SystemCalls | undefined> | undefined;
 
@@ -121,18 +92,17 @@ export function systemCalls(): Promise<SystemCalls | undefined> {
 }
 
 async function load(): Promise<SystemCalls | undefined> {
-  const layout = layouts[process.arch];
-  if (process.platform !== "linux" || layout === undefined) return undefined;
+  if (process.platform !== "linux" || !["x64", "arm64"].includes(process.arch)) return undefined;
   try {
     const { default: koffi } = await import("koffi");
-    return bind(koffi, layout);
+    return bind(koffi);
   } catch {
     // Not installed, built for another platform, or the C library lacks a function.
     return undefined;
   }
 }
 
-function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCalls {
+function bind(koffi: typeof import("koffi").default): SystemCalls {
   const library = koffi.load(null);
   type Call = (...values: readonly unknown[]) => number;
   const call = (prototype: string): Call => {
@@ -145,6 +115,7 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const fcntl = call("int fcntl(int, int, int)");
   const close = call("int close(int)");
   const fallocate = call("int fallocate(int, int, int64_t, int64_t)");
+  const allocate = library.func("int fallocate(int, int, int64_t, int64_t)");
   const sendfile = call("int64_t sendfile(int, int, void *, size_t)");
   const fadvise = call("int posix_fadvise(int, int64_t, int64_t, int)");
   koffi.struct("headpond_iovec", { base: "void *", length: "size_t" });
@@ -155,19 +126,14 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const ioctl = call("int ioctl(int, unsigned long, void *)");
   const madvise = call("int madvise(void *, size_t, int)");
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
-  const socketpair = call("int socketpair(int, int, int, void *)");
   // Mapping addresses are passed as numbers, since no Buffer backs them.
   const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
   const unmap = call("int munmap(int64_t, size_t)");
   const mincore = call("int mincore(int64_t, size_t, void *)");
   const adviseMapped = library.func("int madvise(int64_t, size_t, int)");
   const pageBytes = call("int getpagesize()")();
-  const epollCreate = call("int epoll_create1(int)");
-  const epollControl = call("int epoll_ctl(int, int, int, void *)");
-  const epollWait = call("int epoll_wait(int, void *, int, int)");
-  const eventfd = call("int eventfd(unsigned int, int)");
-  const read = call("int64_t read(int, void *, size_t)");
-  const write = call("int64_t write(int, void *, size_t)");
+  // With 64 KiB pages, as on some arm64 systems, a huge page has 512 MiB.
+  const hasHugePages = pageBytes === 4096;
 
   const offset = new DataView(new ArrayBuffer(8));
   const range = new DataView(new ArrayBuffer(16));
@@ -176,17 +142,12 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
   const residence = Buffer.alloc(1);
   const byte = Buffer.alloc(8);
   const vector = { base: byte, length: 1 };
-  const one = Buffer.from(BigUint64Array.of(1n).buffer);
-  const counted = Buffer.alloc(8);
   const option = Buffer.alloc(4);
   const optionView = new DataView(option.buffer, option.byteOffset, 4);
   const info = Buffer.alloc(receiveSpaceAt + 4);
   const infoLength = Buffer.alloc(4);
-  const change = new DataView(new ArrayBuffer(layout.bytes));
-  const ready = new DataView(new ArrayBuffer(layout.bytes * eventsMax));
   const bytesOf = (view: DataView): Buffer => Buffer.from(view.buffer as ArrayBuffer);
   const [offsetBytes, rangeBytes] = [bytesOf(offset), bytesOf(range)];
-  const [changeBytes, readyBytes] = [bytesOf(change), bytesOf(ready)];
   const putLong = (view: DataView, at: number, value: number): void => {
     view.setUint32(at, value % 2 ** 32, true);
     view.setUint32(at + 4, Math.floor(value / 2 ** 32), true);
@@ -206,6 +167,20 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
     const answer = mincore(address, pageBytes, residence);
     unmap(address, pageBytes);
     return answer !== 0 || residence[0] === 1;
+  };
+  /** False where `MADV_POPULATE_READ` fails, as it does before Linux 5.14. */
+  const populate = async (file: number, position: number, lengthBytes: number): Promise<boolean> => {
+    const begin = position - (position % hugePageBytes);
+    const bytes = position + lengthBytes - begin;
+    const address = hasHugePages ? map(0, bytes, readable, shared, file, begin) : -1;
+    if (address < 0) return false;
+    const isDone =
+      adviseMapped(address, bytes, memoryHugePage) === 0 &&
+      (await new Promise<boolean>((resolve) =>
+        adviseMapped.async(address, bytes, memoryPopulateRead, (_: unknown, result: number) => resolve(result === 0)),
+      ));
+    unmap(address, bytes);
+    return isDone;
   };
 
   return {
@@ -240,39 +215,15 @@ function bind(koffi: typeof import("koffi").default, layout: Layout): SystemCall
         quietMs: info.readUInt32LE(lastReceivedAt),
       };
     },
-    willNeed: (file, position, lengthBytes) => {
-      const begin = position - (position % hugePageBytes);
-      const bytes = position + lengthBytes - begin;
-      const address = map(0, bytes, readable, shared, file, begin);
-      if (address >= 0 && adviseMapped(address, bytes, memoryHugePage) === 0) {
-        adviseMapped.async(address, bytes, memoryPopulateRead, () => unmap(address, bytes));
-        return;
-      }
-      if (address >= 0) unmap(address, bytes);
+    willNeed: async (file, position, lengthBytes) => {
+      if (await populate(file, position, lengthBytes)) return;
+      // The advice only starts the read, so wait for its last byte.
       fadvise(file, position, lengthBytes, adviceWillNeed);
+      await new Promise((resolve) => fs.read(file, Buffer.alloc(1), 0, 1, position + lengthBytes - 1, resolve));
     },
-    useHugePages: (bytes) => void madvise(bytes, bytes.length, memoryHugePage),
+    allocate: (file, position, lengthBytes) =>
+      new Promise((resolve) => allocate.async(file, keepSize, position, lengthBytes, () => resolve())),
+    useHugePages: (bytes) => void (hasHugePages && madvise(bytes, bytes.length, memoryHugePage)),
     discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
-    socketPair: (bytes) => {
-      const pair = Buffer.alloc(8);
-      if (socketpair(localSockets, streamSocket | nonBlocking | closeOnExec, 0, pair) < 0) return undefined;
-      setNumber(pair.readInt32LE(0), socketLevel, sendBuffer, bytes);
-      return [pair.readInt32LE(0), pair.readInt32LE(4)];
-    },
-    epoll: () => epollCreate(closeOnExec),
-    eventCounter: () => eventfd(0, closeOnExec | nonBlocking),
-    raise: (counter) => void write(counter, one, 8),
-    reset: (counter) => void read(counter, counted, 8),
-    watch: (epoll, kind, descriptor, events, key) => {
-      change.setUint32(0, events, true);
-      change.setUint32(layout.keyAt, key, true);
-      return epollControl(epoll, epollChange[kind], descriptor, changeBytes);
-    },
-    wait: (epoll, keys, timeoutMs) => {
-      assert(keys.length <= eventsMax, `at most ${eventsMax} events are asked for at once`);
-      const count = epollWait(epoll, readyBytes, keys.length, timeoutMs);
-      for (let i = 0; i < count; i++) keys[i] = ready.getUint32(i * layout.bytes + layout.keyAt, true);
-      return count;
-    },
   };
 }

@@ -28,7 +28,11 @@ export class TlsAcceptor {
   readonly #server: tls.Server;
   #version: number;
 
-  constructor({ identity, asksForCertificate, handshakeTimeoutMs }: AcceptorSettings, events: AcceptorEvents) {
+  /** `eventsOf` selects who is told about a TLS socket. */
+  constructor(
+    { identity, asksForCertificate, handshakeTimeoutMs }: AcceptorSettings,
+    eventsOf: (socket: net.Socket) => AcceptorEvents | undefined,
+  ) {
     this.#version = identity.version;
     this.#server = process.getBuiltinModule("node:tls").createServer({
       ...contextOf(identity),
@@ -37,9 +41,9 @@ export class TlsAcceptor {
       // The listener verifies the certificate, so that it can send the reason for a rejection.
       rejectUnauthorized: false,
     });
-    this.#server.on("secureConnection", events.onSecure);
+    this.#server.on("secureConnection", (socket) => eventsOf(socket)?.onSecure(socket));
     this.#server.on("tlsClientError", (error, socket) => {
-      events.onFailed(socketAddress(socket), error.message);
+      eventsOf(socket)?.onFailed(socketAddress(socket), error.message);
       // Node leaves the socket open after a handshake timeout.
       socket.destroy();
     });

@@ -27,7 +27,7 @@ export function handshakeOf(socket: net.Socket): Handshake | undefined {
   return handshakes.get(socket);
 }
 
-/** Attaches a handshake to a plain socket whose TLS is terminated by another thread. */
+/** Attaches a handshake to a stream whose TLS is terminated by another thread. */
 export function noteHandshake(socket: net.Socket, handshake: Handshake): void {
   handshakes.set(socket, handshake);
 }

@@ -13,12 +13,13 @@
 import type net from "node:net";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { IoThreads } from "../io-threads.ts";
 import { isFromLoopback, socketAddress } from "../tcp-connection.ts";
 import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./acceptor.ts";
 import { handshakeOf } from "./handshake.ts";
 import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
-import type { ThreadListener, TlsThreads } from "./tls-threads.ts";
+import { ThreadAcceptor } from "./thread-socket.ts";
 
 export type Admission = "parts" | "anyone" | "pages";
 
@@ -30,7 +31,7 @@ export type TlsListenerOptions = {
   /** Receives each admitted connection, before any of its data is read. */
   readonly onSocket: (socket: net.Socket) => void;
   /** Threads that terminate TLS; this thread if absent. */
-  readonly threads?: TlsThreads | undefined;
+  readonly threads?: IoThreads | undefined;
   /** Enforced here, because the TCP server does not count connections that moved to threads. */
   readonly connectionsMax?: number;
   /** For the first byte, and for the handshake. */
@@ -49,7 +50,7 @@ const webhooks = "/hooks/";
 export class TlsListener {
   readonly #options: TlsListenerOptions;
   readonly #acceptor: TlsAcceptor;
-  readonly #threads: ThreadListener | undefined;
+  readonly #threads: ThreadAcceptor | undefined;
   readonly #undecided = new Set<net.Socket>();
   readonly #greetingTimeoutMs: number;
   /** Connections handled on this thread. */
@@ -63,14 +64,14 @@ export class TlsListener {
       onSecure: (socket) => this.#onSecure(socket),
       onFailed: (remote, reason) => this.#note(remote, reason),
     };
-    this.#acceptor = new TlsAcceptor(this.#settings(), events);
-    this.#threads = options.threads?.addListener(events);
+    this.#acceptor = new TlsAcceptor(this.#settings(), () => events);
+    this.#threads = options.threads === undefined ? undefined : new ThreadAcceptor(options.threads, events);
   }
 
   /** Handles a newly accepted connection. */
   receive(socket: net.Socket): void {
     const { connectionsMax = Number.POSITIVE_INFINITY } = this.#options;
-    if (this.#ownCount + (this.#threads?.connectionCount() ?? 0) >= connectionsMax) {
+    if (this.#ownCount + (this.#threads?.connectionCount ?? 0) >= connectionsMax) {
       socket.destroy();
       return;
     }

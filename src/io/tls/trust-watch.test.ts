@@ -7,6 +7,7 @@ import { after, type TestContext, test } from "node:test";
 import { hasOpenSsl, Authority as OpenSslAuthority } from "../../testing/processes/certificates.ts";
 import { HttpClient } from "../http/client.ts";
 import { HttpServer } from "../http/server.ts";
+import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import type { Connection, Network } from "../network.ts";
 import { NodeClock } from "../node-clock.ts";
@@ -16,7 +17,6 @@ import { holderOf } from "./certificates.ts";
 import { mastersOnly } from "./masters-only.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import type { Admission } from "./tls-listener.ts";
-import { TlsThreads } from "./tls-threads.ts";
 
 class ShiftedClock extends NodeClock {
   aheadMs = 0;
@@ -110,7 +110,7 @@ test("a connection ends when the peer's certificate expires", async (context) =>
 });
 
 for (const hasThreads of [false, true]) {
-  const where = hasThreads ? "TLS threads" : "the main thread";
+  const where = hasThreads ? "an I/O thread" : "the main thread";
   const changes: readonly [string, Admission, (nodes: Record<"server" | "client", ReturnType<typeof node>>) => void][] =
     [
       ["the server removes the client's CA", "parts", ({ server }) => writeFileSync(server.ca, second.certificate)],
@@ -120,12 +120,12 @@ for (const hasThreads of [false, true]) {
   for (const [what, admits, change] of changes) {
     test(`an endless HTTP response on ${where} ends when ${what}`, async (context) => {
       const [server, client] = [node(await sign(second)), node(await sign(first))];
-      const tlsThreads = hasThreads ? await TlsThreads.open({ threads: 1, logger: silentLogger }) : undefined;
+      const threads = hasThreads ? await IoThreads.open({ countMax: 1, logger: silentLogger }) : undefined;
       const http = new HttpServer({
         clock,
         logger: silentLogger,
         tls: server.tls,
-        tlsThreads,
+        threads,
         admits,
         handler: async (_request, response) => {
           response.head(200, {});
@@ -140,7 +140,7 @@ for (const hasThreads of [false, true]) {
       context.after(async () => {
         await reader.close();
         await http.close(0);
-        await tlsThreads?.close(0);
+        await threads?.close();
       });
       const response = await reader.request({ method: "GET", url: `http://127.0.0.1:${port}/` });
       change({ server, client });

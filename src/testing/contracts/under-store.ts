@@ -108,24 +108,6 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     await rejectsWith("not-found", readBytes(store, "nowhere", { position: 0, length: 1, etag: "x" }));
   });
 
-  holds("a read-ahead hint does not change the bytes of later reads", async ({ store, seed: put }) => {
-    const random = new Random(seed);
-    const bytes = random.bytes(200_000);
-    await put("data.bin", bytes);
-    const { etag } = await fileAt(store, "data.bin");
-    const read = async (position: number, length: number, aheadBytes: number): Promise<void> => {
-      const into = random.chance(0.5) ? { into: new Uint8Array(length) } : {};
-      const got = await readBytes(store, "data.bin", { position, length, etag, aheadBytes, ...into });
-      const want = Buffer.from(bytes).subarray(position, position + length);
-      assert.equal(Buffer.compare(got, want), 0, `[${position}, +${length}) is wrong, seed ${seed}`);
-    };
-    for (let position = 0; position < bytes.length; ) {
-      const length = Math.min(random.between(1, 30_000), bytes.length - position);
-      await read(position, length, random.between(0, bytes.length - position - length));
-      position = random.chance(0.2) ? random.between(0, bytes.length) : position + length;
-    }
-  });
-
   holds("any range gives exactly its bytes", async ({ store, seed: put }) => {
     const random = new Random(seed);
     const bytes = random.bytes(300_000);

@@ -130,6 +130,7 @@ export class HubContents {
 
   /** If the read covers the whole file, delivers nothing until its hash is verified. */
   async #readChecked(file: HubFile, options: ReadOptions): Promise<void> {
+    const { receive: _, ...chunked } = options;
     const { length, etag, into, onChunk, onUnused } = options;
     const bytes = into ?? new Uint8Array(length);
     for (let attempt = 1; ; attempt++) {
@@ -139,7 +140,7 @@ export class HubContents {
         bytes.set(part, filledBytes);
         filledBytes += part.length;
       };
-      const totalBytes = await this.#readRange(file, { ...options, into: bytes, onChunk: onPart });
+      const totalBytes = await this.#readRange(file, { ...chunked, into: bytes, onChunk: onPart });
       if (totalBytes !== length || gitId(bytes.subarray(0, length)) === etag) {
         await handOver(onChunk, bytes.subarray(0, length));
         return;

@@ -129,6 +129,7 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
       repositoryDepth: place.repository === undefined ? 1 : 0,
       listPageMax,
       readBytesPreferred: 16 * MiB,
+      streamsRanges: true,
       silenceMsMax: requestTimeoutMs,
     };
   }

@@ -144,6 +144,7 @@ export class ObjectUnderStore implements UnderStore {
       digestsByHead: protocol.digestsByHead,
       listPageMax: protocol.listPageMax,
       readBytesPreferred: 16 * MiB,
+      streamsRanges: true,
       silenceMsMax: requestTimeoutMs,
     };
   }

@@ -11,7 +11,6 @@ import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import type { ReadBudget } from "../under-store.ts";
-import { OpenResponses } from "./open-responses.ts";
 import { type QueueLimits, RequestQueue } from "./queue.ts";
 
 export type RequestLimits = QueueLimits & {
@@ -42,8 +41,6 @@ export type RequestGateDependencies = {
 };
 
 export class RequestGate {
-  /** Responses that are held open for the next sequential read. */
-  readonly openResponses: OpenResponses;
   readonly #random: Random;
   readonly #metrics: UnderStoreMetrics;
   readonly #store: string;
@@ -54,7 +51,6 @@ export class RequestGate {
     this.#random = random;
     this.#metrics = metrics;
     this.#store = store;
-    this.openResponses = new OpenResponses(clock);
     this.#limits = { ...requestLimitsDefault, ...limits };
     this.#queue = RequestQueue.of(clock, place);
     this.#queue.join(this, this.#limits);
@@ -67,7 +63,6 @@ export class RequestGate {
 
   /** Also removes this gate's limits from the shared queue. */
   close(): void {
-    this.openResponses.close();
     this.#queue.part(this);
   }
 

@@ -1,16 +1,15 @@
 /**
  * Range reads of one object version over HTTP, for object stores and web servers. A response is accepted only if its
  * headers match the requested range and etag. A broken body resumes where it stopped. The reader gets each requested
- * byte exactly once. With `aheadBytes`, one request also serves the following read.
+ * byte exactly once.
  */
 
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
 import type { RequestGate } from "./gate.ts";
 import { type ContentRange, parseContentRange } from "./http-headers.ts";
-import type { OpenResponse } from "./open-responses.ts";
 
 export type HttpHeaders = Readonly<Record<string, string>>;
 
@@ -40,8 +39,6 @@ export async function readRange(options: ReadOptions, source: RangeSource): Prom
     throw new HeadpondError("invalid", `${source.name}: not a range: ${position} + ${length}`);
   }
   const progress = { doneBytes: 0 };
-  const open = source.gate.openResponses.take(contentOf(options, source), position);
-  if (open !== undefined) await continueResponse(open, options, source, progress);
   while (progress.doneBytes < length) {
     const beforeBytes = progress.doneBytes;
     await source.gate.run(
@@ -59,30 +56,15 @@ export async function readRange(options: ReadOptions, source: RangeSource): Prom
   }
 }
 
-/** Continues the response that the previous read left open. The caller requests whatever is still missing. */
-async function continueResponse(
-  answer: OpenResponse,
-  options: ReadOptions,
-  source: RangeSource,
-  progress: { doneBytes: number },
-): Promise<void> {
-  noteLost(answer.response, options, source);
-  try {
-    await whileFollowed(options.signal, answer.life, () => takeFrom(answer, options, source, progress));
-  } catch (error) {
-    if (!isHeadpondError(error, "under-store") || !error.retryable) throw error;
-  }
-}
-
 async function readOnce(options: ReadOptions, source: RangeSource, progress: { doneBytes: number }): Promise<void> {
-  const { position, length, etag, signal, aheadBytes = 0 } = options;
+  const { position, length, etag, signal } = options;
   const first = position + progress.doneBytes;
   const last = position + length - 1;
-  // A response with read-ahead outlives this read and its signal.
-  const life = aheadBytes > 0 ? new AbortController() : undefined;
-  const range = `bytes=${first}-${last + aheadBytes}`;
-  const response = await whileFollowed(signal, life, () => requested(() => source.get(range, life?.signal ?? signal)));
-  noteLost(response, options, source);
+  const response = await requested(() => source.get(`bytes=${first}-${last}`, signal));
+  response.onLost = (bytes) => {
+    source.count(bytes);
+    options.onUnused?.(bytes);
+  };
   let covered: ContentRange;
   try {
     if (response.status !== 206 && response.status !== 200) {
@@ -112,91 +94,55 @@ async function readOnce(options: ReadOptions, source: RangeSource, progress: { d
     response.destroy();
     throw error;
   }
-  const answer = { response, last: covered.last, life };
-  await whileFollowed(signal, life, () => takeFrom(answer, options, source, progress, first - covered.first));
-}
-
-/** Delivers the requested bytes after skipping `skipBytes`. With read-ahead, leaves the rest for the next read. */
-async function takeFrom(
-  answer: OpenResponse,
-  options: ReadOptions,
-  source: RangeSource,
-  progress: { doneBytes: number },
-  skipBytes = 0,
-): Promise<void> {
-  const { response, last: covered } = answer;
-  const { position, length, signal, onChunk, onUnused, into, aheadBytes = 0 } = options;
-  const last = position + length - 1;
-  const goesOn = aheadBytes > 0 && covered > last && skipBytes === 0;
-  let isKept = false;
   try {
-    const how = {
-      ...(into === undefined || skipBytes > 0 ? {} : { into: into.subarray(progress.doneBytes, length) }),
-      ...(goesOn ? { lengthMax: length - progress.doneBytes } : {}),
-    };
-    await requested(() =>
-      response.consume((chunk) => {
-        source.count(chunk.length);
-        const skipped = Math.min(skipBytes, chunk.length);
-        skipBytes -= skipped;
-        const wanted = chunk.subarray(skipped, skipped + length - progress.doneBytes);
-        if (wanted.length < chunk.length) onUnused?.(chunk.length - wanted.length);
-        if (wanted.length === 0) {
-          if (progress.doneBytes === length) throw enough;
-          return;
-        }
-        progress.doneBytes += wanted.length;
-        const isLast = progress.doneBytes === length && covered > last && !goesOn;
-        const taken = handOver(onChunk, wanted);
-        if (isLast && taken === undefined) throw enough;
-        return isLast ? taken?.then(() => Promise.reject(enough)) : taken;
-      }, how),
-    );
-    const expected = Math.min(covered, last) - position + 1;
-    if (progress.doneBytes < expected) {
-      throw new HeadpondError(
-        "under-store",
-        `${source.name}: the body ended ${expected - progress.doneBytes} bytes early`,
-      );
-    }
-    if (!goesOn || signal?.aborted === true) return;
-    source.gate.openResponses.keep(contentOf(options, source), last + 1, answer);
-    isKept = true;
+    await requested(() => takeFrom(response, covered, options, source, progress));
   } catch (error) {
     if (error !== enough) throw error;
   } finally {
     // Harmless after the end of the body.
-    if (!isKept) response.destroy();
+    response.destroy();
   }
+  const missingBytes = Math.min(covered.last, last) - position + 1 - progress.doneBytes;
+  if (missingBytes > 0)
+    throw new HeadpondError("under-store", `${source.name}: the body ended ${missingBytes} bytes early`);
 }
 
-/** Attributes received but undelivered bytes to the read that last used the response. */
-function noteLost(response: HttpClientResponse, { onUnused }: ReadOptions, source: RangeSource): void {
-  response.onLost = (bytes) => {
+/** Delivers the missing bytes of the range, after skipping those of the response that come before them. */
+async function takeFrom(
+  response: HttpClientResponse,
+  covered: ContentRange,
+  { position, length, onChunk, onUnused, into, receive }: ReadOptions,
+  source: RangeSource,
+  progress: { doneBytes: number },
+): Promise<void> {
+  const endsBody = covered.last < position + length;
+  const onBytes = (bytes: number): void => {
     source.count(bytes);
-    onUnused?.(bytes);
+    progress.doneBytes += bytes;
   };
-}
-
-function contentOf({ etag }: ReadOptions, { name }: RangeSource): string {
-  return `${etag} ${name}`;
-}
-
-/** Forwards an abort of `signal` to `life`, but only while `step` runs. */
-async function whileFollowed<T>(
-  signal: AbortSignal | undefined,
-  life: AbortController | undefined,
-  step: () => Promise<T>,
-): Promise<T> {
-  if (signal === undefined || life === undefined) return step();
-  const onAbort = (): void => life.abort(signal.reason);
-  if (signal.aborted) onAbort();
-  signal.addEventListener("abort", onAbort, { once: true });
-  try {
-    return await step();
-  } finally {
-    signal.removeEventListener("abort", onAbort);
+  const lengthMax = position + progress.doneBytes - covered.first;
+  if (lengthMax > 0) {
+    let skippedBytes = 0;
+    const skip = (chunk: Uint8Array): void => {
+      skippedBytes += chunk.length;
+      source.count(chunk.length);
+      onUnused?.(chunk.length);
+    };
+    await response.consume(skip, { lengthMax });
+    if (skippedBytes < lengthMax) return;
   }
+  if (receive !== undefined) return receive(response, { endsBody, onBytes });
+  const take = (chunk: Uint8Array): void | Promise<void> => {
+    const wanted = chunk.subarray(0, length - progress.doneBytes);
+    onBytes(wanted.length);
+    if (wanted.length < chunk.length) response.onLost?.(chunk.length - wanted.length);
+    if (wanted.length === 0) throw enough;
+    const isLast = progress.doneBytes === length && !endsBody;
+    const taken = handOver(onChunk, wanted);
+    if (isLast && taken === undefined) throw enough;
+    return isLast ? taken?.then(() => Promise.reject(enough)) : taken;
+  };
+  return response.consume(take, into === undefined ? {} : { into: into.subarray(progress.doneBytes, length) });
 }
 
 /** Thrown to stop consuming a body whose remainder is not needed. */

@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import {
@@ -195,51 +194,23 @@ test("http: hostile names in a listing are skipped and counted", async () => {
   });
 });
 
-/** Reads `[from, to)` in pieces of 1,000 bytes, each of which says how much will follow. */
-async function readInPieces(store: UnderStore, key: string, from: number, to: number): Promise<Buffer> {
-  const { etag } = await fileAt(store, key);
-  const pieces: Buffer[] = [];
-  for (let position = from; position < to; position += 1000)
-    pieces.push(await readBytes(store, key, { position, length: 1000, etag, aheadBytes: to - position - 1000 }));
-  return Buffer.concat(pieces);
-}
-
-test("http: pieces that follow each other come by one request, and by another one from where that broke", async () => {
+test("http: a reader that takes the response itself gets a new one from where the first broke", async () => {
   await withServer(async (server, store) => {
     const bytes = Buffer.from(Array.from({ length: 8000 }, (_, i) => i % 251));
     server.put("/m/model", bytes);
-    const ranges = (): (string | undefined)[] =>
-      server.requests.filter(({ method }) => method === "GET").map(({ headers }) => headers.range);
-    assert.deepEqual(await readInPieces(store, "model", 0, 8000), bytes);
-    assert.deepEqual(ranges(), ["bytes=0-7999"]);
-
-    server.inject({ kind: "cut", afterBytes: 4500 });
-    assert.deepEqual(await readInPieces(store, "model", 0, 8000), bytes);
-    assert.deepEqual(ranges(), ["bytes=0-7999", "bytes=0-7999", "bytes=4500-7999"]);
-  });
-});
-
-test("http: what was to be read next and is not is given up, and told of", async () => {
-  const clock = new ManualClock();
-  const server = await ScriptedHttpServer.start();
-  const common = { disk: new NodeDisk(), clock, logger: silentLogger, metrics: new Metrics(), environment: {} };
-  const store = await openUnderStore(`${server.origin}/m/`, {}, common);
-  try {
-    server.put("/m/model", new Uint8Array(8000));
     const { etag } = await fileAt(store, "model");
-    let unusedBytes = 0;
-    const onUnused = (bytes: number): void => void (unusedBytes += bytes);
-    const end = new AbortController();
-    const read = { position: 0, length: 1000, etag, aheadBytes: 7000, signal: end.signal, onUnused };
-    await readBytes(store, "model", read);
-    end.abort();
-    assert.equal(unusedBytes, 0, "the end of the read before it does not end the answer");
-    await clock.advance(6000);
-    assert.equal(unusedBytes, 7000);
-    await readBytes(store, "model", { position: 1000, length: 1000, etag });
-    assert.equal(server.requests.at(-1)?.headers.range, "bytes=1000-1999");
-  } finally {
-    await store.close();
-    await server.close();
-  }
+    server.inject({ kind: "cut", afterBytes: 4500 });
+    const pieces: Buffer[] = [];
+    await store.read("model", {
+      ...{ position: 0, length: 8000, etag, onChunk: () => assert.fail() },
+      receive: (response, { onBytes }) =>
+        response.consume((piece) => {
+          pieces.push(Buffer.from(piece));
+          onBytes(piece.length);
+        }),
+    });
+    assert.deepEqual(Buffer.concat(pieces), bytes);
+    const ranges = server.requests.filter(({ method }) => method === "GET").map(({ headers }) => headers.range);
+    assert.deepEqual(ranges, ["bytes=0-7999", "bytes=4500-7999"]);
+  });
 });

@@ -77,6 +77,7 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
       digestsByHead: false,
       listPageMax,
       readBytesPreferred: 16 * MiB,
+      streamsRanges: true,
       silenceMsMax: dependencies.requestTimeoutMs,
     };
   }

@@ -77,6 +77,8 @@ export class CachedFile {
   readonly #present: BlockBitmap;
   /** Present blocks that this process has read back and verified. */
   #checked: BlockBitmap;
+  /** Blocks that this process has written and not yet sent to a peer. */
+  #unread: BlockBitmap | undefined;
   /** How often each block was dropped. */
   readonly #drops = new Map<BlockIndex, number>();
   #unmarked: BlockIndex[] = [];
@@ -194,6 +196,16 @@ export class CachedFile {
     return this.#checked.has(block) && (this.#complete || !this.#wasComplete);
   }
 
+  /** Whether a peer may get the block without a check here. It compares the checksum itself. */
+  isUnread(block: BlockIndex): boolean {
+    return this.has(block) && this.#unread?.has(block) === true;
+  }
+
+  /** `isUnread`, but true only once: a peer that asks again may have found the block damaged. */
+  takeUnread(block: BlockIndex): boolean {
+    return this.#unread?.delete(block) === true;
+  }
+
   bitmap(): Uint8Array {
     return this.#present.toBytes();
   }
@@ -260,6 +272,14 @@ export class CachedFile {
       if (buffered.descriptor === undefined) return undefined;
       await this.#detectForeignWrite(buffered);
       return this.#areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
+    });
+  }
+
+  /** Lends the file's bytes after a check for foreign writes. The caller decides which blocks it may read. */
+  withSource<T>(use: (source: Pick<DiskFile, "read" | "descriptor">) => Promise<T>): Promise<T> {
+    return this.#withBytes(async (source) => {
+      await this.#detectForeignWrite(source);
+      return use(source);
     });
   }
 
@@ -365,7 +385,23 @@ export class CachedFile {
         throw this.directory.writeFailed(error);
       }
     });
+    this.adopt(block, checksum);
+  }
+
+  /** Lends the handle through which whole, verified blocks are written. `adopt` must follow for each. */
+  async withWriteHandle<T>(use: (handle: DiskFile) => Promise<T>): Promise<T> {
     if (this.isGone) throw this.goneError();
+    return this.#withHandles(async () => {
+      const { buffered, direct } = await this.#writable();
+      const isAligned = this.descriptor.blockSizeBytes % directAlignmentBytes === 0;
+      return use(isAligned && direct ? direct : buffered);
+    });
+  }
+
+  /** Makes a block present whose verified bytes have been written. */
+  adopt(block: BlockIndex, checksum: Uint8Array): void {
+    if (this.isGone) throw this.goneError();
+    (this.#unread ??= new BlockBitmap(this.blockCount)).add(block);
     // A file that left its pack and has an index is not packed again.
     this.#wasPacked = false;
     checksumOf(this.#state, block).set(checksum);
@@ -552,6 +588,7 @@ export class CachedFile {
     const isRightLength = now.sizeBytes === this.descriptor.sizeBytes;
     if (isRightLength && (seen === undefined || seen.modifiedMs === now.modifiedMs)) return;
     this.#checked = new BlockBitmap(this.blockCount);
+    this.#unread = undefined;
     if (!isRightLength) {
       const { buffered } = await this.#writable();
       await buffered.truncate(this.descriptor.sizeBytes);

@@ -2,31 +2,28 @@
  * Single fetch attempts from each kind of source: a peer, a holder, or the under store. The caller handles failures.
  */
 
+import { present } from "../../base/assert.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { isOverBudget } from "../egress/allowances.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillCapacity, FillResources } from "../fill/resources.ts";
+import { type OnBlock, Run } from "../fill/run.ts";
 import { absentBlock, type CutOffDependencies, type Whereabouts, watchCutOff } from "../origin/cut-off.ts";
-import {
-  askAgainForTheLastByte,
-  beginEgress,
-  enterBudget,
-  OriginReader,
-  type OriginReaderDependencies,
-} from "../origin/reader.ts";
+import { beginEgress, enterBudget, OriginReader, type OriginReaderDependencies } from "../origin/reader.ts";
+import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { SourcePace } from "../peers/source-pace.ts";
-import type { Slots } from "../slots.ts";
 import { fetchFromOutside } from "./cross-region-fetch.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { fromHolders } from "./from-holders.ts";
-import type { PeerBlockRequest, PeerClient } from "./peer-client.ts";
+import type { BlockResponse, PeerBlockRequest, PeerClient } from "./peer-client.ts";
 import type { PeerRequest } from "./peer-request.ts";
 
 /** How long a holder that failed to deliver a cached block is not asked for it again. */
@@ -34,6 +31,13 @@ const stuckMs = 60_000;
 /** For a file without an under store: how long busy holders are retried, and the delay between rounds. */
 const busyTimeoutMs = 15_000;
 const busyPauseMs = 200;
+
+const faults = {
+  short: "is incomplete",
+  long: "is followed by more bytes than were requested",
+  mismatch: "is damaged",
+  "no-checksum": "came without its checksum",
+} as const;
 
 export type SourceEvents = {
   readonly onOriginBlock: (fill: Fill) => void;
@@ -49,6 +53,7 @@ export type SourceDependencies = OriginReaderDependencies & {
   readonly members: Members;
   readonly peers: PeerClient;
   readonly pace: Pace;
+  readonly bandwidth: PeerBandwidth;
   readonly outside: Pick<CrossRegionSources, "of" | "together">;
   readonly holders: Pick<Holders, "find" | "areSilent">;
   /** Whether the file has no store, so that only other workers can give it. */
@@ -78,91 +83,132 @@ export class BlockSources {
 
   /** Takes the block, or what is missing of it, from a peer. */
   async fromPeer(resources: FillResources, question: PeerRequest): Promise<void> {
-    const { members, events, peers } = this.#deps;
-    const { fill } = resources;
-    const { worker } = question;
-    const address = members.blockAddress(worker, fill.block);
-    if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
-    if (question.heldOnly && (this.#stuckUntilMs.get(worker) ?? 0) > this.#deps.clock.monotonicMs()) {
-      throw new HeadpondError("unavailable", `worker ${worker} did not give what it holds`);
-    }
-    const mayWait = question.claimant !== undefined || question.elsewhere !== undefined;
-    const slots = question.isOwn === true ? this.#deps.room.ownReads : this.#deps.room.peerReads;
-    if (!mayWait) await this.#makeRoom(resources, slots);
-    askAgainForTheLastByte(fill);
-    const domain = question.elsewhere?.domain;
-    let end: (() => void) | undefined;
-    // Until the head arrives, the peer may itself be waiting for a long time.
-    const onHead = async (): Promise<void> => {
-      if (domain !== undefined) end = await beginEgress(this.#deps, fill, domain, false);
-      await this.#makeRoom(resources, slots);
-    };
-    let checksum: Uint8Array = new Uint8Array(0);
-    await this.#ask([fill], address, question, async (request, signal) => {
-      const waiting = mayWait ? { onHead } : {};
-      checksum = this.#checked(fill, worker, await peers.readBlock({ ...request, ...waiting }, fill, signal));
-    }).finally(() => end?.());
-    await resources.store(checksum);
-    events.onPeerBlock(fill, worker, domain);
+    await runOfOne((onBlock) => this.runFromPeer([resources], question, onBlock));
   }
 
-  /** Takes claimed blocks that follow each other from a peer. `onBlock` is told of each that is whole and right, and when it is stored. Rejects if not all came. */
-  async runFromPeer(
-    runResources: readonly FillResources[],
-    question: PeerRequest,
-    onBlock: (resources: FillResources, stored: Promise<void>) => void,
-  ): Promise<void> {
-    const { members, peers, events } = this.#deps;
+  /** Takes consecutive blocks from a peer, by one request. Rejects if not all came. */
+  async runFromPeer(blocks: readonly FillResources[], question: PeerRequest, onBlock: OnBlock): Promise<void> {
+    const { members, events, peers, room, clock } = this.#deps;
     const { worker } = question;
-    const fills: readonly Fill[] = runResources.map(({ fill }) => fill);
-    const [first] = fills as readonly [Fill];
+    const fills = blocks.map(({ fill }) => fill);
+    const [first] = fills as [Fill];
     const address = members.blockAddress(worker, first.block);
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
+    if (question.heldOnly && (this.#stuckUntilMs.get(worker) ?? 0) > clock.monotonicMs()) {
+      throw new HeadpondError("unavailable", `worker ${worker} did not give what it holds`);
+    }
+    const domain = question.elsewhere?.domain;
+    const begin = async (run: Run): Promise<void> => {
+      run.awaitsResources = true;
+      await run.begin(question.isOwn === true ? room.ownReads : room.peerReads).finally(() => {
+        run.awaitsResources = false;
+      });
+    };
+    const onVerified: OnBlock = (resources, stored) => {
+      resources.fill.asking = undefined;
+      onBlock(
+        resources,
+        stored.then(() => events.onPeerBlock(resources.fill, worker, domain)),
+      );
+    };
+    // A peer that may itself be waiting for the blocks is given no resources until its head arrives.
+    const mayWait = question.claimant !== undefined || domain !== undefined || blocks.length > 1;
+    if (!mayWait) await begin(new Run(blocks, onVerified));
+    first.keepLastByteMissing();
     await this.#ask(fills, address, question, (request, signal) =>
-      peers.readRun(request, fills, signal, {
-        onComing: (at) => this.#makeRoom(runResources[at] as FillResources, this.#deps.room.peerReads),
-        onBlock: (at, claimed) => {
-          const resources = runResources[at] as FillResources;
-          const { fill } = resources;
-          const stored = resources.store(this.#checked(fill, worker, claimed));
-          fill.asking = undefined;
-          onBlock(
-            resources,
-            stored.then(() => events.onPeerBlock(fill, worker)),
-          );
-        },
+      peers.readBlocks(request, fills, signal, async (answer) => {
+        const run = new Run(blocks.slice(0, answer.blockCount), onVerified);
+        const endEgress = domain === undefined ? undefined : await beginEgress(this.#deps, first, domain, false);
+        try {
+          await begin(run);
+          await this.#receive(run, answer, worker);
+        } finally {
+          run.end();
+          endEgress?.();
+        }
+        if (answer.blockCount === blocks.length) return;
+        throw new HeadpondError("not-found", `${worker} gave ${answer.blockCount} of ${blocks.length} blocks`);
       }),
     );
   }
 
-  async #makeRoom(resources: FillResources, slots: Slots): Promise<void> {
-    const { fill } = resources;
-    fill.awaitsResources = true;
-    try {
-      await resources.takeSlot(slots);
-      await resources.takeBuffer();
-    } finally {
-      fill.awaitsResources = false;
+  async #receive(run: Run, { response, checksums, signal, onBytes }: BlockResponse, worker: WorkerId): Promise<void> {
+    const { events, logger, bandwidth } = this.#deps;
+    const outcome = await run.receive(response, {
+      checksums,
+      endsBody: true,
+      stepBytes: bandwidth.receiving.stepBytes,
+      signal,
+      onBytes: (bytes) => {
+        onBytes(bytes);
+        const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
+        if (paced !== undefined) run.awaitsResources = true;
+        return paced?.finally(() => (run.awaitsResources = false));
+      },
+    });
+    if (outcome === "complete") return;
+    const { block, file } = run.current;
+    if (outcome === "mismatch") {
+      const what = { id: file.id, block, worker };
+      logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
+      events.onLie(run.current, worker);
     }
+    throw new HeadpondError("corrupt", `block ${block} of ${file.id} from ${worker} ${faults[outcome]}`);
   }
 
   /**
    * Fetches the block into this region, from its under store or a cheaper region. `signal` aborts the attempt; received
    * bytes stay.
    */
-  async fromOutside(resources: FillResources, signal?: AbortSignal): Promise<void> {
+  fromOutside(resources: FillResources, signal?: AbortSignal): Promise<void> {
     const { fill } = resources;
-    const { signal: end } = this.#deps.room;
-    const attempt = new AbortController();
-    const watchdog = watchCutOff(fill, this.#cutOff, attempt);
+    return this.#untilCutOff(
+      fill,
+      () => fill.phase === "filling",
+      signal,
+      (both) => this.#fromSources(resources, both),
+    );
+  }
+
+  /**
+   * Reads consecutive blocks from their under store, by one request. Rejects if the store fails. Resolves without all of
+   * them if they must be fetched one by one: other regions may have them, or a budget or the disk refuses the run.
+   */
+  async runFromOrigin(blocks: readonly FillResources[], signal: AbortSignal, onBlock: OnBlock): Promise<void> {
+    const { isNowhereElse, outside } = this.#deps;
+    const run = this.#originRun(blocks, onBlock);
+    if (isNowhereElse(run.file)) return;
+    const sources = await Promise.all(blocks.map(({ fill }) => outside.of(fill.file, fill.block)));
+    if (sources.some(({ length }) => length > 1)) return;
     try {
-      await this.#fromSources(
-        resources,
-        AbortSignal.any([end, attempt.signal, ...(signal === undefined ? [] : [signal])]),
+      await this.#untilCutOff(
+        run,
+        () => !run.isComplete,
+        signal,
+        (both) => this.#origin.read(run, both),
       );
     } catch (error) {
-      if (end.aborted || signal?.aborted === true || fill.phase !== "filling") throw error;
-      throw absentBlock(fill, error, this.#whereabouts(fill));
+      if (!run.isComplete && !run.hasDiskFailed && !isOverBudget(toHeadpondError(error))) throw error;
+    } finally {
+      run.end();
+    }
+  }
+
+  /** Ends `read` early if the region is cut off, and adds what else is unreachable to its error. */
+  async #untilCutOff(
+    transfer: Fill | Run,
+    isMissing: () => boolean,
+    signal: AbortSignal | undefined,
+    read: (signal: AbortSignal) => Promise<void>,
+  ): Promise<void> {
+    const { signal: end } = this.#deps.room;
+    const attempt = new AbortController();
+    const watchdog = watchCutOff(transfer, this.#cutOff, attempt);
+    try {
+      await read(AbortSignal.any([end, attempt.signal, ...(signal === undefined ? [] : [signal])]));
+    } catch (error) {
+      if (end.aborted || signal?.aborted === true || !isMissing()) throw error;
+      throw absentBlock(transfer, error, this.#whereabouts(transfer.file));
     } finally {
       watchdog.stop();
     }
@@ -205,16 +251,24 @@ export class BlockSources {
     return false;
   }
 
-  #whereabouts({ file }: Fill): Whereabouts {
+  #whereabouts(file: CachedFile): Whereabouts {
     const { members, origin, clock } = this.#deps;
     const away = this.#outsidePace.passedOver(clock.monotonicMs()).filter((source) => source !== "origin");
     const store = origin.nameOf(file.descriptor.mountId);
     return { domain: members.domain, away, hasMaster: origin.hasMaster(), store };
   }
 
-  async #fromOrigin(resources: FillResources, signal: AbortSignal): Promise<void> {
-    await this.#origin.read(resources, signal);
-    this.#deps.events.onOriginBlock(resources.fill);
+  #fromOrigin(resources: FillResources, signal: AbortSignal): Promise<void> {
+    return runOfOne((onBlock) => this.#origin.read(this.#originRun([resources], onBlock), signal));
+  }
+
+  #originRun(blocks: readonly FillResources[], onBlock: OnBlock): Run {
+    return new Run(blocks, (resources, stored) =>
+      onBlock(
+        resources,
+        stored.then(() => this.#deps.events.onOriginBlock(resources.fill)),
+      ),
+    );
   }
 
   /** How long the file's under store may send nothing before a read fails. */
@@ -266,16 +320,18 @@ export class BlockSources {
       for (const fill of fills) if (fill.asking === worker) fill.asking = undefined;
     }
   }
+}
 
-  /** The checksum of the block as it is here, if it is the one that the peer claims. */
-  #checked(fill: Fill, worker: WorkerId, claimed: Uint8Array): Uint8Array {
-    const { events, logger } = this.#deps;
-    const checksum = fill.digest();
-    if (equalBytes(checksum, claimed)) return checksum;
-    const { id } = fill.file;
-    const what = { id, block: fill.block, worker };
-    logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
-    events.onLie(fill, worker);
-    throw new HeadpondError("corrupt", `block ${fill.block} of ${id} from ${worker} is damaged`);
+/** Resolves when the block of `transfer` is stored. An error after the block was verified does not matter. */
+async function runOfOne(transfer: (onBlock: OnBlock) => Promise<void>): Promise<void> {
+  let result: Promise<void> | undefined;
+  try {
+    await transfer((_resources, stored) => {
+      stored.catch(() => {});
+      result = stored;
+    });
+  } catch (error) {
+    if (result === undefined) throw error;
   }
+  await present(result, "a block of a complete run");
 }

@@ -15,7 +15,8 @@ import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import { type FillBuffers, warmKey } from "../fill/buffers.ts";
 import { Fill } from "../fill/fill.ts";
-import { FillCapacity, type FillLimits, FillResources } from "../fill/resources.ts";
+import { type BlockCrcs, FillCapacity, type FillLimits, FillResources } from "../fill/resources.ts";
+import type { OnBlock } from "../fill/run.ts";
 import { changedContent, type OriginDependencies } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
@@ -26,6 +27,7 @@ import { BlockSources, type SourceDependencies, type SourceEvents } from "./bloc
 import { fetchClaimed, fetchRun } from "./claimed-fetch.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
+import { fetchOwnRun } from "./own-run.ts";
 import { OwnedFetch } from "./owned-fetch.ts";
 import type { PeerClient } from "./peer-client.ts";
 
@@ -55,6 +57,8 @@ export const fetcherLimits: FetcherLimits = {
   diskReadsMax: 2,
   diskReadsKept: 2,
   diskWritesMax: 12,
+  ringBlocks: 2,
+  holdMs: 100,
   sourcesMax: 12,
   listWaitMs: 500,
   firstListWaitMs: 3000,
@@ -73,6 +77,8 @@ export type FetcherEvents = SourceEvents & {
   readonly onStale: (file: CachedFile) => void;
 };
 
+/** The longest run that peers serve (docs/formats/blocks.md). */
+const runBlocksLimit = 64;
 const loadLookMs = 50;
 /** How long to wait for a silent owner of a block that has become this worker's claim. */
 const ownerTimeoutMs = 1000;
@@ -106,6 +112,8 @@ export type FetcherDependencies = {
   readonly placeOf: SourceDependencies["placeOf"];
   readonly isNowhereElse: SourceDependencies["isNowhereElse"];
   readonly pace: Pace;
+  readonly bandwidth: SourceDependencies["bandwidth"];
+  readonly crcs: BlockCrcs;
   readonly limits: FetcherLimits;
   readonly events: FetcherEvents;
   readonly holdersOf: GroupFetchDependencies["holders"];
@@ -146,7 +154,7 @@ export class Fetcher {
   constructor(dependencies: FetcherDependencies) {
     this.#deps = dependencies;
     const { buffers, limits } = dependencies;
-    this.#room = new FillCapacity(buffers, limits, this.#closing.signal);
+    this.#room = new FillCapacity(buffers, limits, dependencies.crcs, this.#closing.signal);
     this.#sources = new BlockSources({ ...dependencies, room: this.#room });
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
     this.#owned = new OwnedFetch({
@@ -182,7 +190,9 @@ export class Fetcher {
 
   /** Whether checked blocks stand in the queue of the disks. */
   get waitsForDisk(): boolean {
-    return this.#room.diskWrites.waiterCount > 0;
+    return (
+      this.#room.diskWrites.waiterCount > 0 || [...this.#fills.values()].some(({ ring }) => ring?.get("waiting") === 1)
+    );
   }
 
   get readsOrigin(): boolean {
@@ -213,7 +223,7 @@ export class Fetcher {
   /** Blocks of the file that are arriving from the under store, and can be streamed to peers. */
   arriving(file: CachedFile): BlockIndex[] {
     const fills = [...this.#fills.values()].filter((fill) => fill.file === file);
-    return fills.filter((fill) => fill.readsOrigin && fill.buffer !== undefined).map(({ block }) => block);
+    return fills.filter((fill) => fill.readsOrigin && fill.ring !== undefined).map(({ block }) => block);
   }
 
   /** The running or a new fill of a block that is missing or unverified. It runs to its end even without waiters. */
@@ -223,21 +233,20 @@ export class Fetcher {
     );
   }
 
-  /**
-   * The same for blocks of a load that follow each other and have one claimant: they come one after the other, by one request if a neighbour gives them.
-   */
+  /** The same for ascending blocks of one claimant. Those that are consecutive and not under way form one run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
-    const [first] = blocks;
-    if (blocks.length === 1 && first !== undefined) return [this.start(file, first, options)];
-    const run: Turn[] = [];
-    const fills = blocks.map((block) =>
-      this.#begin(file, block, options, (fill) => {
+    const runs: Turn[][] = [];
+    const fills = blocks.map((block) => {
+      if (blocks.length === 1 || file.isPassing || file.has(block)) return this.start(file, block, options);
+      return this.#begin(file, block, options, (fill) => {
         const turn = { resources: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
-        run.push(turn);
+        const run = runs.at(-1);
+        if (run?.at(-1)?.resources.fill.block === block - 1 && run.length < runBlocksLimit) run.push(turn);
+        else runs.push([turn]);
         return this.#run(fill, () => this.#receiveInTurn(turn));
-      }),
-    );
-    if (run.length > 0) void this.#fetchBlockRun(run);
+      });
+    });
+    for (const run of runs) void this.#fetchBlockRun(run);
     return fills;
   }
 
@@ -245,7 +254,8 @@ export class Fetcher {
   #begin(file: CachedFile, block: BlockIndex, options: FetchOptions, bringIn: (fill: Fill) => Promise<void>): Fill {
     const key = warmKey(file.id, block);
     const running = this.#fills.get(key);
-    if (running !== undefined && running.file === file) {
+    // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
+    if (running?.file === file && (running.phase !== "stored" || running.isReadable)) {
       running.waits.add(options.waiting ?? [], this.#deps.members.domain);
       if (options.priority < running.priority) {
         running.priority = options.priority;
@@ -445,51 +455,45 @@ export class Fetcher {
   }
 
   async #receiveInTurn({ resources, promise }: Turn): Promise<void> {
-    const { stored, passOver } = await promise;
-    if (stored === undefined) return this.#receive(resources, passOver);
     try {
-      await stored;
+      const { stored, passOver } = await promise;
+      await (stored ?? this.#receive(resources, passOver));
     } finally {
       resources.giveUp();
     }
   }
 
-  /** Blocks that a neighbour does not deliver as a run are fetched individually at once; own claims in sequence. */
+  /** Blocks that do not arrive with their run are fetched individually: a neighbour's at once, and own ones in turn. */
   async #fetchBlockRun(run: readonly Turn[]): Promise<void> {
-    const { members, logger, clock, claims } = this.#deps;
+    const { members, logger, clock, claims, limits } = this.#deps;
     const { file, block } = (run[0] as Turn).resources.fill;
+    await members.waitForFirst(limits.firstListWaitMs);
     const session = this.isLoading(file) ? claims.of(file) : undefined;
-    const claimant = session?.view.claimant(block);
-    if (session === undefined ? this.bringsInAll : claimant === members.self) return this.#inTurn(run);
-    let passOver: WorkerId | undefined;
-    if (session !== undefined) {
-      const turns = new Map(run.map((turn) => [turn.resources, turn]));
-      const dependencies = { session, members, clock, logger, sources: this.#sources, signal: this.#closing.signal };
-      passOver = await fetchRun([...turns.keys()], dependencies, (resources, stored) => {
-        turns.get(resources)?.resolve({ stored });
-      });
+    const missing = new Map(run.map((turn) => [turn.resources, turn]));
+    const onBlock: OnBlock = (resources, stored) => {
+      missing.get(resources)?.resolve({ stored });
+      missing.delete(resources);
+    };
+    const dependencies = { members, clock, logger, sources: this.#sources, signal: this.#closing.signal };
+    if (session === undefined ? this.bringsInAll : session.view.claimant(block) === members.self) {
+      const error = await fetchOwnRun([...missing.keys()], { ...dependencies, session }, onBlock);
+      if (error === undefined) return this.#inTurn([...missing.values()]);
+      for (const { reject } of missing.values()) reject(error);
+      return;
     }
-    for (const { resolve } of run) resolve({ passOver });
+    const passOver = session && (await fetchRun([...missing.keys()], { ...dependencies, session }, onBlock));
+    for (const { resolve } of missing.values()) resolve({ passOver });
   }
 
   async #inTurn(run: readonly Turn[]): Promise<void> {
     for (const { resources, resolve } of run) {
-      const goNow = (): void => {
-        this.#waiting.delete(resources.fill);
-        resolve({});
-      };
-      this.#waiting.set(resources.fill, goNow);
+      if (resources.fill.priority === readerPriority) resolve({});
+      else this.#waiting.set(resources.fill, () => resolve({}));
     }
-    for (const [at, { resources, resolve }] of run.entries()) {
-      const { fill } = resources;
-      this.#waiting.delete(fill);
-      // Up to a gap, or to one that a reader could not wait for: that comes by itself.
-      for (const [behind, { resources: next }] of run.slice(at + 1).entries()) {
-        if (next.fill.block !== fill.block + behind + 1 || !this.#waiting.has(next.fill)) break;
-        fill.aheadBytes += next.fill.length;
-      }
+    for (const { resources, resolve } of run) {
+      this.#waiting.delete(resources.fill);
       resolve({});
-      await fill.verified.catch(() => {});
+      await resources.fill.verified.catch(() => {});
     }
   }
 

@@ -32,22 +32,19 @@ test("a worker that gives what it holds is not blamed while there is no room for
   const file = { id: "1-1", descriptor: {}, blockLength: () => bytes.length } as unknown as CachedFile;
   const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   const room = Promise.withResolvers<void>();
-  const reading = client.readBlock(
-    {
-      ...{ address: "w2:7080", worker: "w2" as WorkerId, by: "w1" as WorkerId, isSlow: false, skipped: [] },
-      ...{ heldOnly: true, workersVersion: 1, waiting: ["aws/us-east-1"] },
-      onHead: async () => {
-        fill.awaitsResources = true;
-        await room.promise;
-        fill.awaitsResources = false;
-        fill.begin(Buffer.alloc(bytes.length));
-      },
-    },
-    fill,
+  const asked = { address: "w2:7080", worker: "w2" as WorkerId, by: "w1" as WorkerId, isSlow: false, skipped: [] };
+  const reading = client.readBlocks(
+    { ...asked, heldOnly: true, workersVersion: 1, waiting: ["aws/us-east-1"] },
+    [fill],
     new AbortController().signal,
+    async (answer) => {
+      fill.awaitsResources = true;
+      await room.promise;
+      fill.awaitsResources = false;
+      assert.deepEqual(await answer.response.bytes(100), bytes);
+    },
   );
   for (let ms = 0; ms < 3 * peerLimits.heldQuietMs; ms += 500) await clock.advance(500);
   room.resolve();
   await reading;
-  assert.deepEqual(Buffer.from(fill.bytes() ?? []), bytes);
 });

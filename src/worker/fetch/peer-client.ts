@@ -12,6 +12,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
+import type { ReceiveOrder } from "../../io/http/receive-run.ts";
 import {
   checksumHeader,
   descriptorHeader,
@@ -29,7 +30,6 @@ import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReply 
 import type { Fill } from "../fill/fill.ts";
 import type { Life } from "../peers/liveness.ts";
 import type { OwnPace } from "../peers/pace.ts";
-import { receiveBlock } from "./receive-block.ts";
 
 export type PeerLimits = {
   readonly connectTimeoutMs: number;
@@ -82,8 +82,6 @@ export type PeerBlockRequest = {
   readonly workersVersion: number;
   /** The block's claimant in a load; the peer trusts this and asks its own neighbour. */
   readonly claimant?: WorkerId;
-  /** Called when bytes are about to arrive. Resources are taken then, not while the peer itself waits. */
-  readonly onHead?: () => Promise<void>;
   /** Set if the requester is in another region: the regions that wait for the block, its own first. */
   readonly waiting?: readonly string[];
   /** Those that load the file at the same time. */
@@ -94,10 +92,16 @@ export type PeerBlockRequest = {
   readonly isWatched?: boolean;
 };
 
-/** What becomes of the blocks of a run, by their places in it. */
-export type RunReader = {
-  readonly onComing: (at: number) => Promise<void>;
-  readonly onBlock: (at: number, claimed: Uint8Array) => void;
+/** A peer's response with blocks, whose body has not been read yet. */
+export type BlockResponse = {
+  readonly response: HttpClientResponse;
+  /** How many of the requested blocks it has. */
+  readonly blockCount: number;
+  readonly checksums: ReceiveOrder["checksums"];
+  /** Fires when the peer is dead or too slow. */
+  readonly signal: AbortSignal;
+  /** Must be told of the bytes that arrive. */
+  readonly onBytes: (bytes: number) => void;
 };
 
 /** Requests whole small files that the peer has or owns. */
@@ -117,9 +121,6 @@ export type GroupRequest = {
 export const groupFilesMax = 256;
 export const groupBytesMax = 8 * 1024 * 1024;
 const groupEntryBytes = 4 + tailBytes;
-const nothing = new Uint8Array(0);
-/** Bytes of a block read before it has a buffer: what a receive thread delivers with the preceding checksum. */
-const beginBytes = 64 - tailBytes;
 
 export class PeerClient {
   readonly #http: HttpClient;
@@ -145,59 +146,15 @@ export class PeerClient {
   }
 
   /**
-   * Fills `fill` from `fill.filledBytes` on, and returns the checksum of the whole block that the peer claims; the caller compares. Throws `unavailable` or `timeout` when
-   * the peer is dead or silent, else what the peer answered, with its list's version in `details.workersVersion`.
+   * Requests consecutive blocks, from the first missing byte on, and lets `take` read the response for as long as the
+   * peer lives. Throws `unavailable` or `timeout` when the peer is dead or silent, else what the peer answered, with its
+   * list's version in `details.workersVersion`.
    */
-  async readBlock(request: PeerBlockRequest, fill: Fill, signal: AbortSignal): Promise<Uint8Array> {
-    let checksum: Uint8Array = nothing;
-    await this.#read(request, [fill], signal, async (response, onBytes) => {
-      await request.onHead?.();
-      checksum = await this.#onlyBlock(response, request, fill, onBytes);
-    });
-    return checksum;
-  }
-
-  /**
-   * Reads consecutive blocks from one response; rejects if the peer does not send all. `onComing` is called at a
-   * block's first bytes and provides its buffer. `onBlock` gets the peer's checksum of each complete block; if it
-   * throws, the response is aborted.
-   */
-  async readRun(
+  async readBlocks(
     request: PeerBlockRequest,
     fills: readonly Fill[],
     signal: AbortSignal,
-    { onComing, onBlock }: RunReader,
-  ): Promise<void> {
-    await this.#read(request, fills, signal, async (response, onBytes) => {
-      const given = Number(response.headers[runHeader] ?? 0);
-      if (!(given > 0)) {
-        // A worker that knows nothing of runs gives the first block.
-        await onComing(0);
-        onBlock(0, await this.#onlyBlock(response, request, fills[0] as Fill, onBytes));
-      }
-      for (const [at, fill] of fills.slice(0, given).entries()) {
-        // The peer may itself be waiting for the next block, so take the buffer only when it starts.
-        const begin = at === 0 ? nothing : new Uint8Array(Math.min(beginBytes, fill.length));
-        if ((await response.readInto(begin)) < begin.length) throw endsEarly(request, fill);
-        await onComing(at);
-        if (at > 0) {
-          fill.append(begin);
-          onBytes(begin.length);
-        }
-        onBlock(at, (await receiveBlock(response, fill, { hasTail: true, onBytes })) ?? nothing);
-      }
-      if (given > 0) await this.#expectEnd(response, request);
-      if (Math.max(1, given) < fills.length)
-        throw new HeadpondError("not-found", `${request.worker} gave ${given} blocks`);
-    });
-  }
-
-  /** One request, and what `take` makes of its answer, for as long as the peer lives. */
-  async #read(
-    request: PeerBlockRequest,
-    fills: readonly Fill[],
-    signal: AbortSignal,
-    take: (response: HttpClientResponse, onBytes: (bytes: number) => void) => Promise<void>,
+    take: (blocks: BlockResponse) => Promise<void>,
   ): Promise<void> {
     const attempt = new AbortController();
     // A neighbour in a load may wait for a long time; the caller monitors its progress.
@@ -205,12 +162,13 @@ export class PeerClient {
     const watch = request.isWatched === true ? unwatched : this.#watch(request, attempt, awaitsResources);
     const [first] = fills as readonly [Fill];
     const { filledBytes } = first;
+    const timeoutMs = this.#limits.blockTimeoutMs * fills.length;
     const onLate = (): void => {
-      if (first.phase === "filling" && first.filledBytes === filledBytes)
-        late = this.#clock.timer(this.#limits.blockTimeoutMs, onLate);
+      if (awaitsResources() || (first.phase === "filling" && first.filledBytes === filledBytes))
+        late = this.#clock.timer(timeoutMs, onLate);
       else attempt.abort(new HeadpondError("timeout", `${request.worker} took too long over block ${first.block}`));
     };
-    let late = this.#clock.timer(this.#limits.blockTimeoutMs, onLate);
+    let late = this.#clock.timer(timeoutMs, onLate);
     const both = AbortSignal.any([signal, attempt.signal]);
     try {
       const response = await this.#http.request({
@@ -218,7 +176,7 @@ export class PeerClient {
         url: blockUrl(request, first, fills.length),
         headers: { [descriptorHeader]: described(first.file.descriptor) },
         signal: both,
-        isBulk: true,
+        isBulk: !first.file.isSmall,
         connectTimeoutMs:
           this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : crossRegionTimeoutFactor),
         idleTimeoutMs: watchedIdleMs,
@@ -226,16 +184,16 @@ export class PeerClient {
       watch.heard();
       if (response.status !== 200) throw await refusal(response);
       response.onLost = request.onBytes;
-      try {
-        await take(response, (bytes) => {
-          watch.heard();
-          this.#onBytes(bytes);
-          request.onBytes?.(bytes);
-        });
-      } catch (error) {
-        response.destroy();
-        throw error;
-      }
+      const onBytes = (bytes: number): void => {
+        watch.heard();
+        this.#onBytes(bytes);
+        request.onBytes?.(bytes);
+      };
+      // A response without the run header has one block (docs/formats/blocks.md).
+      const run = Number(response.headers[runHeader]);
+      const checksums = run > 0 || response.headers[tailHeader] === "xxh64" ? "tail" : { field: checksumHeader };
+      const blockCount = run >= 1 ? Math.min(Math.floor(run), fills.length) : 1;
+      await take({ response, blockCount, checksums, signal: both, onBytes }).finally(() => response.destroy());
     } catch (error) {
       signal.throwIfAborted();
       throw toHeadpondError(error);
@@ -243,26 +201,6 @@ export class PeerClient {
       watch.end();
       late.clear();
     }
-  }
-
-  /** An answer that has one block; its checksum stands where docs/formats/blocks.md says. */
-  async #onlyBlock(
-    response: HttpClientResponse,
-    request: PeerBlockRequest,
-    fill: Fill,
-    onBytes: (bytes: number) => void,
-  ): Promise<Uint8Array> {
-    const hasTail = response.headers[tailHeader] === "xxh64";
-    const checksum = await receiveBlock(response, fill, { hasTail, onBytes });
-    await this.#expectEnd(response, request);
-    return (
-      checksum ?? checksumFrom(response.trailers[checksumHeader] ?? response.headers[checksumHeader], request.worker)
-    );
-  }
-
-  async #expectEnd(response: HttpClientResponse, { worker }: PeerBlockRequest): Promise<void> {
-    if ((await response.readInto(new Uint8Array(1))) === 0) return;
-    throw new HeadpondError("corrupt", `${worker} sent more bytes than its blocks have`);
   }
 
   /** What it gives of the files; their checksums are its word. Throws what it answered, `unavailable`, `timeout` or `corrupt`. */
@@ -459,10 +397,6 @@ export class PeerClient {
   }
 }
 
-function endsEarly({ worker }: PeerBlockRequest, { block }: Fill): HeadpondError {
-  return new HeadpondError("corrupt", `the answer of ${worker} ended before block ${block}`);
-}
-
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string {
   const {
     address,
@@ -514,11 +448,4 @@ async function refusal(response: HttpClientResponse): Promise<HeadpondError> {
   const workers = Number(response.headers[workersHeader]);
   if (!Number.isSafeInteger(workers)) return error;
   return new HeadpondError(error.code, error.message, { details: { ...error.details, workersVersion: workers } });
-}
-
-function checksumFrom(text: string | undefined, worker: WorkerId): Uint8Array {
-  if (text === undefined || !/^[0-9a-f]{16}$/.test(text)) {
-    throw new HeadpondError("corrupt", `${worker} sent a block without a checksum`);
-  }
-  return Buffer.from(text, "hex");
 }

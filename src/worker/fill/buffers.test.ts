@@ -1,10 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
-import { Random } from "../../base/random.ts";
-import { xxh64Hex } from "../../io/hash/hash.ts";
-import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
-import { makeSharedBuffers, SharedBuffer } from "../../io/system/shared-buffers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { FillBuffers } from "./buffers.ts";
 import { Fill } from "./fill.ts";
@@ -16,9 +12,8 @@ const file = { id: "1-1", blockLength: () => bufferBytes } as unknown as CachedF
 async function warmFill(buffers: FillBuffers, block: number): Promise<Fill> {
   const fill = new Fill({ file, block: block as BlockIndex, priority: 0 });
   const buffer = await buffers.take();
-  fill.begin(buffer);
-  fill.append(new Uint8Array(bufferBytes).fill(block));
-  fill.setVerified(fill.digest());
+  fill.begin(buffer.fill(block), bufferBytes);
+  fill.setVerified(new Uint8Array(8));
   fill.setStored();
   buffers.keepWarm(fill, buffer);
   return fill;
@@ -74,45 +69,4 @@ test("no more than lentMax buffers are lent; others are copied from", async () =
   );
   assert.ok(buffers.lend(fills[0] ?? assert.fail(), 10, 10), "one that is lent already may be lent again");
   assert.equal(fills[2]?.copyTo(new Uint8Array(10), 0), 10);
-});
-
-test("a fill takes bytes that lie in their place without a copy, and its digest follows every attempt", async () => {
-  const bytes = new Random(5).bytes(bufferBytes);
-  const buffer = alignedBuffer(64 * 1024);
-  const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
-  fill.begin(buffer);
-  const room = (await fill.room()) ?? assert.fail();
-  assert.equal(room.length, bufferBytes);
-  room.set(bytes.subarray(0, 1000));
-  assert.ok(fill.append(room.subarray(0, 1000)));
-  assert.ok(fill.append(Uint8Array.from(bytes.subarray(1000, 3000))), "from elsewhere");
-  // What came from 2000 on is taken back, and comes otherwise.
-  fill.rewind(2000);
-  assert.equal((await fill.room())?.byteOffset, buffer.byteOffset + 2000);
-  fill.append(new Uint8Array(2096).fill(9));
-  const expected = Buffer.from(bytes);
-  expected.fill(9, 2000);
-  assert.equal(Buffer.from(fill.digest()).toString("hex"), xxh64Hex(expected));
-  assert.ok(expected.equals(fill.bytes() ?? assert.fail()));
-  assert.equal(fill.append(new Uint8Array(1)), false, "more than the block has");
-});
-
-test("a fill that has released its buffer no longer reports on it: the buffer's state is its next owner's", async () => {
-  const memory = makeSharedBuffers(1, 64 * 1024);
-  const bytes = new Random(6).bytes(bufferBytes);
-  const former = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
-  former.begin(memory);
-  former.append(bytes.subarray(0, 3000));
-  let isLeft = false;
-  former.onLeft(() => (isLeft = true));
-  former.detach();
-  assert.ok(isLeft, "whoever sends from it is told");
-  const next = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
-  next.begin(memory);
-  next.append(bytes.subarray(0, 2000));
-  former.rewind(0);
-  await former.room();
-  next.append(bytes.subarray(2000));
-  assert.equal(Buffer.from(next.digest()).toString("hex"), xxh64Hex(bytes));
-  assert.equal(new SharedBuffer(memory).filledBytes, bufferBytes);
 });

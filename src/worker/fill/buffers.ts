@@ -8,8 +8,8 @@
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { sharedMemoryOf, untilWriterStopped } from "../../io/system/shared-buffers.ts";
 import { smallBytes } from "../cache/index-file.ts";
+import { readerPriority } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 
 /** Bytes of a fill that stay valid until they are given back, exactly once. */
@@ -17,6 +17,9 @@ export type Loan = { readonly bytes: Uint8Array; giveBack(): void };
 
 /** 16 MiB, made when they are needed. */
 const smallCountMax = 256;
+
+/** Blocks of loads stay warm only for peers that are slightly late, so a load leaves most buffers untouched. */
+const warmOfLoadsMax = 4;
 
 type Warm = Map<string, { readonly fill: Fill; readonly buffer: Buffer }>;
 
@@ -79,24 +82,24 @@ export class FillBuffers {
     return this.#pool.take(signal);
   }
 
-  give(buffer: Buffer): void {
-    if (this.#lent.has(buffer)) this.#awaited.add(buffer);
-    else this.#toPool(buffer);
+  /** A further buffer for a ring, if fewer than `share` of the permanent ones are in use. */
+  tryTake(share: number): Buffer | undefined {
+    if (this.takenCount >= this.countMax * share) return undefined;
+    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm);
+    return this.#pool.tryTake();
   }
 
-  /** Lends bytes that have arrived; undefined if they are not in memory or too many buffers are lent. */
+  /** `unread`: the buffer is free only when this resolves. */
+  give(buffer: Buffer, unread?: Promise<void>): void {
+    if (unread !== undefined) void unread.then(() => this.give(buffer));
+    else if (this.#lent.has(buffer)) this.#awaited.add(buffer);
+    else this.#poolOf(buffer).give(buffer);
+  }
+
+  /** Lends verified bytes; undefined if they are not in memory or too many buffers are lent. */
   lend(fill: Fill, offset: number, lengthMax: number): Loan | undefined {
     const bytes = fill.bytes()?.subarray(offset, offset + lengthMax);
-    return bytes === undefined || bytes.length === 0 ? undefined : this.#lend(fill, bytes);
-  }
-
-  /** Lends the whole block, including future bytes, to a thread that sends them as they arrive. */
-  lendAll(fill: Fill): Loan | undefined {
-    const bytes = fill.buffer?.subarray(0, fill.length);
-    return bytes === undefined || sharedMemoryOf(bytes) === undefined ? undefined : this.#lend(fill, bytes);
-  }
-
-  #lend(fill: Fill, bytes: Uint8Array): Loan | undefined {
+    if (bytes === undefined || bytes.length === 0) return undefined;
     const buffer = fill.buffer as Buffer;
     const loans = this.#lent.get(buffer) ?? 0;
     if (loans === 0 && this.#lent.size >= this.#lentMax) return undefined;
@@ -112,6 +115,9 @@ export class FillBuffers {
     const warm = pool === this.#pool ? this.#warm : this.#smallWarm;
     warm.set(key, { fill, buffer });
     if (pool.waiterCount > 0 || (pool === this.#pool && pool.takenCount > this.countMax)) this.#retireOldest(warm);
+    if (warm !== this.#warm || fill.priority === readerPriority) return;
+    const ofLoads = [...warm].filter(([, entry]) => entry.fill.priority !== readerPriority);
+    for (const [oldest] of ofLoads.slice(0, -warmOfLoadsMax)) this.#retire(oldest);
   }
 
   warm(id: string, block: number): Fill | undefined {
@@ -133,17 +139,9 @@ export class FillBuffers {
     }
     this.#lent.delete(buffer);
     const pool = this.#poolOf(buffer);
-    if (this.#awaited.delete(buffer)) this.#toPool(buffer);
+    if (this.#awaited.delete(buffer)) pool.give(buffer);
     // A waiter found only lent buffers to evict.
     else if (pool.waiterCount > 0) this.#retireOldest(pool === this.#pool ? this.#warm : this.#smallWarm);
-  }
-
-  /** An aborted read may still write to the buffer for a moment. */
-  #toPool(buffer: Buffer): void {
-    const pool = this.#poolOf(buffer);
-    const quiet = untilWriterStopped(buffer);
-    if (quiet === undefined) pool.give(buffer);
-    else void quiet.then(() => this.#toPool(buffer));
   }
 
   #poolOf(buffer: Buffer): BufferPool {
@@ -161,8 +159,7 @@ export class FillBuffers {
     const entry = warm.get(key);
     if (entry === undefined) return;
     warm.delete(key);
-    entry.fill.detach();
-    this.give(entry.buffer);
+    this.give(entry.buffer, entry.fill.detach());
   }
 }
 

@@ -1,14 +1,11 @@
 /**
- * One block being fetched: its buffer, its waiters and its outcome. Peers read from the growing buffer before
- * verification, and get a checksum afterwards; readers wait for `verified`. After the block is stored, the buffer stays
- * readable until it is needed elsewhere. Bytes are copied out synchronously, so it can be reclaimed between any two
- * ticks.
+ * One block being fetched: its place in a ring, its waiters and its outcome. Peers follow the ring before verification,
+ * and get a checksum afterwards; readers wait for `verified`. A block that owns a buffer stays readable there after it
+ * is stored, until the buffer is needed elsewhere. Bytes are copied out synchronously, so that can happen at any time.
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
-import { xxh64 } from "../../io/hash/hash.ts";
-import { canHashInPlace, InPlaceHash } from "../../io/system/in-place-hash.ts";
-import { SharedBuffer, sharedMemoryOf, untilWriterStopped } from "../../io/system/shared-buffers.ts";
+import { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
 import type { Priority } from "../slots.ts";
@@ -37,25 +34,19 @@ export class Fill {
   readsOrigin = false;
   /** Set during an origin read for readers: hands the rest of the fetch over to another worker. */
   handOver: ((to: WorkerId) => void) | undefined;
-  /** The source is ready, and the fill waits for a slot, a buffer or the egress meter. */
-  awaitsResources = false;
-  /** Bytes after this block that will be read next; the under store may be asked for them in one request. */
-  aheadBytes = 0;
   /** Resolves when readers may use the bytes; rejects if the fetch fails. */
   readonly verified: Promise<void>;
   /** Resolves when the block is present in the cache; rejects also when only that failed. */
   readonly stored: Promise<void>;
   #phase: FillPhase = "filling";
   #buffer: Uint8Array | undefined;
-  #filledBytes = 0;
-  /** The buffer, if threads fill it or send from it. */
-  #shared: SharedBuffer | undefined;
-  /** Hashes the bytes while they are still in the CPU cache. */
-  #hash: InPlaceHash | undefined;
+  #ring: Ring | undefined;
+  #ringBlock = 0;
+  #awaitsResources = false;
   #checksum: Uint8Array | undefined;
   #error: unknown;
-  #waiters = new Set<() => void>();
-  readonly #leavers = new Set<() => void>();
+  /** Resolves at the next change of the phase or the ring. */
+  #changed: PromiseWithResolvers<void> | undefined;
   readonly #verified = Promise.withResolvers<void>();
   readonly #stored = Promise.withResolvers<void>();
 
@@ -82,10 +73,29 @@ export class Fill {
   }
 
   get filledBytes(): number {
-    return this.#filledBytes;
+    return this.#checksum === undefined ? (this.#ring?.receivedOf(this.#ringBlock) ?? 0) : this.length;
   }
 
-  /** While its bytes are in memory: the buffer that they are in. */
+  /** The source is ready, and this worker is not: it waits for a slot, a buffer, a rate limit, the disk or a follower. */
+  get awaitsResources(): boolean {
+    return this.#awaitsResources || (this.#ring?.get("waiting") ?? 0) > 0;
+  }
+
+  set awaitsResources(awaits: boolean) {
+    this.#awaitsResources = awaits;
+  }
+
+  /** The ring that the bytes arrive in or are still in. */
+  get ring(): Ring | undefined {
+    return this.#ring;
+  }
+
+  /** The block's number in `ring`. */
+  get ringBlock(): number {
+    return this.#ringBlock;
+  }
+
+  /** The buffer that this block owns. In a run, earlier blocks may pass through it first. */
   get buffer(): Uint8Array | undefined {
     return this.#buffer;
   }
@@ -104,93 +114,60 @@ export class Fill {
     if (this.#phase === "failed") throw this.#error;
   }
 
-  /** The bytes so far start in this buffer. */
-  begin(buffer: Uint8Array): void {
+  /** Takes a buffer that already has `filledBytes` of the block, as a ring of its own. */
+  begin(buffer: Uint8Array, filledBytes = 0): void {
+    const ring = Ring.create([buffer], this.length, this.length);
+    ring.occupy(0);
+    ring.set("received", filledBytes);
     this.#buffer = buffer;
-    this.#filledBytes = 0;
-    this.#shared = sharedMemoryOf(buffer) === undefined ? undefined : new SharedBuffer(buffer);
-    this.#shared?.cut(0);
-    if (this.#waiters.size > 0) this.#shared?.await();
-    this.#hash = this.#shared?.hash ?? (canHashInPlace(buffer) ? new InPlaceHash(buffer) : undefined);
+    this.join(ring, 0);
+  }
+
+  /** The bytes will arrive as this block of the ring. */
+  join(ring: Ring, ringBlock: number): void {
+    this.#ring?.set("closed", 1);
+    this.#ring = ring;
+    this.#ringBlock = ringBlock;
+    this.#wake();
   }
 
   /** Discards the bytes after this offset, following a failed attempt. */
   rewind(filledBytes: number): void {
-    this.#hash?.rewind(filledBytes);
-    this.#shared?.cut(filledBytes);
-    this.#filledBytes = filledBytes;
+    this.#ring?.set("received", this.#ringBlock * this.#ring.ref.blockBytes + filledBytes);
   }
 
-  /**
-   * The destination of the next bytes; a source may write there directly before it calls `append`. Call it again for
-   * each attempt, after the previous one has stopped writing.
-   */
-  async room(): Promise<Uint8Array | undefined> {
-    while (this.#buffer !== undefined) {
-      const quiet = untilWriterStopped(this.#buffer);
-      if (quiet === undefined) break;
-      await quiet;
-    }
-    // Bytes that were written but not appended are discarded.
-    this.rewind(this.#filledBytes);
-    return this.#buffer?.subarray(this.#filledBytes, this.length);
+  /** An attempt may break between the last byte and the checksum, and no source serves an empty range. */
+  keepLastByteMissing(): void {
+    if (this.#phase === "filling" && this.filledBytes === this.length) this.rewind(this.length - 1);
   }
 
-  /** Appends the chunk, copying it unless it is already in place. False if it would exceed the block. */
-  append(chunk: Uint8Array): boolean {
-    const buffer = this.#buffer;
-    if (buffer === undefined || this.#filledBytes + chunk.length > this.length) return false;
-    const isInPlace = chunk.buffer === buffer.buffer && chunk.byteOffset === buffer.byteOffset + this.#filledBytes;
-    if (!isInPlace) buffer.set(chunk, this.#filledBytes);
-    this.#filledBytes += chunk.length;
-    this.#hash?.update(this.#filledBytes);
-    this.#shared?.grow(this.#filledBytes);
-    this.#wake();
-    return true;
+  /** The whole block has been read from the disk into the buffer. */
+  setFilled(checksum: Uint8Array): void {
+    this.#ring?.checksumOf(0).set(checksum);
+    this.#ring?.set("received", this.length);
+    this.#ring?.set("verified", 1);
   }
 
-  /** The whole block has been put into the buffer. */
-  setFilled(): void {
-    this.#filledBytes = this.length;
-    this.#shared?.grow(this.length);
-  }
-
-  /** xxh64 of all bytes so far. */
-  digest(): Uint8Array {
-    return this.#hash?.digest(this.#filledBytes) ?? xxh64(this.bytes() ?? new Uint8Array(0));
-  }
-
-  /** All bytes so far, without a copy; valid only in this tick. */
+  /** The verified bytes, without a copy; valid only in this tick. */
   bytes(): Uint8Array | undefined {
-    return this.#buffer?.subarray(0, this.#filledBytes);
+    return this.isReadable ? this.#buffer?.subarray(0, this.length) : undefined;
   }
 
-  /** Copies bytes from `offset` on; returns how many (0: none yet), or undefined when the buffer is gone. */
+  /** Copies verified bytes from `offset` on. Returns how many, or undefined if they are not in memory. */
   copyTo(target: Uint8Array, offset: number): number | undefined {
-    if (this.#buffer === undefined) return undefined;
-    const count = Math.min(target.length, this.#filledBytes - offset);
-    if (count <= 0) return 0;
-    target.set(this.#buffer.subarray(offset, offset + count));
-    return count;
+    const bytes = this.bytes()?.subarray(offset, offset + target.length);
+    if (bytes !== undefined) target.set(bytes);
+    return bytes?.length;
   }
 
   /** Resolves when there are more than `bytes` bytes, or the phase is no longer `filling`. */
-  async progress(bytes: number): Promise<void> {
-    while (this.#phase === "filling" && this.#filledBytes <= bytes) {
-      this.#shared?.await();
-      await new Promise<void>((resolve) => this.#waiters.add(resolve));
-    }
-  }
-
-  /** Like `progress`, for zero-copy senders: bytes count as soon as a receive thread has written them. */
   async arrival(bytes: number): Promise<void> {
-    if (this.#shared === undefined || this.#shared.filledBytes <= bytes) await this.progress(bytes);
-  }
-
-  /** Calls back if the buffer is reclaimed before the block is complete. Returns a function that unsubscribes. */
-  onLeft(callback: () => void): () => void {
-    this.#leavers.add(callback);
-    return () => this.#leavers.delete(callback);
+    const isThere = (): boolean => this.#phase !== "filling" || this.filledBytes > bytes;
+    while (!isThere()) {
+      const ring = this.#ring;
+      if (ring === undefined) await (this.#changed ??= Promise.withResolvers()).promise;
+      else await ring.until(() => this.#ring !== ring || isThere());
+    }
   }
 
   setVerified(checksum: Uint8Array): void {
@@ -203,34 +180,33 @@ export class Fill {
   setStored(): void {
     this.#phase = "stored";
     this.#stored.resolve();
-    this.#wake();
   }
 
-  /** A block that was verified but could not be stored stays readable for its waiters until its buffer is reclaimed. */
   fail(error: unknown): void {
+    const ring = this.#phase === "filling" ? this.#ring : undefined;
     this.#error = error;
     this.#phase = "failed";
+    ring?.set("closed", 1);
     this.#verified.reject(error);
     this.#stored.reject(error);
-    for (const left of this.#leavers) left();
     this.#wake();
   }
 
-  /** Gives up the buffer. Bytes of a failed attempt are lost, and peers in mid-transfer wait for the next attempt. */
-  detach(): void {
+  /**
+   * Leaves the ring and gives up the buffer. Bytes of a failed attempt are lost, and peers in mid-transfer wait for the
+   * next attempt. Returns a promise if one of them is reading the buffer right now.
+   */
+  detach(): Promise<void> | undefined {
+    const ring = this.#ring;
+    const unread = this.#buffer === undefined ? undefined : ring?.evict(this.#ringBlock);
     this.#buffer = undefined;
-    // Their state is stored with the buffer and passes to its next owner.
-    this.#shared = undefined;
-    this.#hash = undefined;
-    if (this.#phase === "filling") this.#filledBytes = 0;
-    if (this.#phase === "filling" || this.#phase === "failed") for (const left of this.#leavers) left();
-    this.#wake();
+    this.#ring = undefined;
+    if (this.#phase === "filling") ring?.set("closed", 1);
+    return unread;
   }
 
   #wake(): void {
-    const waiters = this.#waiters;
-    if (waiters.size === 0) return;
-    this.#waiters = new Set();
-    for (const wake of waiters) wake();
+    this.#changed?.resolve();
+    this.#changed = undefined;
   }
 }

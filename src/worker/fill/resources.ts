@@ -1,18 +1,21 @@
 /**
  * The resources of one fill: a slot for its kind of source, and a buffer. Both are taken when bytes are about to arrive
- * and held across attempts, so that a retry can resume. Ends with `store`, `keep` or `giveUp`.
+ * and held across attempts, so that a retry can resume. Ends with `store`, `adopt`, `keep` or `giveUp`.
  */
 
-import { readerPriority, Slots } from "../slots.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { type Priority, readerPriority, Slots } from "../slots.ts";
 import type { FillBuffers } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
 
 export type FillLimits = {
-  /** Blocks read from one under store at once. */
+  /** Runs read from one under store at once. */
   readonly originReadsMax: number;
   /** How many of them have permanent buffers; further reads use free or temporary ones. */
   readonly originReadsKept: number;
-  /** Concurrent block reads from peers; as many again for blocks that this worker fetches for its region. */
+  /** Concurrent runs from peers; as many again for blocks that this worker fetches for its region. */
   readonly peerReadsMax: number;
   /** How many of them have permanent buffers. */
   readonly peerReadsKept: number;
@@ -20,8 +23,19 @@ export type FillLimits = {
   readonly diskReadsMax: number;
   /** How many of them have permanent buffers. */
   readonly diskReadsKept: number;
-  /** Blocks that the disk is given at once. */
+  /** Blocks that the main thread gives the disk at once. Each run also writes from its ring. */
   readonly diskWritesMax: number;
+  /** Buffers in the ring of a load's run. It gets one if more than half of the permanent buffers are in use. */
+  readonly ringBlocks: number;
+  /** How long a run waits for late followers in all, before they must read from the file. */
+  readonly holdMs: number;
+};
+
+/** Collects the CRCs that I/O threads compute as blocks arrive. */
+export type BlockCrcs = {
+  crcFor(file: CachedFile): CrcAlgorithm | undefined;
+  /** `crc` is hexadecimal, and `checksum` is the block's xxh64. */
+  onCrc(file: CachedFile, block: BlockIndex, crc: string, checksum: Uint8Array): void;
 };
 
 /** Reads that have permanent buffers. */
@@ -50,13 +64,15 @@ export class FillCapacity {
   readonly ownReads: Slots;
   readonly diskReads: Slots;
   readonly diskWrites: Slots;
-  readonly #limits: FillLimits;
+  readonly limits: FillLimits;
+  readonly digests: BlockCrcs;
   #writesBeside = 0;
 
-  constructor(buffers: FillBuffers, limits: FillLimits, signal: AbortSignal) {
+  constructor(buffers: FillBuffers, limits: FillLimits, digests: BlockCrcs, signal: AbortSignal) {
+    this.digests = digests;
     this.buffers = buffers;
     this.signal = signal;
-    this.#limits = limits;
+    this.limits = limits;
     this.peerReads = new Slots({ name: "peer reads", limit: limits.peerReadsMax });
     this.ownReads = new Slots({ name: "own blocks from peers", limit: limits.peerReadsMax });
     this.diskReads = new Slots({ name: "disk reads", limit: limits.diskReadsMax });
@@ -69,7 +85,7 @@ export class FillCapacity {
    * disk cannot take all memory. If true, `endWriteBeside` must follow.
    */
   beginWriteBeside({ priority }: Fill): boolean {
-    const reads = ownReadsKept(this.#limits);
+    const reads = ownReadsKept(this.limits);
     const needed = reads + Math.max(peerBuffersMin, this.peerReads.takenCount + this.ownReads.takenCount);
     const countMax = priority === readerPriority ? this.buffers.surgeCountMax : this.buffers.countMax;
     if (this.#writesBeside >= countMax - needed) return false;
@@ -84,13 +100,13 @@ export class FillCapacity {
 
 export class FillResources {
   readonly fill: Fill;
-  readonly #room: FillCapacity;
+  readonly capacity: FillCapacity;
   readonly #slots = new Map<Slots, () => void>();
   #buffer: Buffer | undefined;
 
   constructor(fill: Fill, room: FillCapacity) {
     this.fill = fill;
-    this.#room = room;
+    this.capacity = room;
   }
 
   /** Other fills wait for a slot that this one holds. */
@@ -100,24 +116,52 @@ export class FillResources {
   }
 
   /** Waits for a slot of this kind, unless it has one. */
-  async takeSlot(slots: Slots): Promise<void> {
+  async takeSlot(slots: Slots, priority = (): Priority => this.fill.priority): Promise<void> {
     if (this.#slots.has(slots)) return;
-    this.#slots.set(slots, await slots.take(() => this.fill.priority, this.#room.signal));
+    this.#slots.set(slots, await slots.take(priority, this.capacity.signal));
   }
 
   /** Waits for a buffer, unless it has one. */
   async takeBuffer(): Promise<Buffer> {
     if (this.#buffer === undefined) {
-      this.#buffer = await this.#room.buffers.take(this.#room.signal, this.fill.file.isSmall);
+      this.#buffer = await this.capacity.buffers.take(this.capacity.signal, this.fill.file.isSmall);
       this.fill.begin(this.#buffer);
     }
     return this.#buffer;
   }
 
+  /** A buffer for a further slot of a ring, if one can be spared. */
+  tryTakeBuffer(isForReader: boolean): Buffer | undefined {
+    this.#buffer = this.capacity.buffers.tryTake(isForReader ? 1 : 0.5);
+    if (this.#buffer !== undefined) this.fill.begin(this.#buffer);
+    return this.#buffer;
+  }
+
+  /** Continues alone after a run has ended early: takes the buffer that has this block's bytes, and the run's slot. */
+  takeOver(bufferOwner: FillResources, slotOwner: FillResources, filledBytes: number): void {
+    const buffer = bufferOwner.#buffer as Buffer;
+    const slots = [...slotOwner.#slots];
+    bufferOwner.#buffer = undefined;
+    slotOwner.#slots.clear();
+    void bufferOwner.fill.detach();
+    for (const [kind, give] of slots) this.#slots.set(kind, give);
+    this.#buffer = buffer;
+    this.fill.begin(buffer, filledBytes);
+  }
+
+  /** The block has passed through a ring into the file. */
+  async adopt(checksum: Uint8Array): Promise<void> {
+    const { fill } = this;
+    fill.setVerified(checksum);
+    void fill.detach();
+    fill.file.adopt(fill.block, checksum);
+    fill.setStored();
+  }
+
   /** Releases the verified block to readers. Resolves when it is present in the cache. */
   async store(checksum: Uint8Array): Promise<void> {
     const { fill } = this;
-    const { diskWrites } = this.#room;
+    const { diskWrites } = this.capacity;
     const buffer = this.#buffer as Buffer;
     fill.setVerified(checksum);
     if (fill.file.isSmall) {
@@ -127,7 +171,7 @@ export class FillResources {
       this.#keepWarm(buffer);
       return;
     }
-    const isBeside = this.#room.beginWriteBeside(fill);
+    const isBeside = this.capacity.beginWriteBeside(fill);
     if (isBeside) this.#giveSlots();
     try {
       // Finish the write even if the worker is stopping.
@@ -138,14 +182,14 @@ export class FillResources {
       );
       this.#keepWarm(buffer);
     } finally {
-      if (isBeside) this.#room.endWriteBeside();
+      if (isBeside) this.capacity.endWriteBeside();
       this.#giveSlots();
     }
   }
 
   /** The block came from the disk, whole and right. */
   keep(checksum: Uint8Array): void {
-    this.fill.setFilled();
+    this.fill.setFilled(checksum);
     this.fill.setVerified(checksum);
     this.#keepWarm(this.#buffer as Buffer);
     this.#giveSlots();
@@ -155,17 +199,14 @@ export class FillResources {
   giveUp(): void {
     const buffer = this.#buffer;
     this.#buffer = undefined;
-    if (buffer !== undefined) {
-      this.fill.detach();
-      this.#room.buffers.give(buffer);
-    }
+    if (buffer !== undefined) this.capacity.buffers.give(buffer, this.fill.detach());
     this.#giveSlots();
   }
 
   #keepWarm(buffer: Buffer): void {
     this.fill.setStored();
     this.#buffer = undefined;
-    this.#room.buffers.keepWarm(this.fill, buffer);
+    this.capacity.buffers.keepWarm(this.fill, buffer);
   }
 
   #giveSlots(): void {

@@ -2,23 +2,20 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { BlockIndex, JobId } from "../../base/ids.ts";
+import type { JobId } from "../../base/ids.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { workerLimits } from "../limits.ts";
-import { readerPriority } from "../slots.ts";
 
 const limits = { claims: { ...workerLimits.claims, isOn: true } };
 
-/** Reads that a store whose answers go on had to be asked for. */
+/** Makes the store stream ranges, as HTTP stores do, and counts its reads. */
 function countRequests(cluster: TestCluster): () => number {
-  const { memory } = cluster;
+  const { memory, origin } = cluster;
   const read = memory.read.bind(memory);
-  const open = new Set<number>();
   let requests = 0;
+  Object.assign(origin.traits, { streamsRanges: true });
   memory.read = (key, options) => {
-    const { position, length, aheadBytes = 0 } = options;
-    if (!open.delete(position)) requests++;
-    if (aheadBytes > 0) open.add(position + length);
+    requests++;
     return read(key, options);
   };
   return () => requests;
@@ -49,27 +46,4 @@ test("where blocks come fast, workers that share a file out ask for several at o
   const blocks = 600;
   const requests = await requestsOfLoad(3, blocks, 2);
   assert.ok(requests < 0.7 * blocks, `${requests} requests for ${blocks} blocks`);
-});
-
-test("the store is not asked for a block that a reader has taken out of its turn", async () => {
-  await withCluster(async (cluster) => {
-    const { memory } = cluster;
-    const read = memory.read.bind(memory);
-    const ahead = new Map<number, number>();
-    memory.read = (key, options) => {
-      ahead.set(options.position / testBlockBytes, (options.aheadBytes ?? 0) / testBlockBytes);
-      return read(key, options);
-    };
-    const worker = await cluster.addWorker("alone", { limits });
-    const { file } = cluster.addFile(150 * testBlockBytes);
-    cluster.origin.inject({ operation: "read", fault: { kind: "delay", durationMs: 60 } });
-    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: [file] });
-    const isRunning = (): boolean => worker.fetcher.activeFills > 2;
-    await cluster.until("the first run has begun", isRunning);
-    const cached = worker.cache.get(file.id) ?? assert.fail();
-    worker.fetcher.start(cached, 2 as BlockIndex, { priority: readerPriority });
-    await cluster.until("all is there", () => cached.isComplete, 60_000);
-    assert.equal(ahead.get(0), 2);
-    assert.equal(ahead.get(1), 0);
-  });
 });

@@ -20,7 +20,11 @@ export type CutOffDependencies = {
 };
 
 /** Aborts the attempt when the region counts as cut off. */
-export function watchCutOff(fill: Fill, given: CutOffDependencies, attempt: AbortController): ProgressWatchdog {
+export function watchCutOff(
+  fill: Pick<Fill, "filledBytes" | "priority">,
+  given: CutOffDependencies,
+  attempt: AbortController,
+): ProgressWatchdog {
   const { clock, hasMaster, heardMs, cutOffMs } = given;
   return new ProgressWatchdog({
     clock,
@@ -44,7 +48,7 @@ export type Whereabouts = {
 
 /** Extends the error with everything else that is unreachable. */
 export function absentBlock(
-  fill: Fill,
+  fill: Pick<Fill, "file" | "block">,
   thrown: unknown,
   { domain, away, hasMaster, store }: Whereabouts,
 ): HeadpondError {

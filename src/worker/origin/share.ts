@@ -8,8 +8,8 @@ import type { MountId } from "../../base/ids.ts";
 import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ReadBudget } from "../../under-store/under-store.ts";
+import { RateLimiter } from "../rate-limiter.ts";
 import { type Priority, Slots } from "../slots.ts";
-import { RateLimiter } from "./rate-limiter.ts";
 import { RateMeter } from "./rate-meter.ts";
 
 /** Burst size of the rate limiters. */
@@ -106,8 +106,12 @@ export class OriginShare {
   budget(
     priority: () => Priority,
     stopped: AbortSignal,
-  ): ReadBudget & { readonly pace: (bytes: number) => Promise<void> | undefined } {
+  ): ReadBudget & {
+    readonly pace: (bytes: number) => Promise<void> | undefined;
+    readonly stepBytes: number | undefined;
+  } {
     return {
+      stepBytes: this.#bytes.stepBytes,
       beforeRequest: async (signal) => {
         const sinceMs = this.#clock.monotonicMs();
         const either = signal ?? stopped;

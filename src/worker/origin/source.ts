@@ -1,6 +1,6 @@
 /**
- * Reads a block from its under store, conditional on the etag, so the result is exactly that content or an error.
- * Keeps to this worker's quota (shares.ts) and waits out throttling. A block gets `attemptsMax` attempts in total, each
+ * Reads a run from its under store, conditional on the etag, so the result is exactly that content or an error.
+ * Keeps to this worker's quota (shares.ts) and waits out throttling. A run gets `attemptsMax` attempts in total, each
  * resuming at the last byte: those that a store's own request gate has made are not made again here.
  */
 
@@ -8,18 +8,19 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { RangeChecksum, UnderStore } from "../../under-store/under-store.ts";
-import { equalBytes } from "../cache/cached-file.ts";
+import { CallerError, type RangeChecksum, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { Fill } from "../fill/fill.ts";
+import type { Run, RunPart } from "../fill/run.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
 import type { OriginShares } from "./shares.ts";
 import { StoodAside } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
 
 export type OriginLimits = {
-  /** Failed requests for one block, including those that the store's request gate retried. */
+  /** Failed requests for one run, including those that the store's request gate retried. */
   readonly attemptsMax: number;
   /** Wait before the second attempt; doubles. */
   readonly backoffMs: number;
@@ -62,10 +63,10 @@ export type OriginDependencies = {
     length: number,
   ) => Promise<Uint8Array | undefined>;
   /** Every byte that arrived, also of attempts that failed. */
-  readonly onBytes: (fill: Pick<Fill, "file">, bytes: number) => void;
+  readonly onBytes: (run: Pick<Fill, "file">, bytes: number) => void;
   /** Bytes that arrived in addition to the requested ones. */
-  readonly onUnused?: (fill: Pick<Fill, "file">, bytes: number) => void;
-  readonly onRestarted: (fill: Fill) => void;
+  readonly onUnused?: (run: Pick<Fill, "file">, bytes: number) => void;
+  readonly onRestarted: (run: Pick<Fill, "file">) => void;
   /** Whether any master can be reached. */
   readonly hasMaster: () => boolean;
   /** The mount's name, for messages. */
@@ -93,11 +94,11 @@ export type Patience = {
 };
 
 /**
- * Fills the block to its end, from `fill.filledBytes` on: bytes before must come from this origin, too. Throws
+ * Fills the run to its end, from `run.filledBytes` on: bytes before must come from this origin, too. Throws
  * `version-mismatch` when the content is no longer there; the file is marked stale then.
  */
 export async function readOrigin(
-  fill: Fill,
+  run: Run,
   dependencies: OriginDependencies,
   patience: Patience,
   signal: AbortSignal,
@@ -107,24 +108,25 @@ export async function readOrigin(
   let anew = 0;
   for (let attempts = 0; ; ) {
     try {
-      await readOnce(fill, dependencies, patience, anew < limits.restartsMax, signal);
+      await readOnce(run, dependencies, patience, anew < limits.restartsMax, signal);
       return;
     } catch (thrown) {
+      if (run.isComplete) return;
       if (signal.aborted) throw signal.reason;
-      if (thrown instanceof StoodAside) throw thrown;
+      if (thrown instanceof StoodAside || run.hasDiskFailed) throw thrown;
       if (thrown instanceof ReadRestarted) {
         anew++;
-        dependencies.onRestarted(fill);
+        dependencies.onRestarted(run);
         continue;
       }
       const error = toHeadpondError(thrown);
       if (error.code === "version-mismatch" || error.code === "not-found") {
-        fill.file.setStale(true);
-        throw changedContent(fill, error);
+        run.file.setStale(true);
+        throw changedContent(run, error);
       }
       if (error.code === "overloaded") {
         const waitMs = Number(error.details?.["retryAfterMs"] ?? 1000);
-        dependencies.shares.of(fill.file.descriptor.mountId).throttled(waitMs);
+        dependencies.shares.of(run.file.descriptor.mountId).throttled(waitMs);
         const waitedMs = clock.monotonicMs() - throttledSinceMs;
         if (waitedMs + waitMs > limits.patienceMs) throw error;
         await clock.sleep(waitMs, signal);
@@ -141,59 +143,78 @@ export async function readOrigin(
 }
 
 async function readOnce(
-  fill: Fill,
+  run: Run,
   dependencies: OriginDependencies,
   patience: Patience,
   mayAskAnew: boolean,
   signal: AbortSignal,
 ): Promise<void> {
   const { underStore, onBytes, onUnused, shares, limits } = dependencies;
-  const { descriptor } = fill.file;
+  const { descriptor } = run.file;
   const store = await underStore(descriptor.mountId);
-  const room = await fill.room();
   signal.throwIfAborted();
+  run.current.keepLastByteMissing();
   const attempt = new AbortController();
   const onAbort = (): void => attempt.abort(signal.reason);
   signal.addEventListener("abort", onAbort, { once: true });
-  const watch = new ReadWatch(fill, dependencies, patience, attempt, { mayAskAnew, store });
-  const { throttled, beforeRequest, pace } = shares.of(descriptor.mountId).budget(() => fill.priority, attempt.signal);
-  const stopped = new Promise<never>((_, reject) => {
-    attempt.signal.addEventListener("abort", () => reject(attempt.signal.reason as Error), { once: true });
-  });
-  stopped.catch(() => {});
-  let told: RangeChecksum | undefined;
-  try {
+  const watch = new ReadWatch(run, dependencies, patience, attempt, { mayAskAnew, store });
+  const share = shares.of(descriptor.mountId);
+  const { throttled, beforeRequest, pace, stepBytes } = share.budget(() => run.priority, attempt.signal);
+  /** Call when the bytes are in the ring. */
+  const onReceived = (bytes: number): Promise<void> | undefined => {
+    if (attempt.signal.aborted) return undefined;
+    watch.heard();
+    if (!watch.isLate) return watch.unhurried(pace(bytes));
+    attempt.abort(new ReadRestarted());
+    return undefined;
+  };
+  const receive: NonNullable<ReadOptions["receive"]> = async (response, { endsBody, onBytes: count }) => {
+    let countedTo = run.filledBytes;
+    const onProgress = (bytes: number): Promise<void> | undefined => {
+      countedTo += bytes;
+      count(bytes);
+      onBytes(run, bytes);
+      return onReceived(bytes);
+    };
+    const order = { checksums: "none", endsBody, stepBytes, signal: attempt.signal, onBytes: onProgress } as const;
+    const outcome = await run.receive(response, order).catch((error: unknown) => {
+      // The store resumes at the bytes that it has counted, and a thread that died may have received more.
+      const mayResume = !run.hasDiskFailed && !attempt.signal.aborted && countedTo === run.filledBytes;
+      throw mayResume ? error : new CallerError(error);
+    });
+    if (outcome === "long") throw new CallerError(wrongBytes(run, "more bytes than it announced"));
+  };
+  const read = async ({ position, length, into, append }: RunPart): Promise<Uint8Array | undefined> => {
+    let told: RangeChecksum | undefined;
     const reading = store.read(descriptor.key, {
-      position: fill.block * descriptor.blockSizeBytes + fill.filledBytes,
-      length: fill.length - fill.filledBytes,
+      position,
+      length,
       etag: descriptor.etag,
-      aheadBytes: fill.aheadBytes,
       signal: attempt.signal,
-      ...(room === undefined ? {} : { into: room }),
+      ...(store.traits.streamsRanges === true ? { receive } : { into }),
       onChecksum: (checksum) => {
         told = checksum;
       },
       onChunk: (chunk) => {
-        onBytes(fill, chunk.length);
+        onBytes(run, chunk.length);
         // A store that ignores its signal must not write into a buffer that has been reused.
-        if (attempt.signal.aborted) throw attempt.signal.reason;
-        watch.heard();
-        if (!fill.append(chunk)) throw wrongLength(fill, "more bytes than asked for");
-        if (watch.isLate) {
-          attempt.abort(new ReadRestarted());
-          throw attempt.signal.reason;
-        }
-        return watch.unhurried(pace(chunk.length));
+        attempt.signal.throwIfAborted();
+        return append(chunk)?.then(() => onReceived(chunk.length)) ?? onReceived(chunk.length);
       },
-      onUnused: (bytes) => onUnused?.(fill, bytes),
+      onUnused: (bytes) => onUnused?.(run, bytes),
       signpost: () => dependencies.signpost(descriptor),
       relay: async (position, length) => dependencies.relay?.(descriptor, position, length),
       budget: { throttled, beforeRequest: (by) => watch.unhurried(beforeRequest(by)), backoffMs: limits.backoffMs },
     });
-    reading.catch(() => {});
-    await Promise.race([reading, stopped]);
-    if (fill.filledBytes !== fill.length) throw wrongLength(fill, `${fill.filledBytes} of ${fill.length} bytes`);
-    checkChecksum(fill, told);
+    await untilAborted(reading, attempt.signal);
+    // Another cluster sends the checksums of its blocks.
+    const blockStart = position - (position % descriptor.blockSizeBytes);
+    return told?.position === blockStart && told.length === position + length - blockStart ? told.xxh64 : undefined;
+  };
+  try {
+    const outcome = await run.readFrom(store.traits.streamsRanges === true, read);
+    if (outcome === "short") throw wrongBytes(run, `${run.current.filledBytes} of ${run.current.length} bytes`);
+    if (outcome === "mismatch") throw wrongBytes(run, "damaged bytes");
   } finally {
     watch.end();
     attempt.abort(isOver);
@@ -201,26 +222,18 @@ async function readOnce(
   }
 }
 
-/** Verifies the block if the store is another cluster, which sends block checksums. A mismatch discards all bytes. */
-function checkChecksum(fill: Fill, told: RangeChecksum | undefined): void {
-  const { descriptor } = fill.file;
-  const isOfBlock = told?.length === fill.length && told.position === fill.block * descriptor.blockSizeBytes;
-  if (told === undefined || !isOfBlock || equalBytes(fill.digest(), told.xxh64)) return;
-  fill.rewind(0);
-  const message = `${descriptor.path}: block ${fill.block} came damaged from its under store`;
-  throw new HeadpondError("under-store", message);
-}
-
 /** Aborts an attempt that stalls, or that is far slower than other reads of its under store. */
 class ReadWatch {
-  readonly #fill: Fill;
+  readonly #run: Run;
   readonly #deps: OriginDependencies;
   readonly #patience: Patience;
   readonly #mayAskAnew: boolean;
   readonly #attempt: AbortController;
   readonly #store: Pick<UnderStore, "uri" | "traits">;
-  readonly #firstByte: number;
-  readonly #timed: TimedRead;
+  /** The offset in the run at which `#timed` began. */
+  #timedFrom: number;
+  #timed: TimedRead;
+  #isEmpty: boolean;
   #silentMs = 0;
   /** Until the next check. */
   #lookMs: number;
@@ -230,20 +243,21 @@ class ReadWatch {
   readonly #refreshPath = (): void => this.#look();
 
   constructor(
-    fill: Fill,
+    run: Run,
     dependencies: OriginDependencies,
     patience: Patience,
     attempt: AbortController,
     { mayAskAnew, store }: { readonly mayAskAnew: boolean; readonly store: Pick<UnderStore, "uri" | "traits"> },
   ) {
     const { clock, limits } = dependencies;
-    this.#fill = fill;
+    this.#run = run;
     this.#deps = dependencies;
     this.#patience = patience;
     this.#mayAskAnew = mayAskAnew;
     this.#attempt = attempt;
     this.#store = store;
-    this.#firstByte = fill.filledBytes;
+    this.#timedFrom = run.filledBytes;
+    this.#isEmpty = run.filledBytes === 0;
     this.#timed = patience.late.begin(clock.monotonicMs());
     this.#sinceMs = clock.monotonicMs();
     this.#lookMs = Math.min(limits.quietMs, store.traits.silenceMsMax ?? limits.stallTimeoutMs);
@@ -251,16 +265,27 @@ class ReadWatch {
   }
 
   get isLate(): boolean {
-    const { filledBytes, length } = this.#fill;
-    const share = (filledBytes - this.#firstByte) / (length - this.#firstByte);
+    const { blockSizeBytes } = this.#run.file.descriptor;
+    const { filledBytes, length } = this.#run;
+    const end = Math.min(length, this.#timedFrom - (this.#timedFrom % blockSizeBytes) + blockSizeBytes);
+    const share = (filledBytes - this.#timedFrom) / (end - this.#timedFrom);
     const { late } = this.#patience;
     return this.#mayAskAnew && share < 1 && late.isLate(this.#timed, share, this.#deps.clock.monotonicMs());
   }
 
-  /** Bytes have come; they are not in the fill yet. */
+  /** Bytes have arrived. */
   heard(): void {
-    const { clock } = this.#deps;
-    if (this.#fill.filledBytes === 0) this.#patience.onFirstBytes(clock.monotonicMs() - this.#sinceMs);
+    const nowMs = this.#deps.clock.monotonicMs();
+    const { filledBytes, length, file } = this.#run;
+    if (this.#isEmpty) this.#patience.onFirstBytes(nowMs - this.#sinceMs);
+    this.#isEmpty = false;
+    // Each block of a run is timed separately, so that runs of any length can be compared.
+    const blockStart = filledBytes - (filledBytes % file.descriptor.blockSizeBytes);
+    if (blockStart > this.#timedFrom && filledBytes < length) {
+      this.#patience.late.end(this.#timed, this.#timedFrom % file.descriptor.blockSizeBytes === 0, nowMs);
+      this.#timed = this.#patience.late.begin(nowMs);
+      this.#timedFrom = blockStart;
+    }
     this.#rearm();
   }
 
@@ -278,7 +303,8 @@ class ReadWatch {
   }
 
   end(): void {
-    const isWhole = this.#firstByte === 0 && this.#fill.filledBytes === this.#fill.length;
+    const isWhole =
+      this.#timedFrom % this.#run.file.descriptor.blockSizeBytes === 0 && this.#run.filledBytes === this.#run.length;
     this.#patience.late.end(this.#timed, isWhole, this.#deps.clock.monotonicMs());
     this.#timer.clear();
   }
@@ -294,9 +320,11 @@ class ReadWatch {
 
   #look(): void {
     const { clock, limits } = this.#deps;
-    const { file, filledBytes } = this.#fill;
+    const { file, filledBytes } = this.#run;
     const { uri, traits } = this.#store;
     const silenceMsMax = traits.silenceMsMax ?? limits.stallTimeoutMs;
+    // The store is not to blame while the ring waits for the disk.
+    if (this.#run.awaitsResources) return this.#rearm();
     // Counted in checks, so that time in which this process was not scheduled does not count as silence.
     this.#silentMs += this.#lookMs;
     if (this.#silentMs >= silenceMsMax) {
@@ -313,18 +341,18 @@ class ReadWatch {
   }
 }
 
-function wrongLength(fill: Fill, what: string): HeadpondError {
+function wrongBytes({ file, current }: Run, what: string): HeadpondError {
   return new HeadpondError(
     "under-store",
-    `${fill.file.descriptor.path}: the under store gave ${what} of block ${fill.block}`,
+    `${file.descriptor.path}: the under store gave ${what} of block ${current.block}`,
   );
 }
 
-export function changedContent(fill: Pick<Fill, "file" | "block">, cause?: unknown): HeadpondError {
-  const { descriptor } = fill.file;
+export function changedContent(run: Pick<Fill, "file" | "block">, cause?: unknown): HeadpondError {
+  const { descriptor } = run.file;
   return new HeadpondError(
     "version-mismatch",
-    `${descriptor.path} (${descriptor.id}): the under store no longer has this content, and block ${fill.block} is not held here: read the file again`,
+    `${descriptor.path} (${descriptor.id}): the under store no longer has this content, and block ${run.block} is not held here: read the file again`,
     { cause, details: { gone: true } },
   );
 }

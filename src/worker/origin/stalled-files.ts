@@ -6,7 +6,7 @@
 
 import type { MountId } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import type { Fill } from "../fill/fill.ts";
+import type { Run } from "../fill/run.ts";
 
 /** Ends a read that has received nothing; it restarts later. */
 export class StoodAside extends Error {
@@ -15,7 +15,7 @@ export class StoodAside extends Error {
   }
 }
 
-type Probe = { readonly fill: Fill; readonly ended: PromiseWithResolvers<void> };
+type Probe = { readonly run: Pick<Run, "file">; readonly ended: PromiseWithResolvers<void> };
 
 /** A read is stalled after this multiple of the usual time to first byte. */
 const stallFactor = 4;
@@ -34,28 +34,28 @@ export class StalledFiles {
    * Reports `silentMs` without bytes; up to `quietMs` never counts as a stall. Returns whether another read is the
    * probe.
    */
-  isSecond(fill: Fill, silentMs: number, quietMs: number): boolean {
-    const { file } = fill;
+  isSecond(run: Pick<Run, "file">, silentMs: number, quietMs: number): boolean {
+    const { file } = run;
     const usualMs = this.#usualMs.get(file.descriptor.mountId) ?? quietMs;
     if (silentMs < Math.max(quietMs, stallFactor * usualMs)) return false;
     const probe = this.#probes.get(file);
-    if (probe !== undefined) return probe.fill !== fill;
+    if (probe !== undefined) return probe.run !== run;
     const ended = Promise.withResolvers<void>();
     ended.promise.catch(() => {});
-    this.#probes.set(file, { fill, ended });
+    this.#probes.set(file, { run, ended });
     return false;
   }
 
-  firstBytes(fill: Fill, afterMs: number): void {
-    const { mountId } = fill.file.descriptor;
+  firstBytes(run: Pick<Run, "file">, afterMs: number): void {
+    const { mountId } = run.file.descriptor;
     const usualMs = this.#usualMs.get(mountId) ?? afterMs;
     this.#usualMs.set(mountId, usualMs + (afterMs - usualMs) / 8);
-    this.#end(fill.file, undefined);
+    this.#end(run.file, undefined);
   }
 
   /** The read ended without its block. `error` is set if the store was at fault. */
-  failed(fill: Fill, error: unknown): void {
-    if (this.#probes.get(fill.file)?.fill === fill) this.#end(fill.file, error);
+  failed(run: Pick<Run, "file">, error: unknown): void {
+    if (this.#probes.get(run.file)?.run === run) this.#end(run.file, error);
   }
 
   #end(file: CachedFile, error: unknown): void {

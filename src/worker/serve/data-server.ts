@@ -8,10 +8,10 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { type HttpLimits, HttpServer } from "../../io/http/server.ts";
 import { listenShared } from "../../io/http/shared-port.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Listener } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
-import type { TlsThreads } from "../../io/tls/tls-threads.ts";
 import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
@@ -39,7 +39,8 @@ export type DataServerOptions = {
   readonly rpc: Handlers<WorkerMethods>;
   readonly connectionsMax: number;
   readonly tls?: MutualTls | undefined;
-  readonly tlsThreads?: TlsThreads | undefined;
+  /** Threads that terminate TLS. */
+  readonly threads?: IoThreads | undefined;
   readonly httpLimits?: Partial<HttpLimits>;
 };
 
@@ -75,7 +76,7 @@ export class DataServer {
       clock: this.#options.clock,
       connectionsMax: this.#options.connectionsMax,
       tls: this.#options.tls,
-      tlsThreads: this.#options.tlsThreads,
+      threads: this.#options.threads,
     });
     return this.#listener.address;
   }

@@ -35,7 +35,7 @@ import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import { answerReadError } from "./file-routes.ts";
-import { BlockSender, type BlockSenderDependencies } from "./send-block.ts";
+import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
 
 export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly cache: BlockCache;
@@ -286,27 +286,17 @@ export class PeerRoutes {
       "content-length": lengthBytes,
       [runHeader]: blocks.length,
     });
-    for (const block of blocks) {
-      const outlet = { response, signal: request.signal, from: block === first ? from : 0, hasTail: true };
-      if (!file.has(block) && !fetcher.isReady(file, block)) {
-        await this.#sender.sendGrowing(await this.#begun(file, block, priority, outlet.from), outlet);
-        continue;
-      }
-      const checksum = await this.#heldChecksum(file, block, priority);
-      if (checksum === undefined) throw notHeld(file.id, block);
-      await this.#sender.sendHeld({ file, block, checksum, priority }, outlet);
-    }
+    await this.#sender.send(response, { ...sendOf(request, file, asked), endBlock: end, hasTails: true });
     response.end();
     return true;
   }
 
-  /** Resolves when bytes at `from` have arrived, so that a thread can send them from their buffer. */
-  async #begun(file: CachedFile, block: BlockIndex, priority: Priority, from: number): Promise<Fill> {
+  /** Resolves when bytes at `from` have arrived, so that an earlier error can still set the status. */
+  async #begun(file: CachedFile, block: BlockIndex, priority: Priority, from: number): Promise<void> {
     const { fetcher } = this.#deps;
     const fill = fetcher.current(file, block) ?? fetcher.start(file, block, { priority });
     await fill.arrival(from);
     fill.throwIfFailed();
-    return fill;
   }
 
   /** The checksum of a cached block; undefined if the block turned out to be damaged. */
@@ -328,16 +318,17 @@ export class PeerRoutes {
     request: HttpRequest,
     response: HttpResponse,
     file: CachedFile,
-    { block, priority, from }: BlockRequest,
+    asked: BlockRequest,
   ): Promise<boolean> {
-    const checksum = await this.#heldChecksum(file, block, priority);
+    const { block, priority, from, claimant } = asked;
+    const isUnread = claimant !== undefined && file.isUnread(block);
+    const checksum = isUnread ? file.checksum(block) : await this.#heldChecksum(file, block, priority);
     if (checksum === undefined) return false;
     response.head(200, {
       "content-length": file.blockLength(block) - from,
       [checksumHeader]: Buffer.from(checksum).toString("hex"),
     });
-    const outlet = { response, signal: request.signal, from, hasTail: false };
-    await this.#sender.sendHeld({ file, block, checksum, priority }, outlet);
+    await this.#sender.send(response, sendOf(request, file, asked));
     response.end();
     return true;
   }
@@ -348,19 +339,38 @@ export class PeerRoutes {
   async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: BlockRequest): Promise<void> {
     const { from, takesTail } = asked;
     const { pace } = this.#deps;
-    const { signal } = request;
     await fill.arrival(from);
     fill.throwIfFailed();
     const type = { "content-type": "application/octet-stream" };
     if (takesTail)
       response.head(200, { ...type, "content-length": fill.length - from + tailBytes, [tailHeader]: "xxh64" });
     else response.head(200, { ...type, trailer: checksumHeader });
-    const outlet = { response, signal, from, hasTail: takesTail };
-    const checksum = await this.#sender.sendGrowing(fill, outlet, () => {
+    const check = (): void => {
       if (pace.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
-    });
-    response.end(takesTail ? undefined : { [checksumHeader]: Buffer.from(checksum).toString("hex") });
+    };
+    await this.#sender.send(response, { ...sendOf(request, fill.file, asked), hasTails: takesTail, check });
+    if (takesTail) return response.end();
+    await fill.verified;
+    response.end({ [checksumHeader]: Buffer.from(fill.checksum ?? []).toString("hex") });
   }
+}
+
+/** The order to send the one requested block without its checksum. */
+function sendOf(
+  { signal }: HttpRequest,
+  file: CachedFile,
+  { block, from, priority, claimant }: BlockRequest,
+): BlockSend {
+  return {
+    file,
+    block,
+    endBlock: block + 1,
+    from,
+    hasTails: false,
+    priority,
+    isInLoad: claimant !== undefined,
+    signal,
+  };
 }
 
 /** Undefined if the file is absent, not small, above `bytesMax`, or damaged on disk. */

@@ -12,7 +12,7 @@ import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { sharedMemoryOf } from "../../io/system/shared-buffers.ts";
+import { isShared } from "../../io/system/shared-buffers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -214,7 +214,7 @@ export class Reader {
     const offset = at - block * file.descriptor.blockSizeBytes;
     if (!fetcher.isReady(file, block)) await untilAborted(fetcher.start(file, block, options).verified, signal);
     const fill = fetcher.current(file, block);
-    // A sender thread monitors the reader's progress itself.
+    // An I/O thread monitors the reader's progress itself.
     const lentMax =
       threadFor(fill?.buffer, sink) === undefined ? Math.min(pool.bufferBytes, blockEnd - at) : blockEnd - at;
     const loan = fill?.isReadable ? buffers.lend(fill, offset, lentMax) : undefined;
@@ -332,7 +332,7 @@ export class Reader {
 
 /** The sink's threaded send function, if it can send these bytes. */
 function threadFor(bytes: Uint8Array | undefined, sink: ByteSink | undefined): ByteSink["sendShared"] {
-  return bytes !== undefined && sharedMemoryOf(bytes) !== undefined ? sink?.sendShared : undefined;
+  return bytes !== undefined && isShared(bytes) ? sink?.sendShared : undefined;
 }
 
 function noSpaceMidRead(file: CachedFile): HeadpondError {

@@ -1,55 +1,51 @@
 /**
- * Sends a cached or arriving block to a peer: its bytes from a given offset, then its checksum if requested. The caller
- * writes the head and whatever follows the block. Sends without copying, from memory or disk, where possible.
+ * Sends consecutive blocks to a peer, after the caller has written the head. Cached blocks go from the file, and
+ * arriving ones from their ring as they come. Each stretch of either kind is one order to an I/O thread.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { DiskFile } from "../../io/disk/disk.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import { checksumBytes, type Ring } from "../../io/ring/ring.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import type { BufferPool } from "../../io/system/aligned-buffer.ts";
+import type { Body } from "../../io/sendfile/send.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { FillBuffers, Loan } from "../fill/buffers.ts";
-import type { Fill } from "../fill/fill.ts";
+import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Priority } from "../slots.ts";
-import { PiecesUnderWay } from "./pieces.ts";
 
 export type BlockSenderDependencies = {
-  readonly fetcher: Pick<Fetcher, "current" | "readPiece">;
-  /** Blocks are sent from their fill buffers if those can be lent, else copied into pooled buffers. */
-  readonly buffers: Pick<FillBuffers, "lend" | "lendAll">;
-  readonly pool: BufferPool;
+  readonly fetcher: Pick<Fetcher, "current" | "start">;
   readonly clock: Clock;
   /** Absent: the main thread sends all bytes. */
   readonly sender?: FileSender | undefined;
+  readonly bandwidth: PeerBandwidth;
   readonly onSent: (bytes: number) => void;
 };
 
-/** Arriving bytes are batched for this long, or up to `gatherBytes`. */
-const gatherMs = 10;
-const gatherBytes = 64 * 1024;
-/** When no pooled buffer is free. */
-const privatePieceBytes = 64 * 1024;
-/** Largest single write; progress is monitored per piece. */
-const pieceBytesMax = 1024 * 1024;
-/** Double buffering. */
-const piecesMax = 2;
-
-/** Interval between checks whether the requester of an arriving block should go elsewhere. */
-const checkEveryMs = 250;
-const bufferLeft = new Error("the buffer is needed elsewhere");
-
-export type BlockSink = {
-  readonly response: HttpResponse;
+export type BlockSend = {
+  readonly file: CachedFile;
+  /** The blocks [block, endBlock), from offset `from` in the first one. */
+  readonly block: BlockIndex;
+  readonly endBlock: number;
+  readonly from: number;
+  /** The checksum of each whole block follows its last byte. */
+  readonly hasTails: boolean;
+  readonly priority: Priority;
+  /** The requester is in the same load, so blocks that were just written need not be read back and verified first. */
+  readonly isInLoad: boolean;
   /** Aborted when the requester disconnects. */
   readonly signal: AbortSignal;
-  /** Offset of the first requested byte. */
-  readonly from: number;
-  /** The checksum of the whole block follows its last byte. */
-  readonly hasTail: boolean;
+  /** Called at intervals; throws if the requester should stop waiting. */
+  readonly check?: () => void;
 };
+
+const checkEveryMs = 250;
+/** How often in a row the next block may leave memory before any of it is sent. */
+const idleRoundsMax = 16;
 
 export class BlockSender {
   readonly #deps: BlockSenderDependencies;
@@ -58,195 +54,101 @@ export class BlockSender {
     this.#deps = dependencies;
   }
 
-  /**
-   * Sends a block that is verified on disk or still in memory. Throws `corrupt` on a disk error, or the socket's error.
-   */
-  async sendHeld(
-    { file, block, checksum, priority }: HeldBlock,
-    { response, signal, from, hasTail }: BlockSink,
-  ): Promise<void> {
-    const { fetcher, buffers } = this.#deps;
-    const end = file.blockLength(block);
-    if (!(await this.#sendFile(file, block, response, from))) {
-      const inMemory = fetcher.current(file, block);
-      const begin = inMemory?.isReadable === true ? await this.#sendShared(inMemory, { response, signal, from }) : from;
-      await this.#send(response, begin, end, (offset) => {
-        const fill = fetcher.current(file, block);
-        const lent = fill?.isReadable === true ? buffers.lend(fill, offset, pieceBytesMax) : undefined;
-        return lent ?? this.#copied(file, block, offset, end, { priority, signal });
-      });
-    }
-    if (hasTail) await this.#sendTail(response, checksum);
-  }
-
-  /**
-   * Sends a block while it arrives and resolves with its checksum. Throws the fetch's error. `check` is called whenever
-   * there is nothing to send, and throws if the requester should stop waiting.
-   */
-  async sendGrowing(
-    fill: Fill,
-    { response, signal, from, hasTail }: BlockSink,
-    check: () => void = () => {},
-  ): Promise<Uint8Array> {
-    const { buffers, clock } = this.#deps;
-    const begin = await this.#sendShared(fill, { response, signal, from }, check);
-    await this.#send(response, begin, fill.length, async (offset) => {
-      for (;;) {
-        const isGone = fill.buffer === undefined;
-        if (!isGone && fill.filledBytes > offset) {
-          const end = Math.min(fill.filledBytes, fill.length);
-          return (
-            buffers.lend(fill, offset, Math.min(pieceBytesMax, end - offset)) ?? this.#copiedNow(fill, offset, end)
-          );
-        }
-        fill.throwIfFailed();
-        check();
-        if (isGone && fill.phase !== "filling") {
-          return this.#copied(fill.file, fill.block, offset, fill.length, { priority: fill.priority, signal });
-        }
-        await fill.progress(offset);
-        // Forwarding packet by packet costs several times the CPU time.
-        const isLittle = fill.filledBytes - offset < gatherBytes && fill.filledBytes < fill.length;
-        if (isLittle && fill.phase === "filling") await clock.sleep(gatherMs, signal);
-        signal.throwIfAborted();
-      }
-    });
-    await fill.verified;
-    const checksum = fill.checksum ?? new Uint8Array(0);
-    if (hasTail) await this.#sendTail(response, checksum);
-    return checksum;
-  }
-
-  /** Bypasses Node's streams if the kernel accepts the bytes at once. */
-  async #sendTail(response: HttpResponse, checksum: Uint8Array): Promise<void> {
-    const { sender } = this.#deps;
-    const now = sender?.isUsable === true ? response.writeNow(sender, checksum) : 0;
-    if (now < checksum.length) await response.write(checksum.subarray(now));
-  }
-
-  /**
-   * Sends from the fill's buffer on a thread. Resolves with the offset reached, which is short of the end if the buffer
-   * was reclaimed.
-   */
-  async #sendShared(
-    fill: Fill,
-    { response, signal, from }: Pick<BlockSink, "response" | "signal" | "from">,
-    check: () => void = () => {},
-  ): Promise<number> {
-    const { sender, buffers, onSent, clock } = this.#deps;
-    const loan = sender?.isUsable === true && response.canSendFile ? buffers.lendAll(fill) : undefined;
-    if (sender === undefined || loan === undefined) return from;
+  /** Throws the error of a block's fetch or of the socket, or `corrupt` if the disk fails. */
+  async send(response: HttpResponse, order: BlockSend): Promise<void> {
+    const { file, endBlock, hasTails, check } = order;
     const stop = new AbortController();
-    const onAbort = (): void => stop.abort(signal.reason);
-    signal.addEventListener("abort", onAbort, { once: true });
-    const endListening = fill.onLeft(() => stop.abort(bufferLeft));
+    const signal = check === undefined ? order.signal : AbortSignal.any([order.signal, stop.signal]);
     const look = (): void => {
       try {
-        check();
-        timer = clock.timer(checkEveryMs, look);
+        check?.();
+        timer = this.#deps.clock.timer(checkEveryMs, look);
       } catch (error) {
         stop.abort(error);
       }
     };
-    let timer = clock.timer(checkEveryMs, look);
-    let at = from;
+    let timer = check === undefined ? undefined : this.#deps.clock.timer(checkEveryMs, look);
+    const sentLength = (block: BlockIndex): number => file.blockLength(block) + (hasTails ? checksumBytes : 0);
     try {
-      await response.sendShared(sender, loan.bytes.subarray(from), {
-        signal: stop.signal,
-        onSent: (bytes) => {
-          at += bytes;
-          onSent(bytes);
-        },
-      });
-    } catch (error) {
-      if (error !== bufferLeft) throw error;
-    } finally {
-      timer.clear();
-      endListening();
-      signal.removeEventListener("abort", onAbort);
-      loan.giveBack();
-    }
-    return at;
-  }
-
-  /** Uses `sendfile`. False if that is not possible; nothing was sent then. */
-  async #sendFile(file: CachedFile, block: BlockIndex, response: HttpResponse, from: number): Promise<boolean> {
-    const { sender, onSent } = this.#deps;
-    if (sender?.isUsable !== true || !response.canSendFile || !file.has(block) || !file.isChecked(block)) return false;
-    const position = block * file.descriptor.blockSizeBytes + from;
-    const lengthBytes = file.blockLength(block) - from;
-    const sent = await file.withDescriptor({ position, lengthBytes }, (descriptor) =>
-      response.sendFile(sender, { descriptor, position, lengthBytes }, onSent),
-    );
-    if (sent === undefined || sent === lengthBytes) return sent !== undefined;
-    // Short read from disk: the requester fetches the block elsewhere.
-    throw new HeadpondError("corrupt", `block ${block} of ${file.id} cannot be read here`);
-  }
-
-  async #send(
-    response: HttpResponse,
-    from: number,
-    end: number,
-    next: (offset: number) => Loan | Promise<Loan>,
-  ): Promise<void> {
-    const { sender, onSent } = this.#deps;
-    const pieces = new PiecesUnderWay();
-    try {
-      for (let offset = from; offset < end && !pieces.hasFailed; ) {
-        const piece = await next(offset);
-        offset += piece.bytes.length;
-        onSent(piece.bytes.length);
-        const now = sender?.isUsable !== true ? 0 : response.writeNow(sender, piece.bytes);
-        if (now === piece.bytes.length) {
-          piece.giveBack();
-          continue;
-        }
-        pieces.add(piece, response.write(now === 0 ? piece.bytes : piece.bytes.subarray(now)));
-        if (pieces.count >= piecesMax) await pieces.fewerThan(piecesMax);
+      for (let { block, from } = order, idleRounds = 0; block < endBlock; ) {
+        const sent = await this.#sendSome(response, { ...order, block, from, signal });
+        for (from += sent; block < endBlock && from >= sentLength(block); block++) from -= sentLength(block);
+        idleRounds = sent > 0 ? 0 : idleRounds + 1;
+        if (idleRounds < idleRoundsMax) continue;
+        throw new HeadpondError("overloaded", `block ${block} of ${file.id} leaves memory faster than it is sent`);
       }
     } finally {
-      await pieces.all();
-    }
-    pieces.throwIfFailed();
-  }
-
-  /** Copies in-memory bytes of a block whose buffer cannot be lent. */
-  #copiedNow(fill: Fill, offset: number, end: number): Loan {
-    const { buffer, giveBack } = this.#room();
-    const count = fill.copyTo(buffer.subarray(0, end - offset), offset) ?? 0;
-    return { bytes: buffer.subarray(0, count), giveBack };
-  }
-
-  /** Copies verified bytes from memory or disk. */
-  async #copied(
-    file: CachedFile,
-    block: BlockIndex,
-    offset: number,
-    end: number,
-    options: { readonly priority: Priority; readonly signal: AbortSignal },
-  ): Promise<Loan> {
-    const { buffer, giveBack } = this.#room();
-    const bytes = buffer.subarray(0, end - offset);
-    try {
-      await this.#deps.fetcher.readPiece(file, block, offset, bytes, options);
-      return { bytes, giveBack };
-    } catch (error) {
-      giveBack();
-      throw error;
+      timer?.clear();
     }
   }
 
-  #room(): { readonly buffer: Uint8Array; readonly giveBack: () => void } {
-    const { pool } = this.#deps;
-    const pooled = pool.tryTake();
-    if (pooled === undefined) return { buffer: Buffer.allocUnsafe(privatePieceBytes), giveBack: () => {} };
-    return { buffer: pooled, giveBack: () => pool.give(pooled) };
+  /** Sends the next stretch, or waits until there is one. Returns the bytes sent, including checksums. */
+  async #sendSome(response: HttpResponse, order: BlockSend): Promise<number> {
+    const { fetcher } = this.#deps;
+    const { file, block, from, priority, signal } = order;
+    const onDisk = (): boolean => file.has(block) && file.isChecked(block);
+    if (onDisk()) return this.#fromFile(response, order);
+    const known = fetcher.current(file, block);
+    if (known?.ring === undefined && order.isInLoad && file.isUnread(block)) return this.#fromFile(response, order);
+    const fill = known?.ring === undefined ? fetcher.start(file, block, { priority }) : known;
+    await untilAborted(fill.arrival(Math.min(from, fill.length - 1)), signal);
+    if (onDisk()) return this.#fromFile(response, order);
+    if (fill.ring !== undefined) return this.#fromRing(response, order, fill.ring, fill.ringBlock);
+    fill.throwIfFailed();
+    return 0;
+  }
+
+  async #fromFile(response: HttpResponse, order: BlockSend): Promise<number> {
+    const { file, block, endBlock, from, hasTails, isInLoad } = order;
+    const { blockSizeBytes: blockBytes, sizeBytes } = file.descriptor;
+    const sent = await file.withSource(async (source) => {
+      const checksums: Uint8Array[] = [];
+      for (let next = block; next < endBlock && file.has(next); next++) {
+        if (!file.isChecked(next) && !(isInLoad && file.takeUnread(next))) break;
+        checksums.push(file.checksum(next));
+      }
+      if (checksums.length === 0) return 0;
+      const position = block * blockBytes + from;
+      const lengthBytes = Math.min(sizeBytes, (block + checksums.length) * blockBytes) - position;
+      const tails = hasTails ? { blockBytes, checksums: Uint8Array.from(Buffer.concat(checksums)) } : undefined;
+      // Only the checksum is left if the block's bytes went out by another route.
+      const body: Body =
+        from === file.blockLength(block)
+          ? { kind: "bytes", bytes: Uint8Array.from(file.checksum(block)) }
+          : { kind: "file", file: source, position, lengthBytes, tails };
+      const count = await this.#send(response, order, body);
+      return body.kind === "file" && count < lengthBytes + (tails?.checksums.length ?? 0) ? undefined : count;
+    });
+    if (sent === undefined) throw new HeadpondError("corrupt", `block ${block} of ${file.id} cannot be read here`);
+    return sent;
+  }
+
+  #fromRing(response: HttpResponse, order: BlockSend, ring: Ring, at: number): Promise<number> {
+    const { file, block, from: offset, hasTails } = order;
+    const endBlock = Math.min(ring.blockCount, at + order.endBlock - block);
+    const position = (block - at) * file.descriptor.blockSizeBytes;
+    const follow = (source?: Pick<DiskFile, "read" | "descriptor">): Promise<number> =>
+      this.#send(response, order, {
+        kind: "ring",
+        ring: ring.ref,
+        block: at,
+        offset,
+        endBlock,
+        hasTails,
+        source: source === undefined ? undefined : { file: source, position },
+      });
+    return at < ring.keptFrom ? file.withSource(follow) : follow();
+  }
+
+  #send(response: HttpResponse, { signal, priority }: BlockSend, body: Body): Promise<number> {
+    const { sender, bandwidth, onSent } = this.#deps;
+    return response.send(sender, body, {
+      signal,
+      stepBytes: bandwidth.sending.stepBytes,
+      onSent: (bytes) => {
+        onSent(bytes);
+        return bandwidth.sending.take(bytes, () => priority, signal);
+      },
+    });
   }
 }
-
-export type HeldBlock = {
-  readonly file: CachedFile;
-  readonly block: BlockIndex;
-  readonly checksum: Uint8Array;
-  readonly priority: Priority;
-};

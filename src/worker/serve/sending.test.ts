@@ -4,14 +4,14 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { type TestContext, test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
-import { HttpLanes } from "../../io/http/lanes.ts";
+import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
-const probe = await FileSender.open({ threads: 0, logger: silentLogger });
+const probe = await FileSender.open(IoThreads.none);
 const skip = probe === undefined && "this machine has no koffi, or is no Linux";
 
 /** Files leave by descriptor from the first byte on, as soon as they are checked and out of memory. */
@@ -22,17 +22,20 @@ const limits = {
 };
 
 /** Counts what goes that way. */
-async function countingSender(context: TestContext): Promise<{ sender: FileSender; sentBytes: () => number }> {
-  const sender = (await FileSender.open({ threads: 1, logger: silentLogger })) ?? assert.fail();
-  context.after(() => sender.close());
+async function countingSender(
+  context: TestContext,
+): Promise<{ sender: FileSender; threads: IoThreads; sentBytes: () => number }> {
+  const threads = await IoThreads.open({ countMax: 1, logger: silentLogger });
+  context.after(() => threads.close());
+  const sender = (await FileSender.open(threads)) ?? assert.fail();
   const send = sender.send.bind(sender);
   let total = 0;
-  sender.send = async (request) => {
-    const sent = await send(request);
-    total += sent;
+  sender.send = async (socket, order, options) => {
+    const sent = await send(socket, order, options);
+    if (order.body.kind === "file") total += sent;
     return sent;
   };
-  return { sender, sentBytes: () => total };
+  return { sender, threads, sentBytes: () => total };
 }
 
 /** Loads the file and reads it until every block was compared with its checksum, and left memory. */
@@ -103,18 +106,16 @@ test("a data file that was cut short under us: what is missing is fetched again,
   });
 });
 
-test("with lanes, threads send a reader what has just come, and check what is read back", { skip }, async (context) => {
-  const lanes = new HttpLanes({ threads: 2, logger: silentLogger });
-  context.after(() => lanes.close());
+test("I/O threads send a reader what has just come, and check what is read back", { skip }, async (context) => {
   await withCluster(async (cluster) => {
-    const { sender } = await countingSender(context);
-    const shared = context.mock.method(sender, "sendShared");
-    const summed = context.mock.method(lanes, "sum");
-    const worker = await cluster.addWorker("w1", { sender, lanes, limits });
+    const { sender, threads } = await countingSender(context);
+    const run = context.mock.method(threads, "run");
+    const count = (name: string): number => run.mock.calls.filter((call) => call.arguments[0]?.name === name).length;
+    const worker = await cluster.addWorker("w1", { sender, threads, limits });
     const { file, bytes } = cluster.addFile(80 * testBlockBytes + 77);
     const from = testBlockBytes + 5;
     assert.ok((await cluster.getBytes(worker, file.id, { range: `bytes=${from}-` })).equals(bytes.subarray(from)));
-    assert.ok(shared.mock.callCount() > 0);
+    assert.ok(count("send-body") > 0);
 
     const held = worker.cache.get(file.id) ?? assert.fail();
     const damaged = 3 as BlockIndex;
@@ -125,7 +126,7 @@ test("with lanes, threads send a reader what has just come, and check what is re
     fs.writeSync(descriptor, "damage", damaged * testBlockBytes + 9);
     fs.closeSync(descriptor);
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
-    assert.ok(summed.mock.callCount() > 40);
+    assert.ok(count("hash-block") > 40);
     assert.equal(cluster.origin.originBytes(file.key), bytes.length + testBlockBytes);
   });
 });

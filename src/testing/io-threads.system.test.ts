@@ -1,4 +1,4 @@
-/** Workers whose bytes go through lanes: what arrives is right, whatever happens to a lane, a reader, the origin or a worker meanwhile. */
+/** Workers whose bytes go through I/O threads: what arrives is right, whatever happens to a thread, a reader, the origin or a worker meanwhile. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -14,8 +14,8 @@ const content = new Random(19).bytes(64 * MiB + 777);
 const digest = xxh64Hex(content);
 const path = "/web/model.bin";
 
-/** Three workers with two lanes each, over a web server that has `path`. */
-async function withLanes(
+/** Three workers with two I/O threads each, over a web server that has `path`. */
+async function withThreads(
   use: (cluster: TestCluster, origin: FaultOrigin) => Promise<void>,
   { worker, ...options }: ClusterOptions = {},
 ): Promise<void> {
@@ -45,10 +45,10 @@ async function assertWhole(cluster: TestCluster): Promise<void> {
   }
 }
 
-test("a file comes through the lanes of three workers whole, also if one of their cards is dead", {
+test("a file comes through the I/O threads of three workers whole, also if one of their cards is dead", {
   timeout: 120_000,
 }, async () => {
-  await withLanes(
+  await withThreads(
     async (cluster) => {
       const { code, stderr } = await cluster.run("load", path, "--to", "all");
       assert.equal(code, 0, stderr);
@@ -59,25 +59,25 @@ test("a file comes through the lanes of three workers whole, also if one of thei
   );
 });
 
-test("lanes that die, again and again, take some requests with them, and neither a load nor a worker", {
+test("I/O threads that die, again and again, take some requests with them, and neither a load nor a worker", {
   timeout: 120_000,
 }, async () => {
-  // Runs in each thread before the thread's own code. Only lanes have bells, in the plural.
-  const mortal = `import { parentPort, workerData } from "node:worker_threads";
+  // Runs in each thread before the thread's own code.
+  const mortal = `import { parentPort } from "node:worker_threads";
     let left = 8;
     const post = parentPort?.postMessage;
-    if (workerData?.bells) parentPort.postMessage = (...words) => {
-      if (left-- === 0) throw new Error("planted");
-      post.apply(parentPort, words);
+    if (parentPort) parentPort.postMessage = (report, ...rest) => {
+      if (report.kind === "update" && left-- === 0) process.nextTick(() => { throw new Error("planted"); });
+      post.call(parentPort, report, ...rest);
     };`;
-  await withLanes(
+  await withThreads(
     async (cluster, origin) => {
       origin.bytesPerSecond = 32 * MiB;
       const { code, stderr } = await cluster.run("load", path, "--to", "all");
       assert.equal(code, 0, stderr);
       for (const { process } of cluster.workers) {
         assert.equal(process.hasExited, false);
-        const deaths = process.log.match(/"planted".*a receive thread has failed/g);
+        const deaths = process.log.match(/"planted".*an I\/O thread has failed/g);
         assert.ok((deaths?.length ?? 0) > 1, process.log);
       }
       await assertWhole(cluster);
@@ -86,10 +86,10 @@ test("lanes that die, again and again, take some requests with them, and neither
   );
 });
 
-test("with lanes a load outlives an origin that goes away and a worker that is killed, beside readers that stall and crowds", {
+test("a load outlives an origin that goes away and a worker that is killed, beside readers that stall and crowds", {
   timeout: 180_000,
 }, async () => {
-  await withLanes(async (cluster, origin) => {
+  await withThreads(async (cluster, origin) => {
     await using client = connect({ masters: [cluster.masterAddress] });
     origin.bytesPerSecond = 16 * MiB;
     const job = await client.load(path, { to: "all" });

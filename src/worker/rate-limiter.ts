@@ -3,8 +3,8 @@
  * it waits, in priority order. Any interval admits at most rate x time + burst + one piece.
  */
 
-import type { Clock, Timer } from "../../io/clock.ts";
-import type { Priority } from "../slots.ts";
+import type { Clock, Timer } from "../io/clock.ts";
+import type { Priority } from "./slots.ts";
 
 type Waiter = { readonly priority: () => Priority; readonly amount: number; readonly resolve: () => void };
 
@@ -29,6 +29,12 @@ export class RateLimiter {
 
   get waiterCount(): number {
     return this.#waiters.size;
+  }
+
+  /** How many bytes an I/O thread may move before it asks again; undefined if there is no limit. */
+  get stepBytes(): number | undefined {
+    if (this.#rate === undefined) return undefined;
+    return Math.floor(Math.min(stepBytesMax, Math.max(this.#burstMin, this.#rate / stepsPerSecond)));
   }
 
   setRate(rate: number | undefined): void {
@@ -104,5 +110,7 @@ export class RateLimiter {
   }
 }
 
+const stepsPerSecond = 50;
+const stepBytesMax = 4 * 1024 * 1024;
 /** Timers need a finite delay. */
 const waitMaxMs = 60_000;

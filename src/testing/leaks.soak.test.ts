@@ -1,5 +1,5 @@
 /**
- * Workers with lanes under load for a long time: their memory stays level, and no descriptor is left. A minute and a half; `LANES_SECONDS=3600` lets it run for
+ * Workers under load for a long time: their memory stays level, and no descriptor is left. A minute and a half; `SOAK_SECONDS=3600` lets it run for
  * an hour.
  */
 
@@ -13,7 +13,7 @@ import { withCluster } from "./processes/cluster.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
 import { descriptorsOf, residentBytesOf } from "./processes/process-facts.ts";
 
-const seconds = Number(process.env["LANES_SECONDS"] ?? 90);
+const seconds = Number(process.env["SOAK_SECONDS"] ?? 90);
 /** Files of this size pass through the workers one after the other. */
 const fileBytes = 64 * MiB + 777;
 /** Slow enough to leave the machine to others. */
@@ -21,7 +21,7 @@ const bytesPerSecond = 32 * MiB;
 
 type Facts = { readonly atMs: number; readonly bytes: number; readonly descriptors: number };
 
-test("workers with lanes load one file after the other, and need no more memory or descriptors in the end", {
+test("workers load one file after the other, and need no more memory or descriptors in the end", {
   timeout: (seconds + 120) * 1000,
 }, async () => {
   const content = new Random(20).bytes(fileBytes);

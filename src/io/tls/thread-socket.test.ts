@@ -1,4 +1,4 @@
-/** TLS on threads of its own, behind the doors as workers have them. */
+/** TLS connections on I/O threads, behind the listeners that workers use. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -13,6 +13,7 @@ import { MiB } from "../../base/units.ts";
 import { HttpClient } from "../http/client.ts";
 import { type HttpHandler, HttpServer, type HttpServerOptions } from "../http/server.ts";
 import { listenShared } from "../http/shared-port.ts";
+import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
 import { FileSender } from "../sendfile/file-sender.ts";
@@ -21,7 +22,6 @@ import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { type Issued, issue, makeAuthority } from "./authority.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import { TlsListener } from "./tls-listener.ts";
-import { TlsThreads } from "./tls-threads.ts";
 
 const skip = (await systemCalls()) === undefined && "this machine has no koffi, or is no Linux";
 const directory = fs.mkdtempSync(join(tmpdir(), "headpond-tls-threads-"));
@@ -37,19 +37,19 @@ const part = (issued = server): MutualTls => new MutualTls({ ...issued, ca: ours
 const content = Buffer.from(new Random(3).bytes(12 * MiB + 5));
 fs.writeFileSync(join(directory, "file"), content);
 
-async function openThreads(context: TestContext, lingerMs = 30_000): Promise<TlsThreads> {
-  const threads = (await TlsThreads.open({ threads: 2, logger: silentLogger, lingerMs })) ?? assert.fail();
-  context.after(() => threads.close(0));
+async function openThreads(context: TestContext): Promise<IoThreads> {
+  const threads = await IoThreads.open({ countMax: 2, logger: silentLogger });
+  context.after(() => threads.close());
   return threads;
 }
 
 async function serve(
   context: TestContext,
-  tlsThreads: TlsThreads,
+  threads: IoThreads,
   handler: HttpHandler,
   more: Partial<HttpServerOptions> = {},
 ): Promise<number> {
-  const options = { clock, logger: silentLogger, tls: part(), tlsThreads, admits: "anyone", handler } as const;
+  const options = { clock, logger: silentLogger, tls: part(), threads, admits: "anyone", handler } as const;
   const http = new HttpServer({ ...options, ...more });
   context.after(() => http.close(0));
   return (await http.listen(anyPort)).port;
@@ -57,17 +57,14 @@ async function serve(
 
 /** Answers `/FROM-TO` with that part of the file, past this thread. */
 async function sendsFile(context: TestContext): Promise<HttpHandler> {
-  const sender = (await FileSender.open({ threads: 1, logger: silentLogger })) ?? assert.fail();
+  const sender = (await FileSender.open(IoThreads.none)) ?? assert.fail();
   const descriptor = fs.openSync(join(directory, "file"), "r");
-  context.after(async () => {
-    await sender.close();
-    fs.closeSync(descriptor);
-  });
+  context.after(() => fs.closeSync(descriptor));
   return async (request, response) => {
     const [position = 0, end = 0] = request.path.slice(1).split("-").map(Number);
     response.head(200, { "content-length": end - position });
     assert.ok(response.canSendFile);
-    await response.sendFile(sender, { descriptor, position, lengthBytes: end - position }, () => {});
+    await response.send(sender, { kind: "file", file: descriptor, position, lengthBytes: end - position });
     response.end();
   };
 }
@@ -101,7 +98,7 @@ const openSockets = (): number =>
     return fs.statSync(`/proc/self/fd/${name}`, { throwIfNoEntry: false })?.isSocket();
   }).length;
 
-test("many readers at once get their parts of a file by sendfile, one after another", { skip }, async (context) => {
+test("many readers at once get their parts of a file from the thread, one after another", { skip }, async (context) => {
   const threads = await openThreads(context);
   const port = await serve(context, threads, await sendsFile(context));
   const client = makeClient(context);
@@ -160,10 +157,10 @@ test("a handler gets the client's identity and address, and the listener still r
 });
 
 test("frames go both ways on a port that they share with HTTP", { skip }, async (context) => {
-  const tlsThreads = await openThreads(context);
+  const threads = await openThreads(context);
   const http = new HttpServer({ clock, logger: silentLogger, handler: async () => {} });
   const listener = await listenShared(anyPort, {
-    ...{ http, clock, tls: part(), tlsThreads },
+    ...{ http, clock, tls: part(), threads },
     onConnection: (connection) => {
       connection.onData = (chunk) =>
         void connection.write(Buffer.from(`${connection.certificate?.name} ${chunk.length}`));
@@ -174,9 +171,9 @@ test("frames go both ways on a port that they share with HTTP", { skip }, async 
   const answer = new Promise<Uint8Array>((resolve) => (connection.onData = resolve));
   connection.write(Uint8Array.of(0x8f, 1, 2));
   assert.equal(Buffer.from(await answer).toString(), "localhost 3");
-  assert.equal(tlsThreads.connectionCount, 1);
+  assert.equal(threads.connectionCount, 1);
   connection.destroy();
-  await until("the connection is gone", () => tlsThreads.connectionCount === 0);
+  await until("the connection is gone", () => threads.connectionCount === 0);
 });
 
 test("the end of an answer reaches a slow reader after the server has closed", { skip }, async (context) => {
@@ -184,10 +181,10 @@ test("the end of an answer reaches a slow reader after the server has closed", {
   const handler = await sendsFile(context);
   let closed: Promise<void> | undefined;
   const http: HttpServer = new HttpServer({
-    ...{ clock, logger: silentLogger, tls: part(), tlsThreads: threads, admits: "anyone" },
+    ...{ clock, logger: silentLogger, tls: part(), threads, admits: "anyone" },
     handler: async (request, response) => {
       await handler(request, response);
-      closed = http.close(60_000).then(() => threads.close(60_000));
+      closed = http.close(60_000).then(() => threads.close());
     },
   });
   const { port } = await http.listen(anyPort);
@@ -204,7 +201,7 @@ test("the end of an answer reaches a slow reader after the server has closed", {
 test("readers that stall or leave, and strangers that say nonsense, leave nothing behind", {
   skip,
 }, async (context) => {
-  const threads = await openThreads(context, 100);
+  const threads = await openThreads(context);
   const port = await serve(context, threads, await sendsFile(context), { limits: { stallTimeoutMs: 300 } });
   const before = openSockets();
   const whole = `GET /0-${content.length} HTTP/1.1\r\nhost: x\r\n\r\n`;

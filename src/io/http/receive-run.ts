@@ -1,0 +1,88 @@
+/** Receives a run of blocks from a response body into a ring, on the thread that owns the connection. */
+
+import type { Call } from "../io-threads.ts";
+import { Progress, type ProgressOptions } from "../ring/progress.ts";
+import { checksumBytes } from "../ring/ring.ts";
+import { RingWriter, type WriteFailure, type WriteOrder } from "../ring/writer.ts";
+import type { HttpClientResponse } from "./client-response.ts";
+
+export type ReceiveOrder = WriteOrder &
+  ProgressOptions & {
+    /** Where the xxh64 of each block is: nowhere, after its bytes, or in hexadecimal in a header or trailer. */
+    readonly checksums: "none" | "tail" | { readonly field: string };
+    /** The body ends with the run. Otherwise its rest is discarded. */
+    readonly endsBody: boolean;
+    /** Report each block at once, because a reader waits. */
+    readonly isUrgent: boolean;
+  };
+
+export type ReceiveOutcome =
+  | "complete"
+  /** The body ended early. Its bytes stay in the ring. */
+  | "short"
+  /** The body continues after the run. */
+  | "long"
+  /** A block did not match its checksum, and was discarded. */
+  | "mismatch"
+  | "no-checksum"
+  | WriteFailure;
+
+/** Continues at the ring's next byte. Updates are byte counts. Settles when no write is in progress. */
+export async function receiveRun(
+  response: HttpClientResponse,
+  order: ReceiveOrder,
+  call: Call<number, unknown>,
+): Promise<ReceiveOutcome> {
+  const progress = new Progress(call, order);
+  const writer = new RingWriter(order, () => (order.isUrgent ? progress.report() : progress.add(0)));
+  const onAbort = (): void => response.destroy();
+  call.signal.addEventListener("abort", onAbort, { once: true });
+  try {
+    return await receiveBlocks(response, order, writer, progress);
+  } catch (error) {
+    await writer.settled();
+    if (writer.failure === undefined) throw error;
+    return writer.failure;
+  } finally {
+    call.signal.removeEventListener("abort", onAbort);
+    response.destroy();
+    progress.end();
+  }
+}
+
+async function receiveBlocks(
+  response: HttpClientResponse,
+  { checksums, endsBody, isUrgent }: ReceiveOrder,
+  writer: RingWriter,
+  progress: Progress,
+): Promise<ReceiveOutcome> {
+  const { ring } = writer;
+  const onBytes = (bytes: Uint8Array): void => {
+    writer.advance(bytes);
+    progress.add(bytes.length);
+  };
+  const receiveBlock = async (isLast: boolean): Promise<ReceiveOutcome | undefined> => {
+    do {
+      const room = (await writer.room())?.subarray(0, progress.allowedBytes);
+      if (room === undefined || (await response.readInto(room, onBytes)) < room.length) return "short";
+      await progress.pace();
+    } while (!writer.isBlockFull);
+    let expected: Uint8Array | undefined = checksums === "tail" ? new Uint8Array(checksumBytes) : undefined;
+    if (expected !== undefined && (await response.readInto(expected)) < checksumBytes) return "no-checksum";
+    if (isLast && endsBody && (await response.readInto(new Uint8Array(1))) > 0) return "long";
+    if (typeof checksums === "object") {
+      const text = response.trailers[checksums.field] ?? response.headers[checksums.field] ?? "";
+      if (!/^[0-9a-f]{16}$/.test(text)) return "no-checksum";
+      expected = Buffer.from(text, "hex");
+    }
+    return writer.endBlock(expected) ? undefined : "mismatch";
+  };
+  let outcome: ReceiveOutcome | undefined;
+  while (outcome === undefined) {
+    const isLast = writer.block === ring.blockCount - 1;
+    outcome = (await receiveBlock(isLast)) ?? (isLast ? "complete" : undefined);
+    if (isUrgent && outcome === undefined && writer.block > ring.keptFrom) progress.report();
+  }
+  await writer.settled();
+  return writer.failure ?? outcome;
+}

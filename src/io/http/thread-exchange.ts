@@ -1,0 +1,150 @@
+/**
+ * Runs an HTTP request on an I/O thread, which owns the connection. The main thread gets the head. It then orders the
+ * body into a ring with `receiveBody`, or reads it like any other, piece by piece, which suits error documents.
+ */
+
+import { present } from "../../base/assert.ts";
+import { KiB } from "../../base/units.ts";
+import { type Call, type CallOptions, runInline } from "../io-threads.ts";
+import { HttpClientResponse } from "./client-response.ts";
+import { type ReceiveOrder, type ReceiveOutcome, receiveRun } from "./receive-run.ts";
+
+type Fields = Readonly<Record<string, string>>;
+
+export type ExchangeUpdate =
+  /** Bytes received into the ring. */
+  | number
+  /** Both are answered with a command. */
+  | { readonly kind: "head"; readonly status: number; readonly headers: Fields }
+  | { readonly kind: "piece"; readonly piece: Uint8Array }
+  /** The idle timeout has expired. Answered with whether to keep waiting. */
+  | { readonly kind: "silent" }
+  /** Bytes that were received or in flight, but not delivered. */
+  | { readonly kind: "lost"; readonly bytes: number };
+
+export type ExchangeResult = { readonly trailers: Fields; readonly outcome?: ReceiveOutcome };
+
+type Command = "next-piece" | ReceiveOrder;
+
+const pieceBytes = 256 * KiB;
+const exchanges = new WeakMap<HttpClientResponse, ThreadExchange>();
+
+/** `receiveRun` for any response, on the thread that has it. `order` makes the order for this or for another thread. */
+export function receiveBody(
+  response: HttpClientResponse,
+  order: (isPosted: boolean) => ReceiveOrder,
+  options: CallOptions<number, unknown>,
+): Promise<ReceiveOutcome> {
+  const exchange = exchanges.get(response);
+  const posted = exchange === undefined ? undefined : order(true);
+  if (exchange !== undefined && posted !== undefined && canPost(posted)) return exchange.receive(posted, options);
+  const run = (given: ReceiveOrder, call: Call<number, unknown>) => receiveRun(response, given, call);
+  return runInline({ name: "receive-run", run }, order(false), options);
+}
+
+function canPost({ ring, target }: ReceiveOrder): boolean {
+  return !(ring.slots[0] instanceof Uint8Array) && typeof target?.file !== "object";
+}
+
+/** The I/O thread's side. */
+export async function serveExchange(
+  response: HttpClientResponse,
+  call: Call<ExchangeUpdate, unknown>,
+): Promise<ExchangeResult> {
+  response.onLost = (bytes) => call.notify({ kind: "lost", bytes });
+  try {
+    let command = (await call.ask({ kind: "head", status: response.status, headers: response.headers })) as Command;
+    for (let buffer: Uint8Array | undefined; command === "next-piece"; ) {
+      buffer ??= new Uint8Array(pieceBytes);
+      const piece = buffer.slice(0, await response.readSome(buffer));
+      if (piece.length === 0) return { trailers: response.trailers };
+      command = (await call.ask({ kind: "piece", piece }, [piece.buffer])) as Command;
+    }
+    return { outcome: await receiveRun(response, command, call), trailers: response.trailers };
+  } finally {
+    response.destroy();
+  }
+}
+
+/** The main thread's side. */
+export class ThreadExchange {
+  readonly #aborter = new AbortController();
+  readonly #head = Promise.withResolvers<HttpClientResponse>();
+  readonly #goesOn: (() => Promise<boolean>) | undefined;
+  /** Settles when the thread has finished with the request. */
+  readonly result: Promise<ExchangeResult>;
+  #response: HttpClientResponse | undefined;
+  /** Set while the thread waits for a command. */
+  #command: ((command: Command) => void) | undefined;
+  #piece: Uint8Array = new Uint8Array(0);
+  #onBytes: CallOptions<number, unknown>["onUpdate"];
+
+  constructor(
+    start: (options: CallOptions<ExchangeUpdate, unknown>) => Promise<ExchangeResult>,
+    {
+      signal,
+      goesOn,
+    }: { readonly signal?: AbortSignal | undefined; readonly goesOn?: (() => Promise<boolean>) | undefined },
+  ) {
+    this.#goesOn = goesOn;
+    const onAbort = (): void => this.abort(signal?.reason);
+    if (signal?.aborted) onAbort();
+    signal?.addEventListener("abort", onAbort, { once: true });
+    this.result = start({ signal: this.#aborter.signal, onUpdate: (update) => this.#handle(update) });
+    void this.result
+      .then(({ trailers }) => this.#response?.finish(undefined, trailers))
+      .catch((error: unknown) => {
+        if (this.#piece.length > 0) this.#response?.onLost?.(this.#piece.length);
+        this.#head.reject(error);
+        this.#response?.finish(error as Error);
+      })
+      .finally(() => signal?.removeEventListener("abort", onAbort));
+  }
+
+  get head(): Promise<HttpClientResponse> {
+    return this.#head.promise;
+  }
+
+  abort(reason: unknown): void {
+    this.#aborter.abort(reason);
+  }
+
+  async receive(order: ReceiveOrder, { signal, onUpdate }: CallOptions<number, unknown>): Promise<ReceiveOutcome> {
+    const onAbort = (): void => this.abort(signal?.reason);
+    signal?.addEventListener("abort", onAbort, { once: true });
+    this.#onBytes = onUpdate;
+    if (signal?.aborted) onAbort();
+    else this.#command?.(order);
+    try {
+      return present((await this.result).outcome, "the outcome of a run");
+    } finally {
+      signal?.removeEventListener("abort", onAbort);
+    }
+  }
+
+  #handle(update: ExchangeUpdate): unknown {
+    if (typeof update === "number") return this.#onBytes?.(update);
+    if (update.kind === "silent") return this.#goesOn?.().catch(() => false);
+    if (update.kind === "lost") return this.#response?.onLost?.(update.bytes);
+    const command = new Promise<Command>((resolve) => (this.#command = resolve));
+    if (update.kind === "piece") {
+      this.#piece = update.piece;
+      this.#deliver();
+    } else if (!this.#aborter.signal.aborted) {
+      this.#response = new HttpClientResponse(update, {
+        resume: () => this.#deliver(),
+        destroy: (error) => this.abort(error),
+      });
+      exchanges.set(this.#response, this);
+      this.#head.resolve(this.#response);
+    }
+    return command;
+  }
+
+  #deliver(): void {
+    const response = this.#response;
+    if (response === undefined || this.#aborter.signal.aborted) return;
+    this.#piece = this.#piece.subarray(response.deliver(this.#piece));
+    if (this.#piece.length === 0 && response.wanted) this.#command?.("next-piece");
+  }
+}

@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { isHeadpondError } from "../base/errors.ts";
+import { Random } from "../base/random.ts";
+import { xxh64 } from "./hash/hash.ts";
+import { type IoThread, IoThreads } from "./io-threads.ts";
+import { silentLogger } from "./logger.ts";
+import { hashBlock } from "./ring/writer.ts";
+import { refOf, sharedBuffer } from "./system/shared-buffers.ts";
+
+const open = (countMax: number): Promise<IoThreads> => IoThreads.open({ countMax, logger: silentLogger });
+
+test("an operation gives the same result on a thread, without threads and after the pool has closed", async () => {
+  const threads = await open(1);
+  // Allocated after the thread has started.
+  const bytes = sharedBuffer(100_000).subarray(7);
+  bytes.set(new Random(1).bytes(bytes.length));
+  const expected = Uint8Array.from(xxh64(bytes));
+  const onThread = threads.run(hashBlock, refOf(bytes));
+  assert.equal(threads.activeCalls, 1);
+  assert.deepEqual(await onThread, expected);
+  assert.deepEqual(await IoThreads.none.run(hashBlock, refOf(bytes)), expected);
+  await threads.close();
+  assert.deepEqual(await threads.run(hashBlock, refOf(bytes)), expected);
+});
+
+test("a failed operation rejects its call and leaves the thread in service", async (context) => {
+  const threads = await open(1);
+  context.after(() => threads.close());
+  const thread = threads.pick() ?? assert.fail();
+  await assert.rejects(thread.run({ name: "unknown", run: () => {} }, undefined), /the operation unknown/);
+  assert.equal((await thread.run(hashBlock, new Uint8Array(3))).length, 8);
+});
+
+test("threads start when all are busy, and idle ones take turns", async (context) => {
+  const threads = await open(2);
+  context.after(() => threads.close());
+  const seen = new Set<IoThread | undefined>([threads.pick(), threads.pick()]);
+  assert.equal(seen.size, 1);
+  while (seen.size < 2) {
+    seen.add(threads.pick(() => 1));
+    await sleep(5);
+  }
+  assert.notEqual(threads.pick(), threads.pick());
+});
+
+test("closing waits for a thread that is still starting, and its calls are refused", async () => {
+  const threads = await open(2);
+  const thread = threads.pick(() => 1) ?? assert.fail();
+  await threads.close();
+  assert.equal(threads.pick(), undefined);
+  await assert.rejects(thread.run(hashBlock, new Uint8Array(3)), (error) => isHeadpondError(error, "cancelled"));
+});

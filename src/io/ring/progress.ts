@@ -1,0 +1,63 @@
+/** Reports the bytes of a transfer to the main thread in few messages, and lets it limit the transfer's rate. */
+
+import type { Call } from "../io-threads.ts";
+
+export type ProgressOptions = {
+  /** How long a report may be delayed; 0 reports every piece. */
+  readonly progressMs: number;
+  /** If set, the transfer pauses after this many bytes until the main thread has answered its report. */
+  readonly stepBytes: number | undefined;
+};
+
+export class Progress {
+  readonly #call: Call<number, unknown>;
+  readonly #options: ProgressOptions;
+  #unreportedBytes = 0;
+  #stepLeftBytes: number;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(call: Call<number, unknown>, options: ProgressOptions) {
+    this.#call = call;
+    this.#options = options;
+    this.#stepLeftBytes = options.stepBytes ?? Number.POSITIVE_INFINITY;
+  }
+
+  /** The most that may be moved before the next call of `pace`. */
+  get allowedBytes(): number {
+    return this.#stepLeftBytes;
+  }
+
+  /** With 0, only asks for a report. */
+  add(bytes: number): void {
+    const { progressMs, stepBytes } = this.#options;
+    this.#unreportedBytes += bytes;
+    this.#stepLeftBytes -= bytes;
+    if (progressMs === 0 && stepBytes === undefined) this.report();
+    else this.#timer ??= setTimeout(() => this.report(), progressMs);
+  }
+
+  /** Returns a promise to await if the step is used up. */
+  pace(): Promise<unknown> | undefined {
+    if (this.#stepLeftBytes > 0) return undefined;
+    this.#stepLeftBytes = this.#options.stepBytes ?? 0;
+    return this.#call.ask(this.#take());
+  }
+
+  report(): void {
+    this.#call.notify(this.#take());
+  }
+
+  /** Reports what is left. */
+  end(): void {
+    const bytes = this.#take();
+    if (bytes > 0) this.#call.notify(bytes);
+  }
+
+  #take(): number {
+    const bytes = this.#unreportedBytes;
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    this.#unreportedBytes = 0;
+    return bytes;
+  }
+}

@@ -1,0 +1,177 @@
+/**
+ * Fills a ring: hashes bytes while they are in the CPU cache, and writes each verified block whose slot is needed again
+ * to the file. Unverified bytes never reach the file. A new writer continues where the previous one stopped.
+ *
+ * Before it reuses a slot, the writer waits for followers that still need it, for `holdMs` per run in all. After that,
+ * late followers read from the file.
+ */
+
+import { present } from "../../base/assert.ts";
+import { errnoOf } from "../../base/errors.ts";
+import { type FileRef, fileAt } from "../disk/node-disk.ts";
+import type { CrcAlgorithm } from "../hash/crc-combine.ts";
+import { xxh64 } from "../hash/hash.ts";
+import { type StreamingDigest, streamingDigest } from "../hash/streaming-digest.ts";
+import type { Operation } from "../io-threads.ts";
+import { canHashInPlace, InPlaceHash } from "../system/in-place-hash.ts";
+import { type BytesRef, bytesAt } from "../system/shared-buffers.ts";
+import { systemCalls } from "../system/system-calls.ts";
+import { Ring, type RingRef } from "./ring.ts";
+
+export type WriteOrder = {
+  readonly ring: RingRef;
+  /** The file, and the position of the run in it. Absent if every block has a slot of its own. */
+  readonly target: { readonly file: FileRef<"write">; readonly position: number } | undefined;
+  /** Also computes this CRC of each block. */
+  readonly crc: CrcAlgorithm | undefined;
+  readonly holdMs: number;
+};
+
+/** A failed write, in a form that can be posted. */
+export type WriteFailure = { readonly message: string; readonly code: string | undefined };
+
+type BlockHashes = {
+  readonly block: number;
+  readonly xxh64: InPlaceHash | undefined;
+  readonly crc: StreamingDigest | undefined;
+  hashedBytes: number;
+};
+
+export class RingWriter {
+  readonly ring: Ring;
+  failure: WriteFailure | undefined;
+  readonly #order: WriteOrder;
+  readonly #onWritten: () => void;
+  #hashes: BlockHashes | undefined;
+  /** Settles when the writes so far have, and never rejects. */
+  #writes: Promise<void> = Promise.resolve();
+  #allocated: Promise<void> | undefined;
+  #holdLeftMs: number;
+
+  constructor(order: WriteOrder, onWritten: () => void) {
+    this.ring = new Ring(order.ring);
+    this.#order = order;
+    this.#onWritten = onWritten;
+    this.#holdLeftMs = order.holdMs;
+  }
+
+  /** The block that is being received; `blockCount` at the end. */
+  get block(): number {
+    return this.ring.get("verified");
+  }
+
+  get isBlockFull(): boolean {
+    return this.ring.receivedOf(this.block) === this.ring.lengthOf(this.block);
+  }
+
+  /** The unfilled rest of the current block, once its slot is free. Undefined after a failed write. */
+  async room(): Promise<Uint8Array | undefined> {
+    const { ring, block } = this;
+    const previous = block - ring.ref.slots.length;
+    if (previous >= 0 && !ring.holds(block)) await this.#freeSlot(previous);
+    if (this.failure !== undefined) return undefined;
+    ring.occupy(block);
+    return ring.bytesOf(block).subarray(ring.receivedOf(block));
+  }
+
+  /** Accounts for bytes that were put at the start of the room. */
+  advance(bytes: Uint8Array): void {
+    this.ring.set("received", this.ring.get("received") + bytes.length);
+    this.#hash();
+  }
+
+  /** Completes the full block. If it does not have the `expected` xxh64, discards its bytes and returns false. */
+  endBlock(expected: Uint8Array | undefined): boolean {
+    const { ring, block } = this;
+    const { xxh64: hash, crc } = this.#hash();
+    const bytes = ring.bytesOf(block);
+    const checksum = hash?.digest(bytes.length) ?? xxh64(bytes);
+    this.#hashes = undefined;
+    if (expected !== undefined && Buffer.compare(checksum, expected) !== 0) {
+      ring.set("received", block * ring.ref.blockBytes);
+      return false;
+    }
+    ring.checksumOf(block).set(checksum);
+    if (crc !== undefined) ring.crcOf(block).set(Buffer.from(crc.hex(), "hex"));
+    ring.set("verified", block + 1);
+    if (block < ring.keptFrom) this.#write(block, bytes);
+    return true;
+  }
+
+  /** Resolves when no write is in progress. Call it before the file or the slots are released. */
+  settled(): Promise<void> {
+    return this.#writes;
+  }
+
+  /** Brings the current block's hashes up to date, whoever received its bytes. */
+  #hash(): BlockHashes {
+    const { ring, block } = this;
+    const bytes = ring.bytesOf(block);
+    if (this.#hashes?.block !== block) {
+      const crc = this.#order.crc && streamingDigest(this.#order.crc);
+      this.#hashes = { block, xxh64: canHashInPlace(bytes) ? new InPlaceHash(bytes) : undefined, crc, hashedBytes: 0 };
+    }
+    const hashes = this.#hashes;
+    const receivedBytes = ring.receivedOf(block);
+    hashes.xxh64?.update(receivedBytes);
+    hashes.crc?.update(bytes.subarray(hashes.hashedBytes, receivedBytes));
+    hashes.hashedBytes = receivedBytes;
+    return hashes;
+  }
+
+  #write(block: number, bytes: Uint8Array): void {
+    const { ring } = this;
+    const { file, position } = present(this.#order.target, "a file for the run");
+    const at = position + block * ring.ref.blockBytes;
+    // Some kernels serialize direct writes into holes. A failure here shows in the write.
+    this.#allocated ??= systemCalls().then((calls) =>
+      typeof file === "number" ? calls?.allocate(file, at, position + ring.ref.lengthBytes - at) : undefined,
+    );
+    const write = this.#allocated
+      .then(() => fileAt(file).write(bytes, at))
+      .catch((error: unknown) => {
+        this.failure ??= { message: (error as Error).message, code: errnoOf(error) };
+      });
+    this.#writes = Promise.all([this.#writes, write]).then(() => {
+      if (this.failure !== undefined) return ring.wake();
+      ring.set("written", block + 1);
+      return this.#onWritten();
+    });
+  }
+
+  async #freeSlot(block: number): Promise<void> {
+    const { ring } = this;
+    const isWritten = (): boolean => ring.get("written") > block || this.failure !== undefined;
+    if (!isWritten()) {
+      ring.set("waiting", 1);
+      await ring.until(isWritten);
+    }
+    if (this.failure === undefined && this.#holdLeftMs > 0 && ring.isNeeded(block)) {
+      ring.set("waiting", 2);
+      await this.#hold(block);
+    }
+    if (ring.get("waiting") !== 0) ring.set("waiting", 0);
+    if (this.failure === undefined) await ring.evict(block);
+  }
+
+  async #hold(block: number): Promise<void> {
+    const { ring } = this;
+    const beganMs = performance.now();
+    const timer = setTimeout(() => {
+      this.#holdLeftMs = 0;
+      ring.wake();
+    }, this.#holdLeftMs);
+    await ring.untilFollowers(() => this.#holdLeftMs <= 0 || !ring.isNeeded(block));
+    clearTimeout(timer);
+    this.#holdLeftMs -= performance.now() - beganMs;
+  }
+}
+
+/** The xxh64 of bytes that do not change meanwhile. */
+export const hashBlock: Operation<BytesRef, Uint8Array> = {
+  name: "hash-block",
+  run: (ref) => {
+    const bytes = bytesAt(ref);
+    return canHashInPlace(bytes) ? new InPlaceHash(bytes).digest(bytes.length) : xxh64(bytes);
+  },
+};

@@ -1,0 +1,287 @@
+/**
+ * One transfer of a run: consecutive blocks from one source, by one request, under one slot. The bytes stream through a
+ * ring (`io/ring/ring.ts`), usually on an I/O thread, and the main thread only learns which blocks are done. A reader's
+ * miss is a run of one block.
+ *
+ * The last blocks of the run own the ring's buffers and the slot. They are stored from memory and stay readable there.
+ * If the transfer ends early, the first missing block takes over its bytes and continues alone.
+ */
+
+import { present } from "../../base/assert.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import type { DiskFile } from "../../io/disk/disk.ts";
+import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
+import type { HttpClientResponse } from "../../io/http/client-response.ts";
+import type { ReceiveOrder, ReceiveOutcome } from "../../io/http/receive-run.ts";
+import { receiveBody } from "../../io/http/thread-exchange.ts";
+import { Ring } from "../../io/ring/ring.ts";
+import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { type Priority, readerPriority, type Slots } from "../slots.ts";
+import type { Fill } from "./fill.ts";
+import type { FillResources } from "./resources.ts";
+
+/** Called for each verified block, in order. `stored` resolves when it is present in the cache. */
+export type OnBlock = (resources: FillResources, stored: Promise<void>) => void;
+
+export type ReceiveOptions = Pick<ReceiveOrder, "checksums" | "endsBody" | "stepBytes"> & {
+  readonly signal: AbortSignal;
+  /** Counts received bytes. With `stepBytes`, a returned promise pauses the transfer. */
+  readonly onBytes: (bytes: number) => Promise<void> | undefined;
+};
+
+/** A range of the file for a source that delivers chunks on this thread. */
+export type RunPart = {
+  readonly position: number;
+  readonly length: number;
+  /** The rest of the current block; the source may receive into it. */
+  readonly into: Uint8Array;
+  /** Takes the next chunk, which must stay valid until a returned promise resolves. */
+  append(chunk: Uint8Array): Promise<void> | undefined;
+};
+
+/** How long an I/O thread may delay its progress report. */
+const progressMs = 100;
+
+export class Run {
+  readonly file: CachedFile;
+  /** The first block, and the bytes of all. */
+  readonly block: BlockIndex;
+  readonly length: number;
+  /** The disk did not take a block. The source is not at fault, and the rest is fetched block by block. */
+  hasDiskFailed = false;
+  readonly #blocks: readonly FillResources[];
+  readonly #last: FillResources;
+  readonly #onBlock: OnBlock;
+  readonly #crc: CrcAlgorithm | undefined;
+  /** The number of blocks that were passed to `onBlock`. */
+  #doneCount = 0;
+  #ring: Ring | undefined;
+  /** The index in `#blocks` of the ring's first block. */
+  #ringFrom = 0;
+  /** Work that still uses the ring although its source may have been abandoned; never rejects. */
+  #pending: Promise<unknown> | undefined;
+
+  /** Only a run of one block may already have bytes. */
+  constructor(blocks: readonly FillResources[], onBlock: OnBlock) {
+    const { file, block } = present(blocks[0], "a block").fill;
+    this.file = file;
+    this.block = block;
+    this.length = blocks.reduce((sum, { fill }) => sum + fill.length, 0);
+    this.#blocks = blocks;
+    this.#last = blocks.at(-1) as FillResources;
+    this.#onBlock = onBlock;
+    this.#crc = this.#last.capacity.digests.crcFor(file);
+  }
+
+  get isComplete(): boolean {
+    return this.#doneCount === this.#blocks.length;
+  }
+
+  get filledBytes(): number {
+    return this.#blocks.reduce((sum, { fill }) => sum + fill.filledBytes, 0);
+  }
+
+  /** The first block that is not done, or the last one. */
+  get current(): Fill {
+    return (this.#blocks[this.#doneCount] ?? this.#last).fill;
+  }
+
+  /** That of the most urgent block. */
+  get priority(): Priority {
+    return this.#blocks.reduce((best, { fill }) => Math.min(best, fill.priority), this.#last.fill.priority);
+  }
+
+  get awaitsResources(): boolean {
+    return this.current.awaitsResources;
+  }
+
+  set awaitsResources(awaits: boolean) {
+    for (const { fill } of this.#blocks) fill.awaitsResources = awaits;
+  }
+
+  get isCrowding(): boolean {
+    return this.#last.isCrowding;
+  }
+
+  /** Waits for a slot of this kind and for the ring, unless the run has them. */
+  async begin(slots: Slots): Promise<void> {
+    await this.#last.takeSlot(slots, () => this.priority);
+    if (this.#ring === undefined) await this.#makeRing();
+    this.current.keepLastByteMissing();
+  }
+
+  /** Receives missing bytes from a response body. Rejects if reading the body or writing to the disk fails. */
+  async receive(
+    response: HttpClientResponse,
+    { signal, onBytes, ...options }: ReceiveOptions,
+  ): Promise<Exclude<ReceiveOutcome, WriteFailure>> {
+    signal.throwIfAborted();
+    const isUrgent = this.priority === readerPriority;
+    const onUpdate = (bytes: number): Promise<void> | undefined => {
+      const paced = bytes > 0 ? onBytes(bytes) : undefined;
+      this.#collect();
+      return paced;
+    };
+    const receiving = this.#withTarget(async (write) => {
+      const order = (isPosted: boolean): ReceiveOrder => {
+        return { isUrgent, progressMs: isPosted ? progressMs : 0, ...options, ...write(isPosted) };
+      };
+      const outcome = await receiveBody(response, order, { signal, onUpdate });
+      if (typeof outcome === "object") throw this.#writeFailed(outcome);
+      return outcome;
+    });
+    this.#pending = receiving.catch(() => {});
+    return receiving;
+  }
+
+  /**
+   * Receives the missing bytes through `read`: all at once if `isOneRead`, and else block by block. `read` may instead
+   * call `receive`. It resolves with the xxh64 of its last block, if the source has one. Returns the first failure.
+   */
+  readFrom(
+    isOneRead: boolean,
+    read: (part: RunPart) => Promise<Uint8Array | undefined>,
+  ): Promise<"complete" | "short" | "mismatch"> {
+    return this.#withTarget(async (write) => {
+      const writer = new RingWriter(write(false), () => this.#collect());
+      const { ring } = writer;
+      let room: Uint8Array = new Uint8Array(0);
+      let isOpen = true;
+      const nextRoom = async (): Promise<void> => {
+        const next = await writer.room();
+        if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
+        room = next;
+      };
+      const append = (chunk: Uint8Array): Promise<void> | undefined => {
+        if (!isOpen) throw new HeadpondError("cancelled", "the read is over");
+        const placed = room.subarray(0, chunk.length);
+        if (placed.buffer !== chunk.buffer || placed.byteOffset !== chunk.byteOffset)
+          placed.set(chunk.subarray(0, placed.length));
+        writer.advance(placed);
+        room = room.subarray(placed.length);
+        if (placed.length === chunk.length) return undefined;
+        if (!isOneRead || writer.block === ring.blockCount - 1) {
+          throw new HeadpondError("under-store", `${this.file.descriptor.path}: the under store gave too many bytes`);
+        }
+        writer.endBlock(undefined);
+        const appended = nextRoom().then(() => append(chunk.subarray(placed.length)));
+        this.#pending = appended.catch(() => {});
+        return appended;
+      };
+      try {
+        while (writer.block < ring.blockCount) {
+          await nextRoom();
+          const from = ring.get("received");
+          const length = isOneRead ? ring.ref.lengthBytes - from : room.length;
+          const expected = await read({ position: this.#ringPosition() + from, length, into: room, append });
+          if (ring.get("received") !== from + length) return "short";
+          if (writer.block < ring.blockCount && !writer.endBlock(expected)) return "mismatch";
+          this.#collect();
+        }
+      } finally {
+        isOpen = false;
+        await this.#pending;
+        await writer.settled();
+      }
+      if (writer.failure !== undefined) throw this.#writeFailed(writer.failure);
+      return "complete";
+    });
+  }
+
+  /** Releases the slot and the ring, with the bytes of unfinished blocks. `begin` starts again. */
+  giveUp(): void {
+    this.#ring = undefined;
+    for (const resources of this.#blocks.slice(this.#doneCount)) {
+      resources.giveUp();
+      void resources.fill.detach();
+    }
+  }
+
+  /** Must follow `begin`. Each block that is not done can then be fetched alone. */
+  end(): void {
+    const ring = this.#ring;
+    const [first, ...others] = this.#blocks.slice(this.#doneCount);
+    if (first === undefined || this.#blocks.length === 1) return;
+    const at = this.#doneCount - this.#ringFrom;
+    const bytes = ring?.get("verified") === at && ring.holds(at) ? ring.receivedOf(at) : 0;
+    if (ring === undefined || bytes === 0) return this.giveUp();
+    const owner = this.#blocks[this.#ringFrom + ring.keptFrom + ring.slotOf(at)] as FillResources;
+    first.takeOver(owner, this.#last, bytes);
+    for (const resources of others) {
+      resources.giveUp();
+      void resources.fill.detach();
+    }
+  }
+
+  async #makeRing(): Promise<void> {
+    const rest = this.#blocks.slice(this.#doneCount);
+    const buffers = [await this.#last.takeBuffer()];
+    this.#ringFrom = this.#doneCount;
+    this.#ring = this.#last.fill.ring;
+    if (rest.length === 1) return;
+    // Readers are served from memory, so their blocks keep their buffers if possible.
+    const isForReader = this.priority === readerPriority;
+    const countMax = isForReader ? rest.length : this.#last.capacity.limits.ringBlocks;
+    for (const resources of rest.slice(-countMax, -1).reverse()) {
+      const buffer = resources.tryTakeBuffer(isForReader);
+      if (buffer === undefined) break;
+      buffers.unshift(buffer);
+    }
+    const lengthBytes = rest.reduce((sum, { fill }) => sum + fill.length, 0);
+    const ring = Ring.create(buffers, this.file.descriptor.blockSizeBytes, lengthBytes);
+    for (const [at, { fill }] of rest.entries()) fill.join(ring, at);
+    this.#ring = ring;
+  }
+
+  #ringPosition(): number {
+    return (this.block + this.#ringFrom) * this.file.descriptor.blockSizeBytes;
+  }
+
+  /** Keeps the data file open while `use` writes the ring, and collects the finished blocks afterwards. */
+  async #withTarget<T>(use: (order: (isPosted: boolean) => WriteOrder) => Promise<T>): Promise<T> {
+    const ring = present(this.#ring, "a run that has begun");
+    const { holdMs } = this.#last.capacity.limits;
+    let isOpen = false;
+    const withFile = (handle: DiskFile | undefined): Promise<T> => {
+      isOpen = true;
+      return use((isPosted) => {
+        const file = (isPosted ? handle?.descriptor : undefined) ?? handle;
+        const target = file === undefined ? undefined : { file, position: this.#ringPosition() };
+        return { ring: ring.ref, target, crc: this.#crc, holdMs };
+      });
+    };
+    try {
+      return await (ring.keptFrom === 0 ? withFile(undefined) : this.file.withWriteHandle(withFile));
+    } finally {
+      this.#collect();
+      // Verified blocks were not written: their writer has failed or its thread has ended.
+      if (!isOpen || ring.get("written") < Math.min(ring.get("verified"), ring.keptFrom)) this.hasDiskFailed = true;
+    }
+  }
+
+  /** Passes on the blocks that the ring has finished. */
+  #collect(): void {
+    for (const ring = this.#ring; ring !== undefined && !this.isComplete; ) {
+      const at = this.#doneCount - this.#ringFrom;
+      const isKept = at >= ring.keptFrom;
+      if (at >= ring.get(isKept ? "verified" : "written")) return;
+      const resources = this.#blocks[this.#doneCount++] as FillResources;
+      const checksum = Uint8Array.from(ring.checksumOf(at));
+      if (this.#crc !== undefined) {
+        const crc = Buffer.from(ring.crcOf(at).subarray(0, this.#crc === "crc64nvme" ? 8 : 4)).toString("hex");
+        resources.capacity.digests.onCrc(this.file, resources.fill.block, crc, checksum);
+      }
+      const stored = isKept ? resources.store(checksum) : resources.adopt(checksum);
+      // The caller may still be busy with the response.
+      stored.catch(() => {});
+      this.#onBlock(resources, stored);
+    }
+  }
+
+  #writeFailed({ message, code }: WriteFailure): HeadpondError {
+    this.hasDiskFailed = true;
+    return this.file.directory.writeFailed(Object.assign(new Error(message), { code }));
+  }
+}
