@@ -7,6 +7,7 @@
 import { parseArgs } from "node:util";
 import { chain } from "./chain.ts";
 import { distribute } from "./distribute.ts";
+import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
 import { filesOpen } from "./files-open.ts";
 import { filesRead } from "./files-read.ts";
@@ -45,6 +46,7 @@ const benchmarks: readonly Benchmark[] = [
   s3Read,
   s3Clients,
   chain,
+  estimate,
   loadSmall,
   loadUnshaped,
   distribute,

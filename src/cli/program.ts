@@ -28,6 +28,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["load", "free"], load: async () => (await import("./models/load.ts")).addLoad },
   { names: ["run", "hold-leases"], load: async () => (await import("./run/run.ts")).addRun },
   { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
+  { names: ["estimate"], load: async () => (await import("./models/estimate.ts")).addEstimate },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
   { names: ["leases"], load: async () => (await import("./models/leases.ts")).addLeases },
   { names: ["policy"], load: async () => (await import("./models/policy.ts")).addPolicy },

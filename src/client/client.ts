@@ -21,6 +21,7 @@ import { etagMismatch } from "../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Attributes, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../base/ids.ts";
+import type { LoadEstimate } from "../base/models/estimate.ts";
 import type { FileSelection } from "../base/models/selection-schema.ts";
 import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
@@ -530,6 +531,21 @@ export class HeadpondClient implements AsyncDisposable {
   planLoad(path: string, options: LoadOptions = {}): Promise<LoadPlan> {
     const { to = "all", priority, pin, selection } = options;
     return this.#read(methods.planLoad, { path, to, ...defined({ priority, pin, selection }) }, options);
+  }
+
+  /**
+   * Estimates the seconds and dollars until a model is READY on each worker and in each region, without loading it.
+   * With `replicas`, also chooses the workers where that many copies can be READY soonest.
+   *
+   * @example
+   * const { regions, replicas } = await client.estimate("/models/acme/tiny", { replicas: 2 });
+   */
+  estimate(
+    path: string,
+    options: CallOptions & Pick<LoadOptions, "to" | "selection"> & { readonly replicas?: number } = {},
+  ): Promise<LoadEstimate> {
+    const { to, selection, replicas } = options;
+    return this.#read(methods.estimate, { path, ...defined({ to, selection, replicas }) }, options);
   }
 
   /**

@@ -58,6 +58,7 @@ export type {
 export type { ClusterId, FileVersionId, InodeId, JobId, MasterId, MountId, WorkerId } from "../base/ids.ts";
 export type { ReadFrom } from "../base/masters.ts";
 export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
+export type { LoadEstimate, WorkerEstimate } from "../base/models/estimate.ts";
 export type { HubSettings } from "../base/models/hub-settings.ts";
 export type { LeaseKind, LeaseStatus } from "../base/models/leases.ts";
 export type {

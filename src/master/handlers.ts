@@ -141,6 +141,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     // Scans under stores and journals the result.
     revision: leader((request, context) => data.revision(request, context)),
 
+    estimate: leader((request, context) => jobs.estimate(request, context.signal)),
     planLoad: leader((request, context) => jobs.plan(request, context.signal)),
     load: leader((request, context) => jobs.load(request, context.signal)),
     free: settled((request, context) => data.free(request, context.signal)),

@@ -28,6 +28,7 @@ import { EgressGrouping, EgressReport, EgressStatement } from "../base/egress/eg
 import { Attributes, ContentDigest, FileDescriptor, FileKind, FileStatus, MountInfo, TtlAction } from "../base/file.ts";
 import { MasterList } from "../base/masters.ts";
 import { Alias } from "../base/models/aliases.ts";
+import { LoadEstimate } from "../base/models/estimate.ts";
 import { HubSettings } from "../base/models/hub-settings.ts";
 import { LeaseIdSchema, LeaseStatus, workerLeasesMax } from "../base/models/leases.ts";
 import {
@@ -634,6 +635,17 @@ export const masterService = service("headpond.master", 1, {
 
   // Jobs and models.
   planLoad: unary("planLoad", LoadRequest, LoadPlan),
+  /** The time and cost until a model is READY, per worker and region. */
+  estimate: unary(
+    "estimate",
+    Type.Object({
+      path: PathText,
+      to: Type.Optional(firstLoadFields.to),
+      selection,
+      replicas: Type.Optional(Type.Integer({ minimum: 1, maximum: 1_000_000 })),
+    }),
+    LoadEstimate,
+  ),
   load: unary(
     "load",
     Type.Object({ ...firstLoadFields, ...mutation, selection }),

@@ -225,6 +225,7 @@ export const rules: Rules = {
   revision: to("read"),
 
   planLoad: to("load"),
+  estimate: to("load"),
   load: {
     ...to("load"),
     view: (requester) => ({ show: (reply) => ({ ...reply, job: shownJob(reply.job, requester) }) }),

@@ -60,6 +60,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   signpost: "quiet",
   revision: "read",
   planLoad: "quiet",
+  estimate: "quiet",
   load: "change",
   free: "change",
   jobs: "quiet",

@@ -88,6 +88,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   drains: true,
   versions: true,
   planLoad: true,
+  estimate: true,
   load: true,
   jobs: true,
   job: true,

@@ -131,6 +131,18 @@ export class Admin {
           await handlers.models(optional({ path: query(request, "path"), limit: limitOf(request) }), context),
         );
         return;
+      case "/api/v1/estimate": {
+        const count = query(request, "replicas");
+        const replicas = count === undefined ? undefined : wholeNumber("replicas", count);
+        const chosen = optional({ to: query(request, "to"), replicas });
+        const weights = query(request, "weights");
+        const selection = weights === undefined ? {} : { selection: { weights } };
+        response.json(
+          200,
+          await handlers.estimate({ path: required(request, "path"), ...chosen, ...selection }, context),
+        );
+        return;
+      }
       case "/api/v1/jobs":
         response.json(200, await handlers.jobs(optional({ limit: limitOf(request) }), context));
         return;
@@ -293,6 +305,16 @@ const getRoutes: readonly GetRoute[] = [
     path: "/api/v1/models",
     summary: "Models and their state on each worker.",
     query: { path: "below", limit: "maximum number of results" },
+  },
+  {
+    path: "/api/v1/estimate",
+    summary: "The seconds and dollars until a model is READY, per worker and region.",
+    query: {
+      path: "the model",
+      to: "workers to consider",
+      weights: "auto, all, safetensors or gguf:QUANT",
+      replicas: "also choose this many workers",
+    },
   },
   { path: "/api/v1/jobs", summary: "Load jobs, the newest first.", query: { limit: "maximum number of results" } },
   {

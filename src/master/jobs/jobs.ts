@@ -8,9 +8,11 @@
 
 import { present } from "../../base/assert.ts";
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
+import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
@@ -18,7 +20,8 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Origin } from "../../namespace/command.ts";
-import type { LoadRequest } from "../../rpc/master-service.ts";
+import type { LoadRequest, MasterMethods } from "../../rpc/master-service.ts";
+import type { RequestOf } from "../../rpc/method.ts";
 import { stampOf } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import {
@@ -35,6 +38,7 @@ import {
   writeJobDocument,
 } from "../state/job-document.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
+import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
 import { endedOn, endedStatus, endedText } from "./status.ts";
@@ -90,6 +94,8 @@ export type JobsDependencies = JobPlannerDependencies & {
   readonly stored: () => Iterable<StoredJob>;
   /** The reason why loads of a path are waiting, if it is not caused by a worker. */
   readonly waitsFor?: (path: Path) => string | undefined;
+  /** Identifies the under store of a path, for rate measurements. */
+  readonly storeOf?: (path: Path) => string | undefined;
   readonly orders: Pick<WorkerOrders, "pushWorkerList" | "pin">;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -102,6 +108,8 @@ export class Jobs {
   readonly #limits: JobLimits;
   readonly #running = new Map<JobId, Running>();
   readonly #ended = new Map<JobId, JobStatus>();
+  readonly #measured = new MeasuredRates();
+  readonly #unmeasured: JobDocument[] = [];
   readonly #planning = new Map<JobId, Planning>();
   readonly #planner: JobPlanner;
   #stopping: AbortController | undefined;
@@ -171,6 +179,8 @@ export class Jobs {
     this.#running.clear();
     this.#planning.clear();
     this.#ended.clear();
+    this.#measured.clear();
+    this.#unmeasured.length = 0;
     for (const stored of this.#deps.stored()) if (isLoad(stored.document)) this.#resume(stored);
     for (const worker of this.#deps.registry.serving()) this.#cancelEnded(worker);
     this.#loop = this.#tickUntil(this.#stopping.signal);
@@ -222,6 +232,40 @@ export class Jobs {
   async plan(request: LoadRequest, signal?: AbortSignal): Promise<LoadPlan> {
     const selection = normalizeSelection(request.selection);
     return this.#planner.preview({ path: parsePath(request.path), to: request.to, selection }, signal);
+  }
+
+  async estimate(request: RequestOf<MasterMethods["estimate"]>, signal?: AbortSignal): Promise<LoadEstimate> {
+    const { to = "all", replicas } = request;
+    const path = parsePath(request.path);
+    if (replicas === 0) throw new HeadpondError("invalid", "replicas must be at least 1");
+    const running = [...this.#running.values()].map(({ run }) => run);
+    const queuedBytes = (worker: WorkerId, [first]: readonly FileDescriptor[]): number =>
+      running.reduce(
+        (sum, run) => sum + (first !== undefined && run.hasFile(first.id) ? 0 : run.missingBytes(worker)),
+        0,
+      );
+    const given = { measured: this.#measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
+    return this.#planner.estimate({ path, to, selection: normalizeSelection(request.selection) }, given, signal);
+  }
+
+  /** Ended jobs are measured on demand, because a new leader reads them before their workers have registered. */
+  #measuredRates(): MeasuredRates {
+    const { registry } = this.#deps;
+    const domainOf = (worker: WorkerId): PriceLocation | undefined => {
+      const place = registry.get(worker)?.address.place;
+      return place === undefined ? undefined : registry.domains.of(place);
+    };
+    for (const job of this.#unmeasured.splice(0)) this.#measured.add(job, this.#originOf(job.path), domainOf);
+    return this.#measured;
+  }
+
+  #measureLater(document: JobDocument): void {
+    if (document.plan.bytes < measuredRatesLimits.bytesMin) return;
+    if (this.#unmeasured.push({ ...document, versions: "" }) > this.#limits.endedKeptMax) this.#unmeasured.shift();
+  }
+
+  #originOf(path: Path): OutsideSource {
+    return `origin ${this.#deps.storeOf?.(path) ?? ""}`;
   }
 
   /**
@@ -405,6 +449,7 @@ export class Jobs {
       const document = readJobDocument(stored.id, stored.document);
       if (document.state !== "running" && document.state !== "planning") {
         this.#ended.set(stored.id, endedStatus(stored.id, document));
+        this.#measureLater(document);
         return;
       }
       const { files, failures } = resumedFiles(document, this.#deps.files);
@@ -547,6 +592,7 @@ export class Jobs {
     this.#release(run);
     this.#running.delete(run.id);
     this.#ended.set(run.id, endedStatus(run.id, document));
+    this.#measureLater(document);
     this.#ending.abort();
     this.#ending = new AbortController();
     this.#deps.logger.info("load job ended", { jobId: run.id, path: document.path, state, nowMs: Math.round(nowMs) });

@@ -18,7 +18,7 @@ import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.t
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import { exceededBudgets } from "./load-budgets.ts";
-import { LoadPrice, type LoadPrices } from "./load-price.ts";
+import { LoadPrice, type LoadPrices, type PricedLoad } from "./load-price.ts";
 
 export type PlannedWorker = {
   readonly id: WorkerId;
@@ -32,6 +32,16 @@ export type PlannedWorker = {
   readonly promisedBytes?: (except: ReadonlySet<FileVersionId>) => number;
 };
 
+/** A worker that the selector matches. */
+export type Candidate = Pick<PlannedWorker, "id" | "place"> & {
+  readonly domain: PriceLocation;
+  readonly missingBytes: number;
+  /** The bytes that no live worker of its domain has. */
+  readonly domainMissingBytes: number;
+  /** Why the load does not fit. */
+  readonly problem: string | undefined;
+};
+
 export type LoadRates = {
   /** Under store bandwidth for a whole region. A default is assumed if absent. */
   readonly originBytesPerSecond?: number;
@@ -43,7 +53,7 @@ export type LoadRates = {
 
 const freeOfCharge: LoadPrices = { prices: new Prices(defaultTable), storeOf: () => ownNetwork };
 /** The default rate: 10 Gbit/s. */
-const assumedBytesPerSecond = 1.25e9;
+export const assumedBytesPerSecond = 1.25e9;
 
 export class LoadPlanner {
   readonly #path: Path;
@@ -176,6 +186,26 @@ export class LoadPlanner {
       ...(exceeded.length === 0 ? {} : { exceeded }),
       ...(unpriced.length === 0 ? {} : { unpriced }),
     };
+  }
+
+  /** Call after all files are added. */
+  candidates(): Candidate[] {
+    return this.#choose([]).map((worker) => {
+      const domain = this.#domainOf(worker.place);
+      return {
+        id: worker.id,
+        place: worker.place,
+        domain,
+        missingBytes: this.#bytes - this.#cachedOn(worker),
+        domainMissingBytes: this.#bytes - (this.#domains.get(domain)?.cachedBytes ?? 0),
+        problem: this.#spaceProblem(worker),
+      };
+    });
+  }
+
+  /** The traffic if exactly these domains load the files. Call after all files are added. */
+  priceOf(domains: readonly PriceLocation[]): PricedLoad {
+    return this.#price.of(domains, []);
   }
 
   /** Call after `finish`. Throws `not-found`, `unavailable` (workers) or `no-space` if the plan has problems. */

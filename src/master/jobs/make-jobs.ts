@@ -37,6 +37,7 @@ export function makeJobs(
     slices,
     ...(rates === undefined ? {} : { rates }),
     prices: () => loadPrices(leadership, egress),
+    storeOf: (path) => leadership.mountOf(path)?.uri,
     originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,
     clock,
     logger,

@@ -7,6 +7,7 @@ import type { LoadPlan } from "../../base/cluster.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
+import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
@@ -19,6 +20,7 @@ import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import { type EstimateInputs, estimateLoad } from "./estimate.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
 
@@ -51,6 +53,14 @@ export type Planned =
 
 type Wanted = { readonly path: Path; readonly to: string; readonly selection?: FileSelection | undefined };
 
+type Outcome = {
+  readonly plan: LoadPlan;
+  readonly files: readonly FileDescriptor[];
+  readonly selected: readonly FileDescriptor[];
+  readonly planner: LoadPlanner;
+  readonly rates: LoadRates;
+};
+
 type Accepted = { readonly workers: ReadonlySet<WorkerId>; readonly files: readonly FileDescriptor[] };
 
 export class JobPlanner {
@@ -82,6 +92,20 @@ export class JobPlanner {
   /** A dry run. Throws `not-found` and similar errors, but not for the problems that the plan lists. */
   async preview(wanted: Wanted, signal: AbortSignal | undefined): Promise<LoadPlan> {
     return (await this.#plan(wanted, signal)).plan;
+  }
+
+  /** Throws like `preview`, and also if there are no files or no worker matches. */
+  async estimate(
+    wanted: Wanted,
+    given: Omit<EstimateInputs, "planner" | "rates" | "queuedBytes"> & {
+      readonly queuedBytes: (worker: WorkerId, files: readonly FileDescriptor[]) => number;
+    },
+    signal: AbortSignal | undefined,
+  ): Promise<LoadEstimate> {
+    const { plan, files, planner, rates } = await this.#plan(wanted, signal);
+    if (plan.files === 0 || plan.workers.length === 0) planner.refuseProblems(plan);
+    const queuedBytes = (worker: WorkerId): number => given.queuedBytes(worker, files);
+    return { path: plan.path, bytes: plan.bytes, ...estimateLoad({ ...given, planner, rates, queuedBytes }) };
   }
 
   /**
@@ -165,7 +189,7 @@ export class JobPlanner {
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
-  ): Promise<{ readonly plan: LoadPlan } & Record<"files" | "selected", readonly FileDescriptor[]>> {
+  ): Promise<Outcome> {
     await untilAborted(this.#deps.orders.settled, signal);
     const all = await this.#deps.files.collect(path, this.#filesMax, signal);
     const selected = selection === undefined ? all : this.#select(path, all, selection);
@@ -192,7 +216,7 @@ export class JobPlanner {
       planner.refuseProblems(plan);
       accept(plan, files);
     }
-    return { plan, files, selected };
+    return { plan, files, selected, planner, rates };
   }
 
   #select(path: Path, files: readonly FileDescriptor[], selection: FileSelection): FileDescriptor[] {

@@ -188,6 +188,12 @@ export class JobRun {
     return this.#indexOf.has(versionId);
   }
 
+  /** Bytes that have yet to arrive on the worker. */
+  missingBytes(worker: WorkerId): number {
+    const part = this.#parts.get(worker);
+    return part === undefined ? 0 : this.#bytesPerWorker - this.#movedBytes(part);
+  }
+
   /**
    * Cache space that this job reserves on the worker until it ends: the full size of its files, whether or not they
    * have arrived. Excludes failed files and those in `except`.

@@ -131,6 +131,10 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
       const found = request.path === undefined ? undefined : find(request.path);
       return handlers.leases(found === undefined ? request : { ...request, path: found.path }, context);
     },
+    estimate: (request, context) => {
+      const found = find(request.path);
+      return handlers.estimate(found === undefined ? request : at(request, found), context);
+    },
     planLoad: (request, context) => {
       const found = find(request.path);
       return handlers.planLoad(found === undefined ? request : at(request, found), context);
@@ -222,6 +226,10 @@ export function pinnedReads(
   };
   return {
     ...handlers,
+    estimate: async (request, context) => {
+      await requireCurrent(request, context, notElsewhere);
+      return handlers.estimate(request, context);
+    },
     planLoad: async (request, context) => {
       await requireCurrent(request, context, notElsewhere);
       return handlers.planLoad(request, context);
