@@ -5,8 +5,8 @@ import { execFile, spawnSync } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
-import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { headpondBin } from "./role-process.ts";
 
 /** Everything in the namespace ends with its first process. */
 const namespaces = ["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
@@ -55,8 +55,13 @@ const script = `
 test("an IPv6-only cluster serves files, and only its webhook goes through the proxy", { skip }, async (t) => {
   const directory = await mkdtemp(`${tmpdir()}/headpond-network-`);
   t.after(() => rm(directory, { recursive: true, force: true }));
-  const program = fileURLToPath(new URL("../../../bin/headpond", import.meta.url));
-  const env = { PATH: process.env["PATH"], HOME: directory, NODE: process.execPath, HEADPOND: program, PROXY: proxy };
+  const env = {
+    PATH: process.env["PATH"],
+    HOME: directory,
+    NODE: process.execPath,
+    HEADPOND: headpondBin,
+    PROXY: proxy,
+  };
   const options = { cwd: directory, env, timeout: 180_000, killSignal: "SIGKILL" } as const;
   const { stdout } = await promisify(execFile)("unshare", [...namespaces, "bash", "-c", script], options);
   assert.equal(stdout, "weights\nweights\nhttp://receiver.corp.test/events\n");

@@ -4,7 +4,8 @@
  * pod. Google's library caches and refreshes them.
  */
 
-import type { AuthClient, ExternalAccountClientOptions } from "google-auth-library";
+import type GoogleAuthLibrary from "google-auth-library";
+import type { AuthClient, AwsClientOptions, IdentityPoolClientOptions } from "google-auth-library";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { OutboundAgents } from "../../io/outbound/agents.ts";
@@ -52,9 +53,13 @@ async function openSource(credentials: Credentials | undefined, agents: Outbound
   };
 }
 
+/** Loaded on demand. The library is CommonJS, so in the bundled program it has only a default export. */
+async function loadLibrary(): Promise<typeof GoogleAuthLibrary> {
+  return (await import("google-auth-library")).default;
+}
+
 async function defaultClient(): Promise<AuthClient> {
-  // Loaded on demand.
-  const { GoogleAuth, gaxios } = await import("google-auth-library");
+  const { GoogleAuth, gaxios } = await loadLibrary();
   // The library asks the metadata service through this shared client, which would use the proxy.
   gaxios.instance.defaults.noProxy = [/./];
   // Storage needs no project, and the library would make requests to find one.
@@ -62,17 +67,18 @@ async function defaultClient(): Promise<AuthClient> {
 }
 
 async function clientOf(credentials: Credentials): Promise<AuthClient> {
-  const { ExternalAccountClient, JWT, UserRefreshClient } = await import("google-auth-library");
+  const { AwsClient, IdentityPoolClient, JWT, UserRefreshClient } = await loadLibrary();
   const { type, client_email: email, private_key: key } = credentials;
   if (type === "service_account" && email && key) return new JWT({ email, key, scopes: [scope] });
   if (type === "authorized_user") {
     const { client_id: clientId, client_secret: clientSecret, refresh_token: refreshToken } = credentials;
     return new UserRefreshClient({ clientId, clientSecret, refreshToken } as Readonly<Record<string, string>>);
   }
-  const federated = credentials as unknown as ExternalAccountClientOptions;
-  const client = ExternalAccountClient.fromJSON({ ...federated, scopes: [scope] });
-  if (client === null) throw notCredentials();
-  return client;
+  if (type !== "external_account") throw notCredentials();
+  // `ExternalAccountClient.fromJSON` makes the same choice, but writes a warning into the log each time.
+  const federated = { ...(credentials as unknown as AwsClientOptions & IdentityPoolClientOptions), scopes: [scope] };
+  const isFromAws = federated.credential_source?.environment_id !== undefined;
+  return isFromAws ? new AwsClient(federated) : new IdentityPoolClient(federated);
 }
 
 /** The library's `transporterOptions` do not reach the helpers. */
