@@ -138,6 +138,7 @@ function requestFor(method: AnyMethod, path: string): unknown {
         "a/b/c/d",
         "a".repeat(64),
         "a".repeat(32),
+        "a".repeat(16),
       ];
       return candidates.find((text) => text !== undefined && new RegExp(schema.pattern ?? "").test(text));
     }
