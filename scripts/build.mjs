@@ -8,6 +8,8 @@
  * npm runs this script as `prepack`. `--if-packing` is for `prepare`, the only script that runs when a git URL is
  * installed. `prepare` also runs after `npm ci` in a checkout, which needs no build, so the option builds only when npm
  * names a folder to pack.
+ *
+ * `--standalone DIRECTORY` builds only the program, with copies of the packages that it loads, for the container image.
  */
 
 import { spawnSync } from "node:child_process";
@@ -36,17 +38,37 @@ const native = ["@node-rs/crc32", "koffi", "lmdb"];
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) await main();
 
 async function main() {
-  if (!process.argv.includes("--if-packing")) await build();
+  if (process.argv[2] === "--standalone") await buildStandalone(resolve(process.argv[3]));
+  else if (!process.argv.includes("--if-packing")) await build();
   else if (isPreparedGlobally()) fail(`npm cannot build a git URL with --global. Pack it first:\n  ${packFirst}`);
   else if (isBeingPacked() && !existsSync(built)) await build();
 }
 
 /** Makes `directory` a package that holds the program alone, with the packages of this checkout. Answers the path of its command. */
 export async function buildProgram(directory) {
-  await bundle(join(directory, "dist", "cli"));
-  for (const name of ["bin", "package.json"]) cpSync(join(root, name), join(directory, name), { recursive: true });
+  await bundleProgram(directory);
   symlinkSync(join(root, "node_modules"), join(directory, "node_modules"));
   return join(directory, "bin", "headpond");
+}
+
+async function bundleProgram(directory) {
+  await bundle(join(directory, "dist", "cli"));
+  for (const name of ["bin", "package.json", "LICENSE"]) {
+    cpSync(join(root, name), join(directory, name), { recursive: true });
+  }
+}
+
+async function buildStandalone(directory) {
+  await bundleProgram(directory);
+  const names = new Set(native);
+  for (const name of names) {
+    const source = join(root, "node_modules", name);
+    // Absent: an optional package of another platform, or one nested in its dependent.
+    if (!existsSync(source)) continue;
+    cpSync(source, join(directory, "node_modules", name), { recursive: true });
+    const { dependencies, optionalDependencies } = JSON.parse(readFileSync(join(source, "package.json"), "utf8"));
+    for (const dependency of Object.keys({ ...dependencies, ...optionalDependencies })) names.add(dependency);
+  }
 }
 
 /**

@@ -4,7 +4,8 @@
  *
  *   npm run test:quick               static checks and unit tests
  *   npm test                         those, and the simulation, integration and end-to-end tests
- *   npm run test:system              slow suites: faults, third-party clients, the browser, benchmarks at smoke size
+ *   npm run test:system              slow suites: faults, third-party clients, the browser, benchmarks at smoke size,
+ *                                    and then the tests on a real Kubernetes cluster
  *   npm test -- --static             static checks only
  *   npm test -- --only unit,types    chosen gates, of any tier
  *   npm test -- --only unit src/io   tests below some paths
@@ -37,6 +38,7 @@ const suffixes = {
   e2e: ".e2e.test.ts",
   system: ".system.test.ts",
   browser: ".browser.test.ts",
+  kubernetes: ".kube.test.ts",
   soak: ".soak.test.ts",
 };
 const testKinds = Object.keys(suffixes);
@@ -49,7 +51,7 @@ const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
   quick: [...staticNames, "unit"],
   main: [...staticNames, "audit", "unit", "simulation", "integration", "e2e"],
-  system: ["system", "browser", "bench"],
+  system: ["system", "browser", "bench", "kubernetes"],
 };
 
 const { wanted, paths } = parseArguments(process.argv.slice(2));
@@ -71,7 +73,7 @@ for (const { name, command, args } of staticGates) {
   await gate(name, [name], () => runProgram({ command, args, cwd: root, env: environment }));
 }
 await gate("audit", ["audit"], () => auditPackages({ cwd: root, env: environment }));
-const kindsAtOnce = testKinds.filter((kind) => kind !== "soak");
+const kindsAtOnce = testKinds.filter((kind) => kind !== "soak" && kind !== "kubernetes");
 const endOfBenches = await startBenches();
 // All kinds share one run, so that CPU-bound files overlap with idle ones.
 await testGate("tests", kindsAtOnce, {
@@ -81,6 +83,7 @@ await testGate("tests", kindsAtOnce, {
 });
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
+await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 
 console.log(`\n${lines.join("\n")}\n`);
 // Repeated here, because CI shows only the end of a long log.
@@ -161,6 +164,23 @@ async function startBenches() {
     process.stdout.write(readFileSync(path));
     return result;
   };
+}
+
+/** Runs the files one at a time on one cluster, with one image. The cluster ends with this process at the latest. */
+async function runOnKubernetes() {
+  const files = testFiles("kubernetes");
+  if (files.length === 0) return undefined;
+  await programs;
+  const env = { ...environment, HEADPOND_TEST_CLUSTER: join(tmpdir(), `headpond-kube-${process.pid}`) };
+  const kube = (...args) =>
+    runProgram({ command: node, args: ["src/testing/kubernetes/command.ts", ...args], cwd: root, env });
+  try {
+    const started = await kube("up", "--for-tests", String(process.pid));
+    if (started.failed > 0) return started;
+    return await runTests({ node, files, atOnceMin: 1, atOnceMax: 1, timeoutMs: 900_000, cwd: root, env });
+  } finally {
+    await kube("down");
+  }
 }
 
 async function testGate(name, kinds, { atOnceMin, atOnceMax, timeoutMs }) {

@@ -1,35 +1,14 @@
-# Three masters with a Raft journal. See docs/operations/kubernetes.md for the values to edit and for replacing a lost disk.
+# Three masters with a Raft journal. No TLS, no access control. See "Plain manifests" in docs/operations/kubernetes.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: headpond-masters
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
 data:
-  # Set this to the output of `uuidgen` before the first apply. Never change it or reuse it for another cluster.
-  HEADPOND_CLUSTER_ID: ""
   HEADPOND_CLUSTER_NAME: headpond
   HEADPOND_JOURNAL_TYPE: raft
   HEADPOND_JOURNAL_RAFT_MEMBERS: headpond-master-0=headpond-master-0.headpond-masters:7072,headpond-master-1=headpond-master-1.headpond-masters:7072,headpond-master-2=headpond-master-2.headpond-masters:7072
   MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
-  # New IDs for masters that lost their disk, separated by spaces: headpond-master-1=headpond-master-1b
-  NEW_IDS: ""
----
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: headpond-master-start
-  labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
-data:
-  start.sh: |
-    set -eu
-    for pair in $NEW_IDS; do
-      if [ "${pair%%=*}" = "$HEADPOND_MASTER_ID" ]; then
-        export HEADPOND_MASTER_ID="${pair#*=}"
-        exec headpond master --json --join "$MASTERS"
-      fi
-    done
-    if [ ! -e "$HEADPOND_MASTER_DIR/journal" ]; then headpond format; fi
-    exec headpond master --json
 ---
 apiVersion: v1
 kind: Service
@@ -65,32 +44,50 @@ spec:
   replicas: 3
   # Bootstrap needs all three initial members at once.
   podManagementPolicy: Parallel
+  # Longer than the cluster's DNS cache, so that all clients have found a replaced master before the next one restarts.
+  minReadySeconds: 35
   selector:
     matchLabels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
   template:
     metadata:
       labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
     spec:
+      enableServiceLinks: false
       affinity:
+        # Only preferred, because an existing master's volume may be bound to a GPU node.
+        nodeAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              preference:
+                matchExpressions:
+                  - { key: nvidia.com/gpu.present, operator: NotIn, values: ["true"] }
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
-      securityContext: { runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
       containers:
         - name: master
           image: headpond:0.3.0
-          command: ["sh", "/etc/headpond-start/start.sh"]
+          args: ["master", "--json", "--auto-join", "$(MASTERS)"]
           envFrom:
             - configMapRef: { name: headpond-masters }
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: HEADPOND_MASTER_ID, value: $(POD_NAME) }
-            - { name: HEADPOND_MASTER_ADVERTISE, value: $(POD_NAME).headpond-masters }
+            - { name: HEADPOND_MASTER_ADVERTISE, value: $(POD_NAME).headpond-masters.$(POD_NAMESPACE).svc }
             - { name: HEADPOND_MASTERS, value: $(MASTERS) }
-            - { name: HOME, value: /var/lib/headpond }
+            - { name: HOME, value: /tmp }
             - { name: HEADPOND_MASTER_DIR, value: /var/lib/headpond/master }
           ports:
             - { name: rpc, containerPort: 7070 }
@@ -102,11 +99,11 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 2
-          # Opening a large state can delay the first response.
+          # Waiting for the other masters, or opening a large state, delays the first response.
           startupProbe:
             httpGet: { path: /healthz, port: http }
-            periodSeconds: 5
-            failureThreshold: 240
+            periodSeconds: 2
+            failureThreshold: 600
           resources:
             requests: { cpu: "1", memory: 2Gi }
           securityContext:
@@ -114,10 +111,6 @@ spec:
             capabilities: { drop: ["ALL"] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/headpond }
-            - { name: start, mountPath: /etc/headpond-start }
-      volumes:
-        - name: start
-          configMap: { name: headpond-master-start }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -1,5 +1,6 @@
 # An inference server that reads its model from the node's disk. It waits until the model is READY there. Load it with:
 # kubectl exec daemonset/headpond-worker -- headpond load hf://Qwen/Qwen3-32B --to all
+# Its hostPath volume needs Pod Security `privileged`, and shows every model of the node, whatever the pod's grants.
 apiVersion: v1
 kind: Pod
 metadata:

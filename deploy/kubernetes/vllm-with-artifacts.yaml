@@ -12,8 +12,9 @@ spec:
       command: ["sh", "-c"]
       args: ["headpond artifacts restore hf://Qwen/Qwen3-32B /cache/engine $SET || true"]
       env: &env
+        # Replace `default` with the namespace of the masters.
         - name: HEADPOND_MASTERS
-          value: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
+          value: headpond-master-0.headpond-masters.default.svc:7070,headpond-master-1.headpond-masters.default.svc:7070,headpond-master-2.headpond-masters.default.svc:7070
         - { name: SET, value: "--engine vllm-0.12 --gpu H100 --layout tp1" }
       volumeMounts: &cache
         - { name: cache, mountPath: /cache }
@@ -33,9 +34,9 @@ spec:
       image: docker.io/vllm/vllm-openai:v0.12.0
       args: ["--model", "Qwen/Qwen3-32B"]
       env:
-        - name: HOST_IP
+        - name: NODE_IP
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }
-        - { name: HF_ENDPOINT, value: "http://$(HOST_IP):7083" }
+        - { name: HF_ENDPOINT, value: "http://$(NODE_IP):7083" }
         - { name: HF_HUB_DISABLE_XET, value: "1" }
         # From the output of `headpond artifacts env /cache/engine`.
         - { name: VLLM_CACHE_ROOT, value: /cache/engine/vllm }

@@ -9,9 +9,9 @@ spec:
       image: docker.io/vllm/vllm-openai:latest
       args: ["--model", "Qwen/Qwen3-32B"]
       env:
-        - name: HOST_IP
+        - name: NODE_IP
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }
-        - { name: HF_ENDPOINT, value: "http://$(HOST_IP):7083" }
+        - { name: HF_ENDPOINT, value: "http://$(NODE_IP):7083" }
         # A client that has listed the real Hub remembers Xet hashes, which the mirror does not serve.
         - { name: HF_HUB_DISABLE_XET, value: "1" }
       ports:

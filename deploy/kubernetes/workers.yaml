@@ -1,4 +1,11 @@
 # A worker on each GPU node. It caches models on the node's NVMe disk and serves the node's pods.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: headpond-workers
+description: Headpond workers, which the other pods of a GPU node depend on.
+value: 1000000000
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,8 +15,10 @@ data:
   HEADPOND_WORKER_MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
   # The cluster's location as cloud/region/zone. The node name is appended.
   PLACE: cloud/region/zone
-  HEADPOND_WORKER_DIRS: /nvme/headpond
-  # Expose READY models as directories below /nvme/headpond/files.
+  HEADPOND_WORKER_DIRS: /mnt/nvme0/headpond
+  # The kubelet deletes images below 15 % of free space. Lower this if it does not use the same file system.
+  HEADPOND_WORKER_RESERVE: 20%
+  # Expose READY models as directories below /mnt/nvme0/headpond/files.
   HEADPOND_WORKER_FILES: ready
   HEADPOND_MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
   HEADPOND_GATEWAYS_HF: 0.0.0.0:7083
@@ -29,6 +38,8 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: worker }
     spec:
+      enableServiceLinks: false
+      priorityClassName: headpond-workers
       nodeSelector: { nvidia.com/gpu.present: "true" }
       tolerations:
         - { key: nvidia.com/gpu, operator: Exists, effect: NoSchedule }
@@ -52,18 +63,25 @@ spec:
             - { name: http, containerPort: 7081 }
             - { name: hf, containerPort: 7083 }
             - { name: files, containerPort: 7084 }
+          # Recovering a large cache delays the first response.
+          startupProbe:
+            httpGet: { path: /healthz, port: http }
+            periodSeconds: 2
+            failureThreshold: 600
           livenessProbe:
             httpGet: { path: /healthz, port: http }
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
           resources:
             requests: { cpu: "2", memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: ["ALL"] }
+            seccompProfile: { type: RuntimeDefault }
           volumeMounts:
-            - { name: nvme, mountPath: /nvme }
+            - { name: nvme, mountPath: /mnt/nvme0 }
       volumes:
         - name: nvme
           hostPath: { path: /mnt/nvme0, type: Directory }

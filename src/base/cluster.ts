@@ -100,6 +100,8 @@ export const WorkerStatus = Type.Object({
   limit: Type.Optional(WorkerLimit),
   /** Its release. Absent if the responding master runs 0.1.0. */
   version: Type.Optional(Type.String()),
+  /** From `worker.labels` and its Kubernetes Node. Absent if it has none. */
+  labels: Type.Optional(Type.Record(Type.String(), Type.String({ maxLength: 63 }))),
 });
 export type WorkerStatus = Static<typeof WorkerStatus>;
 

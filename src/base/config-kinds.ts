@@ -7,10 +7,12 @@ import {
   parseMasterAddress,
   parseMasterAddresses,
 } from "./address.ts";
-import type { TokenIssuer } from "./auth/access.ts";
+import { anonymousCaller, type Grant, isPrintableName, rights, type TokenIssuer } from "./auth/access.ts";
 import { checkIssuers } from "./auth/issuers.ts";
 import { HeadpondError } from "./errors.ts";
 import { parseMasterId } from "./ids.ts";
+import { checkLabels, type Labels } from "./labels.ts";
+import { parsePath } from "./path.ts";
 import { type Place, parsePlace } from "./place.ts";
 import { parseDurationMs, parseSizeSetting } from "./units.ts";
 
@@ -133,6 +135,46 @@ export function texts(help: string): Setting<Readonly<Record<string, string>>> {
     return Object.fromEntries(Object.entries(given).map(([name, value]) => [name, String(value)]));
   };
   return { kind: "map of texts", initial: {}, help, parse };
+}
+
+/** Worker labels; in string form `gpu=h100,pool=batch`. */
+export function labels(help: string): Setting<Labels> {
+  const { parse } = texts(help);
+  return { kind: "map of labels", initial: {}, help, parse: (raw) => checkLabels(raw === "" ? {} : parse(raw)) };
+}
+
+/** A part of a file system: a size, or a share of its total size. */
+export type Space = { readonly bytes: number } | { readonly share: number };
+
+export function optionalSpace(help: string): Setting<Space | undefined> {
+  const parse = (raw: unknown): Space | undefined => {
+    if (raw === undefined || raw === null) return undefined;
+    if (!String(raw).includes("%")) return { bytes: parseSizeSetting(scalar(raw)) };
+    const percent = /^\s*(\d{1,2}(?:\.\d+)?)\s*%\s*$/.exec(String(raw))?.[1];
+    if (percent === undefined) throw wrong(raw, "a percentage below 100, e.g. 20%");
+    return { share: Number(percent) / 100 };
+  };
+  return { kind: "size \\| percentage", initial: undefined, help, parse };
+}
+
+export function grants(help: string): Setting<readonly Grant[]> {
+  const parse = (raw: unknown): readonly Grant[] => {
+    if (!Array.isArray(raw)) throw wrong(raw, "a list of { to, right, path }");
+    const all = raw.map((item: unknown): Grant => {
+      const { to, right: word, path, ...rest } = { ...(item as object) } as Record<string, unknown>;
+      if (typeof path !== "string" || Object.keys(rest).length > 0) throw wrong(item, "{ to, right, path }");
+      if (typeof to !== "string" || to === anonymousCaller.name || !isPrintableName(to.replace(/^group:/, ""))) {
+        throw wrong(to, "a name, group:NAME or everyone");
+      }
+      const right = rights.find((candidate) => candidate === word);
+      if (right === undefined) throw wrong(word, `one of ${rights.join(", ")}`);
+      return { to, right, path: parsePath(path) };
+    });
+    const twice = all.find((grant, i) => all.findIndex(({ to, path }) => to === grant.to && path === grant.path) < i);
+    if (twice !== undefined) throw new HeadpondError("invalid", `${twice.to} has two grants on ${twice.path}`);
+    return all;
+  };
+  return { kind: "list of { to, right, path }", initial: [], help, parse };
 }
 
 /** A map of secrets; in string form `name=secret,...`. Errors never include a secret. */

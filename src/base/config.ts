@@ -14,9 +14,11 @@ import {
   directories,
   duration,
   endpointOrOff,
+  grants,
   integer,
   integerOrAuto,
   issuers,
+  labels,
   masterId,
   masters,
   members,
@@ -24,6 +26,7 @@ import {
   optionalAddress,
   optionalChoice,
   optionalSize,
+  optionalSpace,
   optionalText,
   place,
   type Setting,
@@ -130,9 +133,18 @@ export const settings = {
   "worker.id": optionalText("Name of this worker. Default: generated once and stored in its first cache directory."),
   "worker.masters": masters(["localhost:7070"], "RPC addresses of all masters."),
   "worker.place": place("local/local/local/localhost", "Location of this worker: `cloud/region/zone/host`."),
+  "worker.labels": labels(
+    "Labels by which this worker can be selected, with the syntax of Kubernetes labels: `{ gpu: h100, pool: batch }`.",
+  ),
+  "worker.node": optionalText(
+    "Name of the Kubernetes Node on which this worker runs. The worker takes its id, location and labels from that Node. `worker.place` supplies the parts of the location that the Node lacks.",
+  ),
   "worker.dirs": directories(
     [{ path: "/var/lib/headpond/cache" }],
     "Cache directories, one per NVMe drive, each with a path and a capacity. Without a capacity, a directory takes a share of the free space.",
+  ),
+  "worker.reserve": optionalSpace(
+    "Space that the cache leaves free on each file system, as a size or a percentage: `20%`. On Kubernetes it must exceed the kubelet's eviction thresholds. Default: 10 %, at most 4 GiB.",
   ),
   "worker.data": address("0.0.0.0:7080", "Listen address of the data port (HTTP ranges and framed RPC)."),
   "worker.http": address("0.0.0.0:7081", "Listen address for health checks and metrics."),
@@ -231,6 +243,17 @@ export const settings = {
   ),
   "access.tokenFile": optionalText(
     "File with a secret shared by all masters and workers. They authenticate each other with it if access control is on and they have no certificates.",
+  ),
+  "access.initialTokenFile": optionalText(
+    "File with a token for the first administrator. With it, masters turn access control on before they serve any client, and refuse `access off` (docs/operations/security.md).",
+  ),
+  "access.grants": grants(
+    "Grants that the leader keeps in place: `[{ to: group:research, right: read, path: /models }]`. Removing one from the list revokes it. Must be the same on all masters.",
+  ),
+  "access.serviceAccounts": choice(
+    "off",
+    ["off", "on"],
+    "Whether masters that run in Kubernetes accept the tokens of that cluster's service accounts, with the audience `headpond` and the prefix `pod:`.",
   ),
   "access.issuers": issuers(
     "External token (JWT) issuers that masters trust while access control is on: OpenID Connect for people, Kubernetes for pods (docs/operations/security.md).",

@@ -62,8 +62,16 @@ export function addMount({ program, signal }: Commands): void {
     .option("--option <key=value...>", "Option of the under store, e.g. region=eu-west-1")
     .option("--secret <key...>", "Secret options, read from standard input, one value per line in this order")
     .option("--read-only", "Reject all changes below the path")
+    .option("--if-absent", "Succeed without a change if this URI is already mounted at the path")
     .addHelpText("after", storesHelp)
     .run(signal, async (context, flags, path: string, uri: string) => {
+      if (flags["ifAbsent"] === true) {
+        const wanted = (await import("../under-store/open.ts")).normaliseUnderStoreUri(uri);
+        const mounts = await context.client().mounts({ signal });
+        const present = mounts.find((each) => each.path === parsePath(path) && each.uri === wanted);
+        if (present !== undefined)
+          return context.output.message(present, `${present.path} already shows ${present.uri}`);
+      }
       const mount = await context.client().mount(parsePath(path), uri, {
         readOnly: flags["readOnly"] === true,
         options: {

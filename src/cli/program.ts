@@ -46,6 +46,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["audit"], load: async () => (await import("./security/audit.ts")).addAudit },
   { names: ["config"], load: async () => (await import("./config.ts")).addConfig },
   { names: ["doctor"], load: async () => (await import("./doctor.ts")).addDoctor },
+  { names: ["kubernetes"], load: async () => (await import("./kubernetes/credentials.ts")).addKubernetesCredentials },
   { names: ["version"], load: async () => (await import("./version.ts")).addVersion },
   { names: ["completion"], load: async () => (await import("./completion.ts")).addCompletion },
 ];

@@ -1,6 +1,7 @@
 /** `master` and `worker`: run one role from a configuration file until it is signalled to stop. */
 
-import { masterPortDefault } from "../base/address.ts";
+import { Option } from "commander";
+import { formatAddress, masterPortDefault, parseMasterAddresses } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
@@ -22,8 +23,23 @@ export function addRoles({ program, signal }: Commands): void {
     )
     .option("--replace <id>", "With --join: remove this dead master from the cluster")
     .option("--learner", "With --join: replicate the log without voting")
+    .addOption(
+      new Option(
+        "--auto-join <addresses>",
+        "For a StatefulSet: bootstrap, restart or replace a lost disk as needed. Takes the host:port of all masters",
+      ).conflicts(["join", "replace", "learner"]),
+    )
     .run(signal, async (context, flags) =>
       serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
+        if (flags["autoJoin"] !== undefined) {
+          const { serveAutoJoining } = await import("./roles/auto-join.ts");
+          return serveAutoJoining(
+            config,
+            runtime,
+            parseMasterAddresses(String(flags["autoJoin"])).map(formatAddress),
+            signal,
+          );
+        }
         // A token without masters is for the initial masters, and provides only the certificate.
         const seeds = masters === undefined ? flags["join"] : masters.length > 0 ? masters.join(",") : undefined;
         const { serveMaster } = await loadMaster();
@@ -37,7 +53,14 @@ export function addRoles({ program, signal }: Commands): void {
     .option("--join <token>", "Obtain or renew this machine's certificate with a token from `certs invite`")
     .run(signal, async (context, flags) =>
       serveRole(context, "worker", flags["join"], async (config, runtime) =>
-        (await loadWorker()).serveWorker(config, runtime),
+        config["worker.node"] === undefined
+          ? (await loadWorker()).serveWorker(config, runtime)
+          : (await import("./roles/serve-node-worker.ts")).serveNodeWorker(
+              config["worker.node"],
+              config,
+              runtime,
+              signal,
+            ),
       ),
     );
 }

@@ -19,4 +19,6 @@ test("the Kubernetes manifests name the image of this version", () => {
   const manifests = readdirSync(new URL("deploy/kubernetes/", root)).map((name) => read(`deploy/kubernetes/${name}`));
   const images = manifests.flatMap((text) => text.match(/(?<=image: )headpond.*/g) ?? []);
   assert.deepEqual(new Set(images), new Set([`headpond:${version}`]));
+  const chart = read("deploy/helm/headpond/Chart.yaml");
+  assert.deepEqual(chart.match(/(?<=^(?:version|appVersion): ).*/gm), [version, version]);
 });

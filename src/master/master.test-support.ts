@@ -49,6 +49,8 @@ export class TestMaster {
   client!: RpcClient;
   /** The reason, if any, why its state cannot be trusted. */
   alarm: string | undefined;
+  /** Takes effect at the next start. */
+  configuredAccess: MasterOptions["configuredAccess"];
   readonly #openUnderStore: OpenUnderStore;
   readonly #limits: Partial<MasterLimits>;
   readonly #secrets: SecretKeys;
@@ -162,6 +164,7 @@ export class TestMaster {
       audit: new AuditLog({ disk, clock, logger: silentLogger, directory: "/audit" }),
       callerRates: new CallerRates(this.#requestsPerSecond, () => clock.monotonicMs()),
       issuers: this.#issuers,
+      configuredAccess: this.configuredAccess ?? { grants: [] },
       ...this.#certificates,
       storeNames: {
         normalise: (uri) => uri,

@@ -20,6 +20,7 @@ const workerTickMs = 250;
 const barrierRetryMs = 20;
 /** Machine clocks are compared once per this many worker ticks. */
 const clocksEveryTicks = 4;
+const accessEveryTicks = 20;
 /** A standby's state counts as live up to this age. */
 const liveMsMax = 5000;
 
@@ -35,6 +36,7 @@ export class Master {
   #rpcAddress: Address;
   #httpAddress: Address;
   #leading = false;
+  #accessIsDue = false;
   /** Serializes role changes. */
   #roleChange: Promise<void> = Promise.resolve();
   #ticking: Promise<void> = Promise.resolve();
@@ -200,6 +202,18 @@ export class Master {
     replication.manager.start();
     housekeeping.start();
     hooks.start();
+    await this.#applyConfiguredAccess();
+  }
+
+  /** Tries once. After a failure, the tick tries again. */
+  async #applyConfiguredAccess(): Promise<void> {
+    this.#accessIsDue = false;
+    try {
+      await this.#parts.accessService.applyConfigured();
+    } catch (error) {
+      this.#accessIsDue = true;
+      this.#logger.warn("could not apply the access settings yet", { error: toHeadpondError(error).message });
+    }
   }
 
   /** Waits until the state includes every acknowledged change. Returns false if leadership is lost. */
@@ -269,6 +283,7 @@ export class Master {
       if (signal.aborted) return;
       registry.tick();
       void this.#parts.access.refresh();
+      if (this.#leading && this.#accessIsDue && tick % accessEveryTicks === 0) void this.#applyConfiguredAccess();
       this.#followTime(tick % clocksEveryTicks === 0);
       // Events trigger most refreshes; this catches a term change without one.
       lists.refresh();

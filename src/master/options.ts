@@ -18,6 +18,7 @@ import { type Journal } from "../journal/journal.ts";
 import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
 import { type RecoveryToken } from "./auth/access.ts";
+import type { ConfiguredAccess } from "./auth/configured-access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
@@ -63,6 +64,8 @@ export type MasterOptions = {
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
   /** The access setting on this master's disk. Absent: the state is trusted from the start. */
   readonly accessMemory?: AccessMemory;
+  /** Access control that the settings declare. */
+  readonly configuredAccess?: ConfiguredAccess;
   /** External token issuers. The caller closes their client. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Renews a node's certificate (DER in base64), and returns PEM. Absent without TLS. */

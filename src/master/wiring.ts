@@ -153,7 +153,7 @@ export function makeMaster(context: MasterContext) {
     automation,
     hooks,
   };
-  const { handlers, housekeeping, access } = makeServices(context, parts);
+  const { handlers, housekeeping, access, accessService } = makeServices(context, parts);
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics });
   const admin = new Admin({ id, handlers, hooks: hooks.incoming, metrics, clock, version, notReady: life.notReady });
@@ -167,5 +167,5 @@ export function makeMaster(context: MasterContext) {
       tls: network.tls,
       admits: "pages",
     });
-  return { ...parts, housekeeping, access, handlers, rpc, http };
+  return { ...parts, housekeeping, access, accessService, handlers, rpc, http };
 }

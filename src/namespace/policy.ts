@@ -33,7 +33,12 @@ export type StoredCredential = {
 };
 
 /** A grant with the fields that master/auth/stored-grants.ts adds. The state machine stores them without reading them. */
-export type StoredGrant = Grant & { readonly spelled?: string; readonly isLocal?: boolean };
+export type StoredGrant = Grant & {
+  readonly spelled?: string;
+  readonly isLocal?: boolean;
+  /** It comes from `access.grants`, and is revoked when it leaves that setting. */
+  readonly isConfigured?: boolean;
+};
 
 export type Policy = {
   /** Of the state as of the last change: grows with each. */

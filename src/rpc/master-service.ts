@@ -21,6 +21,7 @@ import {
   WorkerLimit,
   WorkerList,
   WorkerOrder,
+  WorkerStatus,
 } from "../base/cluster.ts";
 import { ClusterLink } from "../base/cluster-chain.ts";
 import { BudgetAllowance, BudgetDemand, BudgetStatus, EgressBudget } from "../base/egress/budget.ts";
@@ -870,6 +871,7 @@ export const masterService = service("headpond.master", 1, {
       keeps: Type.Optional(Type.Boolean()),
       /** The worker understands `zoned` in the worker list. */
       takesZones: Type.Optional(Type.Boolean()),
+      labels: WorkerStatus.properties.labels,
     }),
     WorkerOrder,
   ),

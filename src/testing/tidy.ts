@@ -27,9 +27,10 @@ const borders: Readonly<Record<string, readonly string[]>> = {
   worker: ["base", "io", "rpc", "under-store"],
   client: ["base", "io", "rpc"],
   gateway: ["base", "io", "client"],
+  kubernetes: ["base", "io", "client"],
   cli: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
-    ...["journal", "master", "worker", "client", "gateway"],
+    ...["journal", "master", "worker", "client", "gateway", "kubernetes"],
   ],
 };
 
@@ -49,12 +50,13 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["verify", "masters", "loads", "writes", "serve"],
   ],
   gateway: ["hub", "s3"],
-  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run"],
+  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes"],
 };
 
 const foldersWithNode = ["io", "cli", "testing"];
 /** Packages that one file alone may import, so that they can be replaced. */
 const packageHomes: Readonly<Record<string, RegExp>> = {
+  "@kubernetes/client-node": /^src\/(kubernetes|testing)\//,
   lmdb: /^src\/namespace\/store\//,
   pino: /^src\/io\//,
   "prom-client": /^src\/io\//,

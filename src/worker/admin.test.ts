@@ -7,12 +7,14 @@ import { NodeClock } from "../io/node-clock.ts";
 import { WorkerAdmin } from "./admin.ts";
 import type { WorkerReport } from "./status.ts";
 
-test("a worker whose certificate has expired is not ready, even with a full cache", async (context) => {
+test("a full cache makes a worker ready only after its first attachment, and not with an expired certificate", async (context) => {
   const report = { capacityBytes: 1, files: 1, problems: [], masters: [] } as unknown as WorkerReport;
   const certificate: { expired?: string } = {};
+  const binding = { isBound: false };
   const admin = new WorkerAdmin({
     metrics: new Metrics(),
     status: { report: () => report, expiredCertificate: () => certificate.expired },
+    binding,
     access: { isOn: false, firstContact: undefined },
   });
   const server = new HttpServer({
@@ -22,6 +24,8 @@ test("a worker whose certificate has expired is not ready, even with a full cach
   });
   context.after(() => server.close(0));
   const url = `http://127.0.0.1:${(await server.listen({ host: "127.0.0.1", port: 0 })).port}/readyz`;
+  assert.match(await (await fetch(url)).text(), /has not attached to any master since it started/);
+  binding.isBound = true;
   assert.equal(await (await fetch(url)).text(), "ready\n");
   certificate.expired = "the TLS certificate expired";
   const response = await fetch(url);

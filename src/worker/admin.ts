@@ -7,6 +7,7 @@ import { type Path, rootPath } from "../base/path.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";
 import type { Metrics } from "../io/metrics.ts";
+import type { ClusterBinding } from "./masters/cluster-binding.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import type { WorkerReport, WorkerStatus } from "./status.ts";
 
@@ -20,6 +21,7 @@ type StatusReader = {
 export type WorkerAdminOptions = {
   readonly metrics: Metrics;
   readonly status: Pick<WorkerStatus, "report" | "expiredCertificate">;
+  readonly binding: Pick<ClusterBinding, "isBound">;
   readonly access: Pick<AccessState, "isOn" | "firstContact">;
   /** Called only while access control is on. Rejects for an invalid token. Absent: no client can be authenticated. */
   readonly callerOf?: ((request: HttpRequest) => Promise<StatusReader | undefined>) | undefined;
@@ -41,7 +43,8 @@ export class WorkerAdmin {
       case "/healthz":
         return response.text(200, "ok\n");
       case "/readyz": {
-        const reason = status.expiredCertificate() ?? unreadiness(status.report(), access.isOn);
+        const reason =
+          status.expiredCertificate() ?? unreadiness(status.report(), access.isOn, this.#options.binding.isBound);
         return reason === undefined ? response.text(200, "ready\n") : response.text(503, `${reason}\n`);
       }
       case "/metrics":
@@ -78,16 +81,20 @@ export class WorkerAdmin {
   }
 }
 
-/** The reason why the worker cannot serve anything, if any. */
+/**
+ * The reason why the worker is not ready, if any. It must have attached once, so that a rollout with wrong masters
+ * stops. Afterwards its cache keeps it ready through an outage of the masters.
+ */
 function unreadiness(
   { capacityBytes, problems, masters, files }: WorkerReport,
   isLimited: boolean,
+  hasAttached: boolean,
 ): string | undefined {
   if (capacityBytes === 0)
     return `no cache directory is in service: ${isLimited ? "see /v1/status" : problems.join("; ")}`;
-  if (files === 0 && !masters.some((master) => master.attached)) {
-    const reasons = masters.map(({ name, problem = "no answer yet" }) => `${name}: ${problem}`);
-    return `the cache is empty and the worker is not attached to any master (${reasons.join("; ")})`;
-  }
-  return undefined;
+  if (hasAttached && (files > 0 || masters.some((master) => master.attached))) return undefined;
+  const reasons = masters.map(({ name, problem = "no answer yet" }) => `${name}: ${problem}`).join("; ");
+  return files === 0
+    ? `the cache is empty and the worker is not attached to any master (${reasons})`
+    : `the worker has not attached to any master since it started (${reasons})`;
 }

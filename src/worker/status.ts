@@ -3,6 +3,7 @@
 import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
+import type { Labels } from "../base/labels.ts";
 import type { Place } from "../base/place.ts";
 import type { StagedUploads } from "../base/staged-uploads.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
@@ -79,6 +80,7 @@ const arrivingReportedMax = 100;
 export class WorkerStatus implements WorkerView {
   /** Set if the worker has an S3 gateway. */
   uploads: (() => StagedUploads) | undefined;
+  labels: Labels = {};
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;

@@ -5,6 +5,7 @@ import type { WorkerAddress } from "../base/cluster.ts";
 import { locationOfPlace } from "../base/egress/prices.ts";
 import type { HeadpondError } from "../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
+import type { Labels } from "../base/labels.ts";
 import { joinPath, type Path } from "../base/path.ts";
 import type { Place } from "../base/place.ts";
 import type { Random } from "../base/random.ts";
@@ -135,6 +136,8 @@ export type WorkerOptions = {
   readonly partToken?: string | undefined;
   /** The masters were restored as a new cluster, which the worker joins after a restart. Absent: only logged. */
   readonly onRestored?: (error: HeadpondError) => void;
+  /** The initial labels, by which operators select workers. */
+  readonly labels?: Labels;
   /** Release of the software. */
   readonly software: string;
   readonly limits?: Partial<WorkerLimits>;
@@ -192,7 +195,14 @@ export function makeWorker(given: Given) {
     bottleneck: makeBottleneck(given, metrics, fetcher),
     tls,
   });
-  const admin = new WorkerAdmin({ metrics: given.metrics, status, access: given.access, callerOf: given.callerOf });
+  status.labels = given.labels ?? {};
+  const admin = new WorkerAdmin({
+    metrics: given.metrics,
+    status,
+    binding: masters.binding,
+    access: given.access,
+    callerOf: given.callerOf,
+  });
   const http = new HttpServer({
     clock,
     logger,

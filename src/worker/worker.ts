@@ -7,6 +7,7 @@ import { type Address, formatAddress } from "../base/address.ts";
 import type { WorkerAddress } from "../base/cluster.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { WorkerId } from "../base/ids.ts";
+import type { Labels } from "../base/labels.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
 import { BlockCache } from "./cache/block-cache.ts";
@@ -137,6 +138,14 @@ export class Worker {
   /** Reports the S3 gateway's multipart uploads to the masters, so that a drain waits until they have moved. */
   reportUploads(count: () => number): void {
     this.#parts.status.uploads = () => ({ count: count(), refusesNew: this.isDraining });
+  }
+
+  /** Replaces the labels. Masters learn them on attach. */
+  setLabels(labels: Labels): void {
+    const { status } = this.#parts;
+    if (JSON.stringify(labels) === JSON.stringify(status.labels)) return;
+    status.labels = labels;
+    this.announce();
   }
 
   /** Reattaches after `address()` has changed: masters learn the address on attach. */

@@ -83,10 +83,16 @@ export function ownerOf(claims: Claims, issuer: TokenIssuer, all: readonly Token
     refuse(`has the name ${JSON.stringify(name.slice(0, 100))}, which is malformed or reserved for others`);
   }
   // A single group may be a string. It is not split, because group names contain spaces and commas.
-  const groups = [claimAt(claims, issuer.groups)]
+  const groups = [claimAt(claims, issuer.groups) ?? serviceAccountGroups(claims)]
     .flat()
     .flatMap((group) => (typeof group === "string" && isOwn(prefix + group) ? [prefix + group] : []));
   return { name, groups, expiresMs: Number(claims["exp"]) * 1000, issuer };
+}
+
+/** The groups that Kubernetes gives every service account. Its tokens do not list them. */
+function serviceAccountGroups(claims: Claims): string[] {
+  const namespace = claimAt(claims["kubernetes.io"], "namespace");
+  return typeof namespace === "string" ? ["system:serviceaccounts", `system:serviceaccounts:${namespace}`] : [];
 }
 
 /**

@@ -3,15 +3,17 @@
  * and `founding.ts` for when an empty one bootstraps a cluster.
  */
 
+import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { formatAddress, isLoopback, parseAddressSetting } from "../../base/address.ts";
 import type { TokenIssuer } from "../../base/auth/access.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
-import { issuerWarnings } from "../../base/auth/issuers.ts";
+import { checkIssuers, issuerWarnings } from "../../base/auth/issuers.ts";
 import { type Config, withSettings } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
 import { readAccessRecord, writeAccessRecord } from "../../io/access-record.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
 import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
@@ -23,6 +25,7 @@ import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { readBootId } from "../../journal/directory.ts";
 import type { JournalPlace } from "../../journal/move/moving-journal.ts";
 import { verifyJournal } from "../../journal/tools/inspect.ts";
+import { type ConfiguredAccess, parseInitialToken } from "../../master/auth/configured-access.ts";
 import { Master } from "../../master/master.ts";
 import { MountSecrets } from "../../master/state/mount-secrets.ts";
 import { Namespace } from "../../namespace/namespace.ts";
@@ -41,6 +44,7 @@ import {
   secretsFile,
   stateDirectory,
 } from "./master-directory.ts";
+import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";
 import {
   advertisedHost,
@@ -66,6 +70,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
   const { clock, disk, network } = runtime;
   const signCertificate = network.tls === undefined ? undefined : certificateSigner(config, network.tls);
   refuseLimitedCertificate(network.tls);
+  const initialToken = await readInitialToken(config["access.initialTokenFile"]);
   const joining = joins === undefined ? undefined : new Joining(config, runtime, joins);
   const logger = runtime.logger.child({ master: config["master.id"] });
   const metrics = makeMetrics(runtime);
@@ -89,7 +94,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const receivers = new HttpClient({ clock, outbound, guard: given.storeGuard });
     closers.push(() => receivers.close());
     const record = await readAccessRecord(disk, directory);
-    const trusted = config["access.issuers"];
+    const trusted = await trustedIssuers(config);
     const issuerClients = new Map<string | undefined, HttpClient>();
     closers.push(async () => void (await Promise.all([...issuerClients.values()].map((client) => client.close()))));
     const httpFor = ({ ca }: TokenIssuer): HttpClient => {
@@ -136,6 +141,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
         isExpected: config["access.tokenFile"] !== undefined,
         save: (policy) => writeAccessRecord(disk, directory, { clusterId, ...policy }),
       },
+      configuredAccess: { initialToken, grants: config["access.grants"] },
       issuers,
       signCertificate,
       hub: hubSettingsOf(config),
@@ -163,7 +169,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const warning = exposureWarning({
       isReachable: !isLoopback(config["master.rpc"]) || !isLoopback(config["master.http"]),
       isTlsRequired: runtime.network.tls?.mode === "require",
-      isAccessOn: namespace.policy.isOn,
+      isAccessOn: namespace.policy.isOn || initialToken !== undefined,
     });
     const warnings = [...(warning === undefined ? [] : [warning]), ...issuerWarnings(trusted)];
     for (const text of warnings) logger.warn(text);
@@ -174,6 +180,21 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       logger.warn("a master that failed to start was not closed", { error: second }),
     );
     throw withAdvice(error, config);
+  }
+}
+
+async function trustedIssuers(config: Config): Promise<readonly TokenIssuer[]> {
+  if (config["access.serviceAccounts"] === "off") return config["access.issuers"];
+  const all = [...config["access.issuers"], await podIssuer()];
+  checkIssuers(all);
+  return all;
+}
+
+async function readInitialToken(file: string | undefined): Promise<ConfiguredAccess["initialToken"]> {
+  try {
+    return file === undefined ? undefined : parseInitialToken(decodeTextFile(await readFile(file), file));
+  } catch (cause) {
+    throw new HeadpondError("invalid", `access.initialTokenFile: ${file}: ${(cause as Error).message}`, { cause });
   }
 }
 

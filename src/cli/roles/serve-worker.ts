@@ -41,7 +41,7 @@ const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
 
-export async function serveWorker(config: Config, runtime: Runtime): Promise<Served> {
+export async function serveWorker(config: Config, runtime: Runtime): Promise<Served & Pick<Worker, "setLabels">> {
   const { clock, network, logger } = runtime;
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
@@ -115,6 +115,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     },
     workers: [{ id: worker.id, place, http: `http://${http}` }],
     directory: config["worker.dirs"][0]?.path ?? "",
+    setLabels: (labels) => worker.setLabels(labels),
     close,
   };
 }
@@ -154,6 +155,7 @@ async function startWorker(
     ...(id === undefined ? {} : { id: id as WorkerId }),
     incarnation: randomBytes(16).toString("hex"),
     place: config["worker.place"],
+    labels: config["worker.labels"],
     directories: config["worker.dirs"],
     room,
     links: new NodeLinks(),

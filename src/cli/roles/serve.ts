@@ -65,7 +65,7 @@ export function makeRuntime(config: Config): Runtime {
   return {
     clock,
     disk,
-    room: new SharedSpace(disk),
+    room: new SharedSpace(disk, config["worker.reserve"]),
     privateDisk: new NodeDisk({ isPrivate: true }),
     network: new TcpNetwork({ tls: tls === undefined ? undefined : new MutualTls({ ...tls, clock, logger }) }),
     partToken: readPartToken(config["access.tokenFile"]),

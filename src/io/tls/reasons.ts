@@ -94,6 +94,8 @@ export function refusalBytes(error: HeadpondError, status: 400 | 403): Buffer {
     `HTTP/1.1 ${status} ${status === 400 ? "Bad Request" : "Forbidden"}`,
     "content-type: application/json",
     `content-length: ${body.length}`,
+    // Hub clients show only this header.
+    `x-error-message: ${error.message.replace(/[^ -~]/g, "?")}`,
     "connection: close",
   ];
   return Buffer.concat([Buffer.from(`${head.join("\r\n")}\r\n\r\n`), body]);

@@ -18,6 +18,7 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import { type Access, accessKeyContext, type Requester } from "./access.ts";
+import { type ConfiguredAccess, changeToConfigured, refuseConfigured } from "./configured-access.ts";
 import { grantsLeftBy, storedGrant, storedGrantee } from "./stored-grants.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
@@ -32,6 +33,7 @@ export type AccessServiceDependencies = {
   readonly leadership: Leadership;
   readonly owners: Pick<WorkerOwners, "strangers" | "older">;
   readonly secrets: Pick<SecretKeys, "seal">;
+  readonly configured?: ConfiguredAccess | undefined;
 };
 
 export class AccessService {
@@ -81,13 +83,26 @@ export class AccessService {
     });
   }
 
+  /** Makes the stored policy match the settings. For a new leader that has caught up. */
+  applyConfigured(): Promise<void> {
+    const { access, leadership, configured } = this.#deps;
+    return this.#changing.run(async () => {
+      const change = configured === undefined ? undefined : changeToConfigured(access.storedPolicy, configured);
+      if (change === undefined) return;
+      await leadership.proposer.propose({ kind: "change-access", ...change, timeMs: leadership.proposer.nowMs() });
+      await access.refresh();
+    });
+  }
+
   /** The command spells out every consequence, so that masters of earlier releases reach the same state. */
   #commandOf(request: Request<"changeAccess">, requester: Requester | undefined): ChangeAccess {
-    const { access, leadership } = this.#deps;
+    const { access, leadership, configured } = this.#deps;
     const { isOn, addCredentials = [], removeCredentials = [], grant = [] } = request;
     const { ended, kept } = this.#createdWith(request, requester);
     const removed = [...removeCredentials, ...ended];
     const revoke = (request.revoke ?? []).map(({ to, path }) => ({ to: storedGrantee(to), path: parsePath(path) }));
+    const granted = grant.map(({ to, right, path }) => storedGrant({ to, right, path: parsePath(path) }));
+    if (configured !== undefined) refuseConfigured({ isOn, grant: granted, revoke }, access.storedPolicy, configured);
     const revoked = new Set(revoke.map(grantName));
     const left = grantsLeftBy(
       removed.flatMap((id) => access.policy.credentials.get(id) ?? []),
@@ -102,10 +117,7 @@ export class AccessService {
         ...kept.map(({ madeWith: _parent, madeMs: _madeMs, ...credential }) => credential),
         ...addCredentials.map((made) => this.#stored(made, requester, removed)),
       ],
-      grant: [
-        ...left.filter((each) => !revoked.has(grantName(each))),
-        ...grant.map(({ to, right, path }) => storedGrant({ to, right, path: parsePath(path) })),
-      ],
+      grant: [...left.filter((each) => !revoked.has(grantName(each))), ...granted],
       revoke,
       ...stampOf(request, leadership.proposer.nowMs()),
     };

@@ -120,6 +120,8 @@ export type AccessDependencies = {
   /** Returns the recovery token in this master's directory, if any. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
   readonly memory?: AccessMemory | undefined;
+  /** The settings require access control to be on. */
+  readonly isRequired?: boolean;
   /** Whether the state has included all acknowledged changes at some time since the start. */
   readonly hasCaughtUp: () => boolean;
   /** Returns this master's id and address. Throws `not-leader` unless it leads. */

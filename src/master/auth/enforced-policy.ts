@@ -25,6 +25,8 @@ export type EnforcedPolicyDependencies = {
   readonly namespace: { readonly policy: Policy };
   /** Absent: the state is always trusted. */
   readonly memory?: AccessMemory | undefined;
+  /** Access control must be on: until the state says so, only nodes are admitted. */
+  readonly isRequired?: boolean;
   /** Whether the state has included all acknowledged changes at some time since the start. */
   readonly hasCaughtUp: () => boolean;
   readonly logger: Logger;
@@ -51,7 +53,7 @@ export class EnforcedPolicy {
 
   /** The same object until the policy changes. */
   get current(): Policy {
-    if (!this.#isTrusted && this.isBehind) return nodesOnly;
+    if ((!this.#isTrusted || !this.stored.isOn) && this.isBehind) return nodesOnly;
     if (this.#stored !== this.stored) {
       this.#stored = this.stored;
       this.#decoded = decodePolicy(this.#stored);
@@ -66,7 +68,8 @@ export class EnforcedPolicy {
 
   /** Whether the state may allow more than the cluster does. */
   get isBehind(): boolean {
-    const { memory, hasCaughtUp } = this.#deps;
+    const { memory, hasCaughtUp, isRequired } = this.#deps;
+    if (isRequired === true && !this.stored.isOn) return true;
     this.#isTrusted ||= hasCaughtUp();
     if (this.#isTrusted || memory === undefined) return false;
     const { record, isExpected } = memory;

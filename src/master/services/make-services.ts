@@ -198,6 +198,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const access = new Access({
     ...{ namespace, secrets: secretKeys, partToken, issuers, recovery, clock, logger },
     memory: context.accessMemory,
+    isRequired: context.configuredAccess?.initialToken !== undefined,
     hasCaughtUp: () => leadership.leads || leadership.journal.cluster?.freshnessMs() !== undefined,
     asLeader: () => {
       leadership.requireLeader();
@@ -206,12 +207,19 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   addAccessMetrics(context.metrics, access);
   const owners = new WorkerOwners({ registry, access });
+  const accessService = new AccessService({
+    access,
+    leadership,
+    owners,
+    secrets: secretKeys,
+    configured: context.configuredAccess,
+  });
   const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
   const { readLeases } = parts.state;
   const handlers = masterHandlers({
     readLeases,
     hooks: hooks.service,
-    access: new AccessService({ access, leadership, owners, secrets: secretKeys }),
+    access: accessService,
     leadership,
     namespace: namespaceService,
     writes,
@@ -297,7 +305,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, housekeeping, access };
+  return { handlers: audited, housekeeping, access, accessService };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

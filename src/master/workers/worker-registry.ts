@@ -22,6 +22,7 @@ import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { checkLabels, type Labels } from "../../base/labels.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -65,6 +66,7 @@ export type Attach = {
   readonly takesChanges?: boolean;
   readonly keeps?: boolean;
   readonly takesZones?: boolean;
+  readonly labels?: Labels;
 };
 
 export type Welcome = Extract<WorkerOrder, { readonly kind: "welcome" }>;
@@ -112,6 +114,8 @@ export type RegisteredWorker = {
   keeps: boolean;
   /** It understands `zoned` in the worker list. */
   takesZones: boolean;
+  /** A worker reattaches when they change, so `onLive` follows each change. */
+  labels: Labels;
   /** Monotonic time of the last contact, or when the stream broke. */
   seenMonotonicMs: number;
   seenWallMs: number;
@@ -273,6 +277,7 @@ export class WorkerRegistry {
    */
   attach(attach: Attach, sink: OrderSink, welcome: Welcome): RegisteredWorker {
     const { id } = attach.address;
+    const labels = checkLabels(attach.labels ?? {});
     const known = this.#workers.get(id);
     if (known !== undefined) {
       this.#refuseDuplicate(known, attach);
@@ -283,6 +288,7 @@ export class WorkerRegistry {
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
       known.takesZones = attach.takesZones === true;
+      known.labels = labels;
       known.isReporting = true;
       const { nextSequence } = known;
       sink.push(sameIncarnation && nextSequence !== undefined ? { ...welcome, nextSequence } : welcome);
@@ -322,6 +328,7 @@ export class WorkerRegistry {
       takesChanges: attach.takesChanges === true,
       keeps: attach.keeps === true,
       takesZones: attach.takesZones === true,
+      labels,
       seenMonotonicMs: this.#clock.monotonicMs(),
       seenWallMs: this.#clock.wallMs(),
       nextSequence: undefined,
@@ -456,6 +463,7 @@ export class WorkerRegistry {
         ...(worker.shown === undefined ? {} : { showsModels: true }),
         ...(worker.limit === undefined ? {} : { limit: worker.limit }),
         version: worker.version,
+        ...(Object.keys(worker.labels).length === 0 ? {} : { labels: worker.labels }),
       }),
     );
     return result.sort((a, b) => (a.id < b.id ? -1 : 1));

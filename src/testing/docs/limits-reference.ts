@@ -22,6 +22,7 @@ const sections: Readonly<Record<string, string>> = {
   zookeeper: "ZooKeeper client",
   rpc: "RPC",
   io: "Network and disk",
+  kubernetes: "Kubernetes",
   cli: "Command line",
 };
 

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { loadConfig } from "../../base/config.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -21,7 +22,7 @@ const diskBytes = 10 * MiB;
 class Machine {
   readonly clock = new ManualClock();
   readonly disk = new MemoryDisk({ capacityBytes: diskBytes });
-  readonly room = new SharedSpace(this.disk);
+  room = new SharedSpace(this.disk);
   #inode = 0;
 
   async cache(name: string, capacityBytes?: number): Promise<BlockCache> {
@@ -83,6 +84,22 @@ test("room is divided: sizes that were given first, the rest evenly", () => {
   assert.deepEqual(divideSpace(100, [200]), [100]);
   assert.deepEqual(divideSpace(100, [200, 30, undefined]), [70, 30, 0]);
   assert.deepEqual(divideSpace(0, [undefined, 5]), [0, 0]);
+});
+
+test("worker.reserve keeps a share or a size of the disk free, also beside a configured capacity", async () => {
+  for (const [text, givenBytes, capacityBytes] of [
+    ["30%", undefined, 5 * MiB],
+    ["30 %", 9 * MiB, 5 * MiB],
+    ["4MiB", undefined, 4 * MiB],
+  ] as const) {
+    const machine = new Machine();
+    const { config } = loadConfig({ flags: { "worker.reserve": text } });
+    machine.room = new SharedSpace(machine.disk, config["worker.reserve"]);
+    await machine.write("/others", 2 * MiB);
+    const found = (await machine.cache("a", givenBytes)).usage().capacityBytes;
+    assert.ok(found <= capacityBytes && found > capacityBytes - 100 * KiB, `${text}: ${found}`);
+  }
+  assert.throws(() => loadConfig({ flags: { "worker.reserve": "120%" } }), /a percentage below 100/);
 });
 
 test("caches of one disk promise no more together than it has, and a restart finds what they hold", async () => {

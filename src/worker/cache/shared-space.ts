@@ -3,10 +3,11 @@
  * hold, less a reserve for other programs. Recomputed periodically, because other programs write there too.
  */
 
+import type { Space } from "../../base/config-kinds.ts";
 import { GiB } from "../../base/units.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 
-/** The reserve is a tenth of the file system, up to `reserveBytesMax`. */
+/** By default, the reserve is a tenth of the file system, up to `reserveBytesMax`. */
 const reserveShare = 0.1;
 const reserveBytesMax = 4 * GiB;
 
@@ -24,10 +25,12 @@ export type Tenant = {
 
 export class SharedSpace {
   readonly #disk: Disk;
+  readonly #reserve: Space | undefined;
   readonly #tenants = new Map<Tenant, number | undefined>();
 
-  constructor(disk: Disk) {
+  constructor(disk: Disk, reserve?: Space) {
     this.#disk = disk;
+    this.#reserve = reserve;
   }
 
   /** Call after recovery. */
@@ -46,7 +49,7 @@ export class SharedSpace {
     const { freeBytes, totalBytes } = await this.#disk.space(tenant.path);
     const device = this.#tenants.get(tenant);
     const sharing = [...this.#tenants].flatMap(([other, its]) => (its === device ? [other] : []));
-    const reserveBytes = Math.min(totalBytes * reserveShare, reserveBytesMax);
+    const reserveBytes = reserveBytesOf(this.#reserve, totalBytes);
     const heldBytes = sharing.reduce((sum, { diskBytes }) => sum + diskBytes, 0);
     const spaceBytes = Math.max(0, Math.floor(freeBytes + heldBytes - reserveBytes));
     const shares = divideSpace(
@@ -62,6 +65,11 @@ export class SharedSpace {
       tenant.setCapacity(capacityBytes, Math.max(0, reservedBytes - limitBytes));
     }
   }
+}
+
+function reserveBytesOf(reserve: Space | undefined, totalBytes: number): number {
+  if (reserve === undefined) return Math.min(totalBytes * reserveShare, reserveBytesMax);
+  return "bytes" in reserve ? reserve.bytes : totalBytes * reserve.share;
 }
 
 /** Configured sizes are served first, with max-min fairness if space is short. The others split the rest evenly. */

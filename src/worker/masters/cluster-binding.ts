@@ -34,6 +34,11 @@ export class ClusterBinding {
     this.#onRestored = dependencies.onRestored;
   }
 
+  /** Whether a master of the cache's cluster has welcomed this process. */
+  get isBound(): boolean {
+    return this.#clusterId !== undefined;
+  }
+
   /**
    * Serialized, because all masters greet at about the same time. `describe` asks the greeting master; `hasOthers` says
    * that other masters are attached too. Throws `invalid` for another cluster.

@@ -9,6 +9,7 @@ import type { Holding, WorkerAddress, WorkerOrder } from "../../base/cluster.ts"
 import type { PriceTable } from "../../base/egress/prices.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { Labels } from "../../base/labels.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -88,6 +89,7 @@ export type WorkerView = {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
+  readonly labels?: Labels;
   address(): WorkerAddress;
   heartbeat(): Omit<HeartbeatRequest, "workerId" | "incarnation">;
   holdings(): Iterable<Holding>;
@@ -264,6 +266,7 @@ export class MasterLink {
       takesChanges: true,
       keeps: true,
       takesZones: true,
+      labels: { ...worker.labels },
     };
     const background: Promise<void>[] = [];
     const guard = (work: Promise<void>): void => {

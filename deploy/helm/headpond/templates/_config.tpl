@@ -1,0 +1,83 @@
+{{/* The headpond.yaml of masters and of workers. `config` in the values overrides both. */}}
+
+{{- define "headpond.commonConfig" -}}
+cluster:
+  name: {{ include "headpond.name" . }}
+worker:
+  masters: {{ include "headpond.masters" . | splitList "," | toJson }}
+hub:
+  endpoint: {{ .Values.hub.endpoint | default "off" | quote }}
+  {{- if .Values.hub.tokenSecret }}
+  tokenFile: /run/headpond/hub/token
+  {{- end }}
+tls:
+  mode: require
+  ca: /run/headpond/tls/ca.crt
+  certificate: /run/headpond/tls/tls.crt
+  key: /run/headpond/tls/tls.key
+  serverName: {{ include "headpond.serverName" . }}
+{{- end -}}
+
+{{- define "headpond.masterSettings" -}}
+{{- $name := include "headpond.name" . -}}
+master:
+  dir: /var/lib/headpond/master
+  rpc: "[::]:7070"
+  http: "[::]:7071"
+  secretsFile: /run/headpond/keys/secrets.key
+journal:
+  type: raft
+  raft:
+    listen: "[::]:7072"
+    # A pod shares its node's CPUs, and pauses longer than the default timeout allows.
+    electionTimeout: 1s
+    heartbeat: 100ms
+    members:
+      {{- range $i := until (int .Values.masters.replicas) }}
+      {{ $name }}-master-{{ $i }}: {{ $name }}-master-{{ $i }}.{{ $.Release.Namespace }}.svc:7072
+      {{- end }}
+access:
+  initialTokenFile: /run/headpond/keys/token
+  serviceAccounts: "on"
+  {{- with .Values.grants }}
+  grants:
+    {{- range . }}
+    {{- if .serviceAccount }}
+    - to: pod:system:serviceaccount:{{ .namespace }}:{{ .serviceAccount }}
+    {{- else if .namespace }}
+    - to: group:pod:system:serviceaccounts:{{ .namespace }}
+    {{- else }}
+    - to: {{ .to | quote }}
+    {{- end }}
+      right: {{ .right }}
+      path: {{ .path | quote }}
+    {{- end }}
+  {{- end }}
+{{- end -}}
+
+{{- define "headpond.workerSettings" -}}
+worker:
+  place: {{ with .Values.location }}{{ .cloud }}/{{ .region }}/{{ .zone }}/unknown{{ end }}
+  data: "[::]:7080"
+  http: "[::]:7081"
+  files: ready
+  reserve: {{ .Values.cache.reserve | quote }}
+  dirs:
+    {{- range include "headpond.cacheDirectories" . | fromJsonArray }}
+    - path: {{ . | quote }}
+      {{- with $.Values.cache.capacity }}
+      capacity: {{ . | quote }}
+      {{- end }}
+    {{- end }}
+gateways:
+  hf: "[::]:7083"
+  files: "[::]:7084"
+{{- end -}}
+
+{{- define "headpond.masterConfig" -}}
+{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.masterSettings" . | fromYaml) (deepCopy .Values.config) | toYaml }}
+{{- end -}}
+
+{{- define "headpond.workerConfig" -}}
+{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.workerSettings" . | fromYaml) (deepCopy .Values.config) | toYaml }}
+{{- end -}}

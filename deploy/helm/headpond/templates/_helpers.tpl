@@ -1,0 +1,183 @@
+{{/* The prefix of all names. Short enough for the suffixes of a StatefulSet and a CronJob. */}}
+{{- define "headpond.name" -}}
+{{- ternary .Release.Name (printf "%s-headpond" .Release.Name) (contains "headpond" .Release.Name) | trunc 40 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/* The prefix of cluster-scoped objects, which must not collide between namespaces. */}}
+{{- define "headpond.globalName" -}}
+{{- $name := include "headpond.name" . -}}
+{{- ternary $name (printf "%s-%s" $name .Release.Namespace) (eq $name .Release.Namespace) -}}
+{{- end -}}
+
+{{/* Takes (list $ COMPONENT). */}}
+{{- define "headpond.selector" -}}
+app.kubernetes.io/name: headpond
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end -}}
+
+{{/* Takes (list $ COMPONENT). */}}
+{{- define "headpond.labels" -}}
+{{ include "headpond.selector" . }}
+app.kubernetes.io/version: {{ (first .).Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end -}}
+
+{{/* The name that all certificates share. It is also the mirror's host name. */}}
+{{- define "headpond.serverName" -}}
+{{ include "headpond.name" . }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{/* The comma-separated names of a certificate. Takes (list $ ROLE). */}}
+{{- define "headpond.certificateNames" -}}
+{{- $ := first . -}}
+{{- $server := include "headpond.serverName" $ -}}
+{{ include "headpond.name" $ }}-{{ last . }},{{ $server }},{{ $server }}.{{ $.Values.clusterDomain }},localhost
+{{- end -}}
+
+{{/* Takes (list $ ROLE). */}}
+{{- define "headpond.tlsSecret" -}}
+{{- $ := first . -}}
+{{- get $.Values.tls.existingSecrets (last .) | default (printf "%s-%s-tls" (include "headpond.name" $) (last .)) -}}
+{{- end -}}
+
+{{/* The masters' RPC addresses, separated by commas. */}}
+{{- define "headpond.masters" -}}
+{{- range $i := until (int .Values.masters.replicas) -}}
+{{ if $i }},{{ end }}{{ include "headpond.name" $ }}-master-{{ $i }}.{{ $.Release.Namespace }}.svc:7070
+{{- end -}}
+{{- end -}}
+
+{{/* The cache directories as a JSON list. Each has the same path on the node and in the pod. */}}
+{{- define "headpond.cacheDirectories" -}}
+{{- $directories := list -}}
+{{- $disks := .Values.cache.hostPath -}}
+{{- range ternary $disks (list $disks) (kindIs "slice" $disks) -}}
+{{- $directories = append $directories (clean (printf "%s/%s" . (include "headpond.name" $))) -}}
+{{- end -}}
+{{- toJson $directories -}}
+{{- end -}}
+
+{{/* A container's image. */}}
+{{- define "headpond.image" -}}
+image: "{{ required "set image.repository to where you pushed the image built from deploy/Containerfile" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end -}}
+
+{{/* The fields that all pods share. With "headpond.containerSecurity", they satisfy Pod Security `restricted`. */}}
+{{- define "headpond.podSpec" -}}
+enableServiceLinks: false
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . | quote }}
+  {{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- end -}}
+
+{{- define "headpond.containerSecurity" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end -}}
+
+{{/* The labels and annotations of a pod that uses a role's settings. Takes (list $ COMPONENT ROLE). */}}
+{{- define "headpond.podMetadata" -}}
+{{- $ := first . -}}
+labels:
+  {{- include "headpond.labels" (initial .) | nindent 2 }}
+  {{- with $.Values.podLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+annotations:
+  checksum/config: {{ include (printf "headpond.%sConfig" (last .)) $ | sha256sum }}
+  kubectl.kubernetes.io/default-container: {{ index . 1 }}
+  {{- with $.Values.podAnnotations }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end -}}
+
+{{/* The volumes with a role's settings and certificate. Takes (list $ ROLE). */}}
+{{- define "headpond.volumes" -}}
+{{- $ := first . -}}
+- name: config
+  configMap: { name: {{ include "headpond.name" $ }}-{{ last . }} }
+- name: tls
+  secret: { secretName: {{ include "headpond.tlsSecret" . }}, defaultMode: 0440 }
+- name: home
+  emptyDir: {}
+{{- with $.Values.hub.tokenSecret }}
+- name: hub
+  secret: { secretName: {{ . | quote }}, defaultMode: 0440 }
+{{- end }}
+{{- with $.Values.volumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* Mounts "headpond.volumes". Commands in the container then find the masters and authenticate by themselves. */}}
+{{- define "headpond.volumeMounts" -}}
+- { name: config, mountPath: /etc/headpond, readOnly: true }
+- { name: tls, mountPath: /run/headpond/tls, readOnly: true }
+- { name: home, mountPath: /tmp }
+{{- if .Values.hub.tokenSecret }}
+- { name: hub, mountPath: /run/headpond/hub, readOnly: true }
+{{- end }}
+{{- with .Values.volumeMounts }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* Items of a container's `env`. */}}
+{{- define "headpond.env" -}}
+- { name: HOME, value: /tmp }
+{{- with .Values.env }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* One node selector requirement for each of gpuNodeLabels, as a JSON list. Takes (list $ IS_GPU_NODE). */}}
+{{- define "headpond.gpuRequirements" -}}
+{{- $isGpuNode := last . -}}
+{{- $all := list -}}
+{{- range (first .).Values.gpuNodeLabels -}}
+{{- $parts := splitList "=" . -}}
+{{- if rest $parts -}}
+{{- $all = append $all (dict "key" (first $parts) "operator" (ternary "In" "NotIn" $isGpuNode) "values" (rest $parts)) -}}
+{{- else -}}
+{{- $all = append $all (dict "key" . "operator" (ternary "Exists" "DoesNotExist" $isGpuNode)) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $all -}}
+{{- end -}}
+
+{{/* The `nodeAffinity` of masters and jobs: off GPU nodes, and preferably off spot nodes. */}}
+{{- define "headpond.systemNodeAffinity" -}}
+{{- if .Values.masters.avoidGpuNodes -}}
+requiredDuringSchedulingIgnoredDuringExecution:
+  nodeSelectorTerms:
+    - matchExpressions: {{ include "headpond.gpuRequirements" (list . false) }}
+{{ end -}}
+preferredDuringSchedulingIgnoredDuringExecution:
+  - weight: 100
+    preference:
+      matchExpressions:
+        - { key: cloud.google.com/gke-spot, operator: NotIn, values: ["true"] }
+        - { key: eks.amazonaws.com/capacityType, operator: NotIn, values: [SPOT] }
+        - { key: karpenter.sh/capacity-type, operator: NotIn, values: [spot] }
+        - { key: kubernetes.azure.com/scalesetpriority, operator: NotIn, values: [spot] }
+{{- end -}}
+
+{{/* Places a pod on the masters' nodes. Excludes `affinity`. */}}
+{{- define "headpond.systemNodes" -}}
+nodeSelector: {{ toJson .Values.masters.nodeSelector }}
+tolerations: {{ toJson .Values.masters.tolerations }}
+{{- end -}}

@@ -1,0 +1,156 @@
+{{- $name := printf "%s-worker" (include "headpond.name" .) -}}
+{{- $globalName := printf "%s-worker" (include "headpond.globalName" .) -}}
+{{- $component := list . "worker" -}}
+{{- $directories := include "headpond.cacheDirectories" . | fromJsonArray -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  annotations: {{ toJson .Values.serviceAccountAnnotations }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $globalName }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+rules:
+  # A worker takes its location and labels from its Node.
+  - { apiGroups: [""], resources: [nodes], verbs: [list, watch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $globalName }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $globalName }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+{{- if not .Values.workers.priorityClassName }}
+---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: {{ $globalName }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+description: Headpond workers, which the other pods of a GPU node depend on.
+value: 1000000000
+{{- end }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+data:
+  headpond.yaml: |
+    {{- include "headpond.workerConfig" . | nindent 4 }}
+---
+# The gateways of the worker on the client's own node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "headpond.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+spec:
+  internalTrafficPolicy: Local
+  # A node has no other worker, and one that is not ready may still serve its cache.
+  publishNotReadyAddresses: true
+  selector: {{- include "headpond.selector" $component | nindent 4 }}
+  ports:
+    - { name: hf, port: 7083 }
+    - { name: files, port: 7084 }
+    {{- with dig "gateways" "s3" "" .Values.config }}
+    - { name: s3, port: {{ splitList ":" . | last }} }
+    {{- end }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "headpond.selector" $component | nindent 6 }}
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: { maxUnavailable: {{ toJson .Values.workers.maxUnavailable }} }
+  template:
+    metadata: {{- include "headpond.podMetadata" (list . "worker" "worker") | nindent 6 }}
+    spec:
+      serviceAccountName: {{ $name }}
+      priorityClassName: {{ .Values.workers.priorityClassName | default $globalName | quote }}
+      {{- include "headpond.podSpec" . | nindent 6 }}
+      tolerations: {{ toJson .Values.workers.tolerations }}
+      {{- if .Values.workers.nodeSelector }}
+      nodeSelector: {{ toJson .Values.workers.nodeSelector }}
+      {{- else }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              {{- range include "headpond.gpuRequirements" (list . true) | fromJsonArray }}
+              - matchExpressions: [{{ toJson . }}]
+              {{- end }}
+      {{- end }}
+      # Peers connect to the node's address, without the overlay network.
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      initContainers:
+        # The kubelet creates the cache directories for root. The directory itself comes last, so an interrupted run repeats.
+        - name: own-cache
+          {{- include "headpond.image" . | nindent 10 }}
+          command:
+            - sh
+            - -ec
+            - for d; do [ "$(stat -c %u "$d")" = 1000 ] || find "$d" -xdev -depth -exec chown -h 1000:1000 {} +; done
+            - own-cache
+          args: {{ toJson $directories }}
+          resources: { requests: { cpu: 10m, memory: 16Mi } }
+          securityContext:
+            runAsNonRoot: false
+            runAsUser: 0
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL], add: [CHOWN, DAC_OVERRIDE] }
+          volumeMounts: {{- include "headpond.cacheMounts" . | trim | nindent 12 }}
+      containers:
+        - name: worker
+          {{- include "headpond.image" . | nindent 10 }}
+          args: [worker, --json]
+          env: {{- include "headpond.workerEnv" . | nindent 12 }}
+          envFrom: {{ toJson .Values.envFrom }}
+          ports:
+            - { name: data, containerPort: 7080 }
+            - { name: http, containerPort: 7081 }
+            - { name: hf, containerPort: 7083 }
+            - { name: files, containerPort: 7084 }
+          # Recovering a large cache delays the first response.
+          startupProbe:
+            httpGet: { path: /healthz, port: http }
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 1200
+          livenessProbe:
+            httpGet: { path: /healthz, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.workers.resources }}
+          {{- include "headpond.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            {{- include "headpond.cacheMounts" . | trim | nindent 12 }}
+            {{- include "headpond.volumeMounts" . | nindent 12 }}
+      volumes:
+        {{- range $i, $path := $directories }}
+        - name: cache-{{ $i }}
+          hostPath: { path: {{ $path | quote }}, type: DirectoryOrCreate }
+        {{- end }}
+        {{- include "headpond.volumes" $component | nindent 8 }}

@@ -1,0 +1,110 @@
+# See docs/operations/kubernetes.md. values.schema.json rejects unknown keys.
+
+image:
+  # Required: where you pushed the image built from deploy/Containerfile.
+  repository: ""
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+# A node with any of these labels (KEY or KEY=VALUE) is a GPU node. Workers run on GPU nodes, and masters on the others.
+gpuNodeLabels:
+  - nvidia.com/gpu.present=true
+  - cloud.google.com/gke-accelerator
+  - eks.amazonaws.com/instance-gpu-count
+  - k8s.amazonaws.com/accelerator
+  - karpenter.k8s.aws/instance-gpu-count
+  - kubernetes.azure.com/accelerator
+  - feature.node.kubernetes.io/amd-gpu=true
+
+cache:
+  # The mount point of each node's cache disk, or a list of them. The cache is in a subdirectory named after the release.
+  hostPath: /var/cache
+  # Maximum size on each disk, e.g. 2TiB. Default: the free space, less the reserve.
+  capacity: ""
+  # Space left free on each disk. The kubelet deletes images below 15 % and evicts pods below 10 %, so lower this only
+  # on a disk that the kubelet does not use.
+  reserve: 20%
+
+# Used where a Node has no provider id or topology labels.
+location:
+  cloud: local
+  region: local
+  zone: local
+
+hub:
+  # The upstream of the Hugging Face mirror, or "off".
+  endpoint: https://huggingface.co
+  # Name of a Secret whose key `token` is a Hub token, for gated models.
+  tokenSecret: ""
+
+# Access control is always on. Each grant has a right (read, load, write, admin), a path, and one of:
+#   { namespace: team }                         all service accounts of a namespace
+#   { namespace: team, serviceAccount: vllm }   one service account
+#   { to: "group:sso:research" }                any user or group
+grants: []
+
+# Under stores to mount: { path: /models, uri: "s3://bucket/models", options: { region: eu-west-1 }, readOnly: true }.
+# Write a secret option as "env:NAME" or "file:/path". The chart only adds mounts: to change or remove one,
+# run `headpond unmount`.
+mounts: []
+
+tls:
+  # By default, the chart creates a CA and renews the certificates on this schedule when they are due.
+  renewalSchedule: "17 3 * * *"
+  lifetimeDays: 365
+  # Or let cert-manager issue them, from a CA dedicated to Headpond: { name: headpond-ca, kind: Issuer }.
+  issuerRef: {}
+  # Or name your own Secrets with ca.crt, tls.crt and tls.key: { master: NAME, worker: NAME }.
+  existingSecrets: {}
+
+masters:
+  replicas: 3
+  # Overrides image.tag, to upgrade the workers before the masters.
+  imageTag: ""
+  storage:
+    size: 50Gi
+    # Default: the cluster's default StorageClass.
+    className: ""
+  resources:
+    requests: { cpu: "1", memory: 2Gi }
+  # Set to false if the cluster has only GPU nodes.
+  avoidGpuNodes: true
+  # Whether masters must run on different nodes: required or preferred.
+  antiAffinity: required
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  # How long an updated master must be ready before the next one restarts.
+  minReadySeconds: 10
+
+workers:
+  # If set, selects the workers' nodes instead of gpuNodeLabels.
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+  resources:
+    requests: { cpu: "2", memory: 2Gi }
+  # Default: a class that the chart creates, above ordinary workloads.
+  priorityClassName: ""
+  maxUnavailable: 10%
+
+# Added to masters and workers, e.g. for the credentials of under stores or a proxy.
+env: []
+envFrom: []
+volumes: []
+volumeMounts: []
+podAnnotations: {}
+podLabels: {}
+serviceAccountAnnotations: {}
+
+metrics:
+  # Creates a PodMonitor for the Prometheus Operator.
+  podMonitor: false
+
+clusterDomain: cluster.local
+
+# Any other settings, as in headpond.yaml (docs/configuration.md). They override those that the chart sets.
+config: {}

@@ -1,0 +1,52 @@
+/** The Kubernetes API, as the pod's service account. Import it lazily: the client library is larger than most commands. */
+
+import { ApiException, CoreV1Api, KubeConfig } from "@kubernetes/client-node";
+import { HeadpondError } from "../base/errors.ts";
+
+export type Kubernetes = {
+  readonly config: KubeConfig;
+  readonly core: CoreV1Api;
+  /** The pod's namespace. */
+  readonly namespace: string;
+};
+
+/** Throws `unsupported` outside a pod, or in one without a service account token. */
+export function connectToKubernetes(): Kubernetes {
+  const config = new KubeConfig();
+  config.loadFromCluster();
+  const namespace = config.getContextObject(config.getCurrentContext())?.namespace;
+  if (namespace === undefined) {
+    throw new HeadpondError(
+      "unsupported",
+      "the Kubernetes API is available only in a pod that mounts its service account token (automountServiceAccountToken)",
+    );
+  }
+  return { config, core: config.makeApiClient(CoreV1Api), namespace };
+}
+
+/** Translates an error of the client library. `action` completes "cannot …", e.g. `read the Node gpu-1`. */
+export function kubernetesError(action: string, error: unknown): HeadpondError {
+  if (!(error instanceof ApiException)) {
+    const { message, cause } = error as Error;
+    const reason = cause instanceof Error ? cause.message : message;
+    return new HeadpondError("unavailable", `cannot ${action}: ${reason}`, { cause: error });
+  }
+  const codes = {
+    401: "unauthenticated",
+    403: "denied",
+    404: "not-found",
+    409: "already-exists",
+    422: "invalid",
+  } as const;
+  const message = `cannot ${action}: ${statusMessage(error.body) ?? `status ${error.code}`}`;
+  return new HeadpondError(codes[error.code as keyof typeof codes] ?? "unavailable", message, { cause: error });
+}
+
+/** The API server's explanation, from a `Status` object or its JSON text. */
+function statusMessage(body: unknown): string | undefined {
+  try {
+    return ((typeof body === "string" ? JSON.parse(body) : body) as { readonly message?: string }).message;
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,221 @@
+import assert from "node:assert/strict";
+import { createHash, randomBytes } from "node:crypto";
+import { after, before, describe, test } from "node:test";
+import type { V1Pod, V1PodList, V1Secret, V1SecretList } from "@kubernetes/client-node";
+import type { ClusterStatus } from "../base/cluster.ts";
+import { eventually, gpuNodes, openCluster, type TestCluster } from "../testing/kubernetes/cluster.ts";
+import { ClusterHub } from "../testing/kubernetes/hub.ts";
+import { createNamespace, idlePod, Release } from "../testing/kubernetes/release.ts";
+import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
+
+const weights = randomBytes(8 << 20);
+const weightsDigest = createHash("sha256").update(weights).digest("hex");
+const teamGrant = { namespace: "team", right: "load", path: "/" };
+
+describe("the Helm chart", { skip: whyNoCluster() }, () => {
+  let cluster: TestCluster;
+  let origin: ClusterHub;
+  let release: Release;
+
+  const status = (): Promise<ClusterStatus> => release.json("cluster", "status");
+  const secrets = async (): Promise<Record<string, V1Secret["data"]>> => {
+    const { items } = await cluster.get<V1SecretList>(
+      "secrets",
+      "-n",
+      "headpond",
+      "-l",
+      "app.kubernetes.io/name=headpond",
+    );
+    return Object.fromEntries(items.map(({ metadata, data }) => [metadata?.name, data]));
+  };
+
+  /** Starts a pod that is configured as the manual says. */
+  const startClient = async (namespace: string): Promise<void> => {
+    await createNamespace(cluster, namespace);
+    const { data } = await cluster.get<{ data: object }>("configmap/headpond-ca", "-n", "headpond");
+    const sources = [
+      { serviceAccountToken: { audience: "headpond", path: "token" } },
+      { configMap: { name: "headpond-ca" } },
+    ];
+    const pod = idlePod(
+      cluster,
+      "client",
+      { nodeName: "node-2", volumes: [{ name: "headpond", projected: { sources } }] },
+      {
+        env: [{ name: "NODE_EXTRA_CA_CERTS", value: "/run/headpond/ca.crt" }],
+        volumeMounts: [{ name: "headpond", mountPath: "/run/headpond" }],
+      },
+    );
+    await cluster.apply(
+      [{ apiVersion: "v1", kind: "ConfigMap", metadata: { name: "headpond-ca" }, data }, pod],
+      "-n",
+      namespace,
+    );
+    await cluster.kubectl("wait", "pod/client", "-n", namespace, "--for=condition=Ready", "--timeout=2m");
+  };
+
+  /** Downloads the weights from the mirror in that pod. */
+  const download = async (namespace: string, { scheme = "https", hasToken = true } = {}) => {
+    const script = `
+      const token = fs.readFileSync("/run/headpond/token", "utf8");
+      const url = "${scheme}://headpond.headpond.svc:7083/acme/tiny/resolve/main/model.safetensors";
+      fetch(url, { headers: ${hasToken} ? { authorization: "Bearer " + token } : {} }).then(async (response) => {
+        const digest = crypto.createHash("sha256").update(await response.bytes()).digest("hex");
+        console.log(JSON.stringify({ status: response.status, digest, error: response.headers.get("x-error-message") }));
+      })`;
+    const output = await cluster.exec(namespace, "client", "node", "-e", script);
+    return JSON.parse(output) as { status: number; digest: string; error: string | null };
+  };
+
+  before(async () => {
+    cluster = await openCluster();
+    origin = await ClusterHub.start(cluster);
+    origin.hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights });
+    release = await Release.install(cluster, {
+      hub: { endpoint: origin.hub.endpoint },
+      grants: [teamGrant],
+      mounts: [{ path: "/runs", uri: "workers://", options: { copies: 2 } }],
+    });
+    await Promise.all(["team", "others"].map(startClient));
+  });
+  after(() => origin?.close());
+
+  test("one install gives three masters off the GPU nodes, and workers named after their Nodes", async () => {
+    const { masters, workers } = await status();
+    assert.equal((await release.json<{ isOn: boolean }>("access", "ls")).isOn, true);
+    assert.deepEqual(
+      masters.map(({ address, voter }) => [address, voter]),
+      [0, 1, 2].map((i) => [`headpond-master-${i}.headpond.svc:7070`, true]),
+    );
+    assert.deepEqual(
+      workers.map(({ id, place, labels }) => [id, place, labels?.["nvidia.com/gpu.present"]]),
+      gpuNodes.map((n) => [`node-${n}`, `local/test/${n % 2 === 0 ? "a" : "b"}/node-${n}`, "true"]),
+    );
+    const pods = await cluster.get<V1PodList>("pods", "-n", "headpond", "-l", "app.kubernetes.io/component=master");
+    assert.deepEqual(new Set(pods.items.map(({ spec }) => spec?.nodeName)), new Set(["node-1"]));
+    await release.headpond("doctor");
+  });
+
+  test("a master's pod passes Pod Security restricted, and a worker's does not", async () => {
+    const admit = async (name: string): Promise<string> => {
+      const { spec } = await cluster.get<V1Pod>("pod", name, "-n", "headpond");
+      const copy = {
+        apiVersion: "v1",
+        kind: "Pod",
+        metadata: { name },
+        spec: { ...spec, serviceAccountName: "default" },
+      };
+      return cluster.apply([copy], "-n", "team", "--dry-run=server");
+    };
+    await admit("headpond-master-0");
+    await assert.rejects(admit(await release.workerPod(2)), /violates PodSecurity/);
+  });
+
+  test("a pod reads from the mirror with its service account, and only with a grant and TLS", async () => {
+    assert.deepEqual(await download("team"), { status: 200, digest: weightsDigest, error: null });
+    assert.equal((await download("others")).status, 404);
+    assert.equal((await download("team", { hasToken: false })).status, 401);
+    assert.match((await download("team", { scheme: "http" })).error ?? "", /use https/);
+  });
+
+  test("a worker's labels follow its Node", async () => {
+    const pool = async (): Promise<string | undefined> => (await status()).workers[1]?.labels?.["example.com/pool"];
+    await cluster.kubectl("label", "node/node-3", "--overwrite", "example.com/pool=batch");
+    await eventually("the label is there", async () => (await pool()) === "batch");
+    await cluster.kubectl("label", "node/node-3", "example.com/pool-");
+    await eventually("the label is gone", async () => (await pool()) === undefined);
+  });
+
+  test("an upgrade and a rollback restart every pod, and lose no change, cache or credential", async () => {
+    const uids = async (): Promise<string[]> => {
+      const selector = "app.kubernetes.io/component in (master,worker)";
+      const { items } = await cluster.get<V1PodList>("pods", "-n", "headpond", "-l", selector);
+      return items.map(({ metadata }) => metadata?.uid ?? "");
+    };
+    await release.headpond("load", "hf://acme/tiny", "--to", "all");
+    const earlier = { status: await status(), secrets: await secrets(), uids: await uids(), cdnBytes: origin.cdnBytes };
+    // A client in another namespace makes changes throughout, and stops at its first failure.
+    const clientSecret = {
+      apiVersion: "v1",
+      kind: "Secret",
+      metadata: { name: "tls" },
+      data: earlier.secrets["headpond-master-tls"],
+    };
+    const env = Object.entries({
+      HEADPOND_MASTERS: earlier.status.masters.map(({ address }) => address).join(","),
+      HEADPOND_TLS_CA: "/tls/ca.crt",
+      HEADPOND_TLS_CERTIFICATE: "/tls/tls.crt",
+      HEADPOND_TLS_KEY: "/tls/tls.key",
+      HEADPOND_TLS_SERVER_NAME: "headpond.headpond.svc",
+      HOME: "/tmp",
+    }).map(([name, value]) => ({ name, value }));
+    const loop =
+      "i=0; until [ -e /tmp/stop ]; do i=$((i+1)); headpond fs mkdir /change-$i --timeout 2m >/dev/null; echo change-$i; sleep 2; done";
+    const writer = idlePod(
+      cluster,
+      "writer",
+      { restartPolicy: "Never", volumes: [{ name: "tls", secret: { secretName: "tls" } }] },
+      { command: ["sh", "-ec", loop], env, volumeMounts: [{ name: "tls", mountPath: "/tls" }] },
+    );
+    await cluster.apply([clientSecret, writer], "-n", "others");
+
+    const grants = [{ namespace: "others", serviceAccount: "default", right: "read", path: "/" }];
+    await release.upgrade({ grants, podAnnotations: { revision: "2" } });
+    assert.deepEqual(
+      (await uids()).filter((uid) => earlier.uids.includes(uid)),
+      [],
+    );
+    assert.equal((await download("others")).digest, weightsDigest);
+    assert.equal((await download("team")).status, 404);
+
+    await release.rollback();
+    assert.equal((await download("team")).digest, weightsDigest);
+    assert.equal((await download("others")).status, 404);
+
+    await cluster.exec("others", "writer", "touch", "/tmp/stop");
+    await cluster.kubectl(
+      "wait",
+      "pod/writer",
+      "-n",
+      "others",
+      "--for=jsonpath={.status.phase}=Succeeded",
+      "--timeout=2m",
+    );
+    const acknowledged = (await cluster.kubectl("logs", "writer", "-n", "others")).match(/^change-\d+$/gm) ?? [];
+    assert.ok(acknowledged.length > 0);
+    assert.deepEqual(new Set((await release.headpond("fs", "ls", "/")).match(/change-\d+/g)), new Set(acknowledged));
+    const later = await status();
+    const facts = ({ clusterId, masters, workers }: ClusterStatus) => ({
+      clusterId,
+      masters: masters.map(({ id }) => id),
+      workers: workers.map(({ id, files, state }) => [id, files, state]),
+    });
+    assert.deepEqual(facts(later), facts(earlier.status));
+    assert.deepEqual(await secrets(), earlier.secrets);
+    assert.equal(origin.cdnBytes, earlier.cdnBytes);
+    assert.match(await release.headpond("mounts"), /^\/runs +workers:/m);
+  });
+
+  test("a master whose disk is lost replaces itself", async () => {
+    await release.headpond("fs", "mkdir", "/before-the-loss");
+    await cluster.kubectl("delete", "pvc/data-headpond-master-1", "pod/headpond-master-1", "-n", "headpond");
+    const ids = await eventually("there are three voters, one of them new", async () => {
+      const voters = (await status()).masters.filter(({ voter, reachable }) => voter && reachable).map(({ id }) => id);
+      return voters.length === 3 && voters.every((id) => id !== "headpond-master-1") && voters;
+    });
+    assert.match(ids.toSorted().join(" "), /^headpond-master-0 headpond-master-1-\w{6} headpond-master-2$/);
+    await cluster.exec("headpond", "headpond-master-1", "headpond", "fs", "stat", "/before-the-loss");
+  });
+
+  test("the renewal job replaces a damaged certificate, and keeps the other credentials", async () => {
+    const { "headpond-worker-tls": old, ...others } = await secrets();
+    await cluster.kubectl("patch", "secret/headpond-worker-tls", "-n", "headpond", "-p", '{"data":{"tls.crt":""}}');
+    await cluster.kubectl("create", "job", "renew", "--from=cronjob/headpond-renewal", "-n", "headpond");
+    await cluster.kubectl("wait", "job/renew", "-n", "headpond", "--for=condition=Complete", "--timeout=2m");
+    const { "headpond-worker-tls": renewed, ...kept } = await secrets();
+    assert.deepEqual(kept, others);
+    assert.notEqual(renewed?.["tls.key"], old?.["tls.key"]);
+    await cluster.kubectl("delete", "pod", await release.workerPod(2), "-n", "headpond");
+    await eventually("the worker serves", async () => (await download("team")).digest === weightsDigest);
+  });
+});

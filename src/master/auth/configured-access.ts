@@ -1,0 +1,78 @@
+/**
+ * Access control that the configuration declares: the first administrator's token, which turns it on, and grants. The
+ * leader writes both to the journal, so a master that later starts without the settings never allows more.
+ */
+
+import type { Grant } from "../../base/auth/access.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { rootPath } from "../../base/path.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import type { ChangeAccess } from "../../namespace/command.ts";
+import { grantName, type Policy, type StoredGrant } from "../../namespace/policy.ts";
+import { storedGrant } from "./stored-grants.ts";
+
+export type ConfiguredAccess = {
+  /** If set, access control must be on. */
+  readonly initialToken?: { readonly id: string; readonly hash: string } | undefined;
+  readonly grants: readonly Grant[];
+};
+
+type Change = Pick<ChangeAccess, "isOn" | "addCredentials" | "removeCredentials" | "grant" | "revoke">;
+
+const administrator = "admin";
+
+/** Throws `invalid`, without quoting the token. */
+export function parseInitialToken(text: string): NonNullable<ConfiguredAccess["initialToken"]> {
+  const [, id, secret] = /^hp_([A-Za-z0-9][A-Za-z0-9-]{0,62})_([A-Za-z0-9_-]{32,})$/.exec(text.trim()) ?? [];
+  if (id !== undefined && secret !== undefined) return { id, hash: digestHex("sha256", secret) };
+  throw new HeadpondError(
+    "invalid",
+    'it does not contain a token: create one with echo "hp_first_$(openssl rand -hex 32)"',
+  );
+}
+
+/** The change that makes the stored policy match the configuration, or undefined if it does. */
+export function changeToConfigured(policy: Policy, { initialToken, grants }: ConfiguredAccess): Change | undefined {
+  const stored = new Map(policy.grants.map((grant) => [grantName(grant), grant]));
+  const wanted = new Map<string, StoredGrant>(
+    grants.map(storedGrant).map((grant) => [grantName(grant), { ...grant, isConfigured: true }]),
+  );
+  const grant = [...wanted].flatMap(([name, each]) => {
+    const present = stored.get(name);
+    return present?.right === each.right && present.isConfigured === true ? [] : [{ ...present, ...each }];
+  });
+  const revoke = policy.grants
+    .filter((each) => each.isConfigured === true && !wanted.has(grantName(each)))
+    .map(({ to, path }) => ({ to, path }));
+  // Only while access control is off, so that a revoked initial token stays revoked.
+  if (initialToken === undefined || policy.isOn)
+    return grant.length + revoke.length > 0 ? { grant, revoke } : undefined;
+  return {
+    isOn: true,
+    removeCredentials: policy.credentials.has(initialToken.id) ? [initialToken.id] : [],
+    addCredentials: [{ ...initialToken, name: administrator, groups: [], madeBy: "access.initialTokenFile" }],
+    grant: [...grant, { to: administrator, right: "admin", path: rootPath }],
+    revoke,
+  };
+}
+
+/** Throws `invalid` for a change that the leader would undo. */
+export function refuseConfigured(
+  change: Pick<Change, "grant" | "revoke"> & { readonly isOn: boolean | undefined },
+  policy: Policy,
+  { initialToken }: ConfiguredAccess,
+): void {
+  if (change.isOn === false && initialToken !== undefined) {
+    throw new HeadpondError(
+      "invalid",
+      "access.initialTokenFile keeps access control on: remove that setting from all masters first",
+    );
+  }
+  const changed = new Set([...(change.grant ?? []), ...(change.revoke ?? [])].map(grantName));
+  const owned = policy.grants.find((grant) => grant.isConfigured === true && changed.has(grantName(grant)));
+  if (owned === undefined) return;
+  throw new HeadpondError(
+    "invalid",
+    `the grant to ${owned.spelled ?? owned.to} on ${owned.path} comes from access.grants (\`grants\` in the Helm chart): change it there`,
+  );
+}

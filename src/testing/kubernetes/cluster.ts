@@ -1,0 +1,196 @@
+/**
+ * A real Kubernetes cluster on this machine, isolated in its own namespaces (docs/internals/testing.md). It has one node
+ * without a GPU, for the masters, and three that are labelled as GPU nodes.
+ *
+ *     const skip = whyNoCluster();
+ *     let cluster: TestCluster;
+ *     before(async () => { if (skip === undefined) cluster = await openCluster(); });
+ */
+
+import { spawn } from "node:child_process";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import type net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { assembleImage, buildImage, imageRepository, writeBaseImage, writePauseImage } from "./images.ts";
+import { checkout, installTools, run, runScript } from "./scripts.ts";
+
+/** Nodes are called `node-N`. */
+export const systemNode = 1;
+export const gpuNodes: readonly number[] = [2, 3, 4];
+
+/** The address at which pods reach the control plane, and the servers of a test. */
+const controlAddress = "10.200.0.1";
+const pollMs = 300;
+const waitMsDefault = 180_000;
+
+export type StartOptions = {
+  /** The cluster is removed when this process ends. Absent: it runs until `stop`. */
+  readonly ownerPid?: number | undefined;
+  /** Build deploy/Containerfile instead of assembling the image. */
+  readonly builds?: boolean;
+};
+
+/** The cluster of the test run, or else the one that `npm run kube -- up` keeps for this checkout. */
+export function defaultCluster(): TestCluster {
+  const own = `headpond-kube-${createHash("sha256").update(checkout).digest("hex").slice(0, 8)}`;
+  return new TestCluster(process.env["HEADPOND_TEST_CLUSTER"] ?? join(tmpdir(), own));
+}
+
+/**
+ * Returns the cluster for a test file. A kept cluster first gets an image of the current sources. If none is running,
+ * this starts one that ends with the process.
+ */
+export async function openCluster(): Promise<TestCluster> {
+  const cluster = defaultCluster();
+  if (!cluster.isRunning) await cluster.start({ ownerPid: process.pid });
+  else if (process.env["HEADPOND_TEST_CLUSTER"] === undefined) await cluster.updateImage();
+  return cluster;
+}
+
+/** Polls until `check` returns something other than undefined or false. Its errors count as "not yet". */
+export async function eventually<T>(
+  what: string,
+  check: () => Promise<T | undefined | false>,
+  timeoutMs = waitMsDefault,
+): Promise<T> {
+  const endMs = performance.now() + timeoutMs;
+  for (let cause: unknown; ; await sleep(pollMs)) {
+    const found = await check().catch((error: unknown) => void (cause = error));
+    if (found !== undefined && found !== false) return found;
+    if (performance.now() > endMs) throw new Error(`timed out waiting until ${what}`, { cause });
+  }
+}
+
+export class TestCluster {
+  /** Holds all state. `HOST/*.log` are the logs of Kubernetes, and `node-N/mnt` and `node-N/var` the nodes' disks. */
+  readonly directory: string;
+
+  constructor(directory: string) {
+    this.directory = directory;
+  }
+
+  get isRunning(): boolean {
+    if (!existsSync(this.#path("ready"))) return false;
+    return existsSync(`/proc/${readFileSync(this.#path("control/pid"), "utf8").trim()}`);
+  }
+
+  /** The Headpond image that all nodes have. It also has Node.js and Debian's basic commands. */
+  get image(): { readonly repository: string; readonly tag: string; readonly name: string } {
+    const tag = readFileSync(this.#path("tag"), "utf8");
+    return { repository: imageRepository, tag, name: `${imageRepository}:${tag}` };
+  }
+
+  /** Replaces whatever is left in the directory. */
+  async start({ ownerPid, builds = false }: StartOptions = {}): Promise<void> {
+    await installTools();
+    await this.stop();
+    await this.#script("up", ...(ownerPid === undefined ? [] : [String(ownerPid)]));
+    await this.#import(writePauseImage);
+    await Promise.all([systemNode, ...gpuNodes].map((node) => this.startNode(node)));
+    await this.updateImage(builds);
+    writeFileSync(this.#path("ready"), "");
+  }
+
+  async stop(): Promise<void> {
+    await this.#script("down");
+  }
+
+  /** Gives all nodes an image of the current sources. */
+  async updateImage(builds = false): Promise<void> {
+    if (!builds && !existsSync(this.#path("has-base"))) {
+      await this.#import(writeBaseImage);
+      writeFileSync(this.#path("has-base"), "");
+    }
+    const tag = await this.#import((archive) =>
+      builds ? buildImage(archive, this.directory) : assembleImage(archive),
+    );
+    writeFileSync(this.#path("tag"), tag);
+  }
+
+  /** Adds a node, or boots a stopped one. All but the system node are GPU nodes, in the zones `a` and `b` by turns. */
+  async startNode(node: number): Promise<void> {
+    const labels = [
+      "topology.kubernetes.io/region=test",
+      `topology.kubernetes.io/zone=${node % 2 === 0 ? "a" : "b"}`,
+      ...(node === systemNode ? [] : ["nvidia.com/gpu.present=true"]),
+    ];
+    await this.#script("node", "start", String(node), labels.join(","));
+  }
+
+  /** Cuts the node's power. Its Node object and its disks stay. */
+  async stopNode(node: number): Promise<void> {
+    await this.#script("node", "stop", String(node));
+  }
+
+  /** Runs a command of this machine as root on a node. */
+  onNode(node: number | "control", ...command: readonly string[]): Promise<string> {
+    return this.#script("node", "run", String(node), ...command);
+  }
+
+  /** The path on this machine of a file below a node's /mnt or /var. */
+  pathOnNode(node: number, path: string): string {
+    return this.#path(`node-${node}${path}`);
+  }
+
+  kubectl(...args: readonly string[]): Promise<string> {
+    return run(this.#path("bin/kubectl"), args);
+  }
+
+  /** `input` is the standard input, e.g. for `--values -`. */
+  helm(args: readonly string[], input = ""): Promise<string> {
+    return run(this.#path("bin/helm"), args, { input });
+  }
+
+  /** Runs `kubectl apply` on YAML text or on objects. */
+  apply(manifests: string | readonly object[], ...args: readonly string[]): Promise<string> {
+    const list = { apiVersion: "v1", kind: "List", items: manifests };
+    const input = typeof manifests === "string" ? manifests : JSON.stringify(list);
+    return run(this.#path("bin/kubectl"), ["apply", "--filename", "-", ...args], { input });
+  }
+
+  /** Runs `kubectl get`, and parses the result. */
+  async get<T>(...args: readonly string[]): Promise<T> {
+    return JSON.parse(await this.kubectl("get", ...args, "--output", "json")) as T;
+  }
+
+  /** `target` is a pod, or e.g. `daemonset/NAME`. */
+  exec(namespace: string, target: string, ...command: readonly string[]): Promise<string> {
+    return this.kubectl("exec", "--quiet", "--namespace", namespace, target, "--", ...command);
+  }
+
+  /** Returns a server of this process that pods reach at `address` (`host:port`). The caller closes it. */
+  async listen(): Promise<{ readonly server: net.Server; readonly address: string }> {
+    // A socket stays in the network namespace in which it was created.
+    const source = `const server = net.createServer().listen(0, "${controlAddress}", () => process.send("", server, () => process.exit()))`;
+    const pid = readFileSync(this.#path("control/pid"), "utf8").trim();
+    const child = spawn("nsenter", ["-t", pid, "-n", process.execPath, "-e", source], {
+      stdio: ["ignore", "inherit", "inherit", "ipc"],
+    });
+    const [, server] = (await once(child, "message")) as [unknown, net.Server];
+    return { server, address: `${controlAddress}:${(server.address() as net.AddressInfo).port}` };
+  }
+
+  async #import<T>(write: (archive: string) => Promise<T>): Promise<T> {
+    const archive = this.#path("image.tar");
+    try {
+      const result = await write(archive);
+      const isPresent = existsSync(this.#path("tag")) && result === this.image.tag;
+      if (!isPresent) await this.#script("import", archive);
+      return result;
+    } finally {
+      rmSync(archive, { force: true });
+    }
+  }
+
+  #script(name: string, ...args: readonly string[]): Promise<string> {
+    return runScript(this.directory, name, args);
+  }
+
+  #path(name: string): string {
+    return join(this.directory, name);
+  }
+}
