@@ -1,11 +1,10 @@
 /**
  * Benchmark of the worker's main-thread CPU time per GB read, which is the limit on a machine with enough CPUs: with
- * receive threads (`worker.threads: 2`), and with the default of a small machine. A file is read three times through
+ * I/O threads (`worker.threads: 2`), and without. A file is read three times through
  * the gateway: cold, from disk with verification, and again.
  */
 
 import { mkdir } from "node:fs/promises";
-import { availableParallelism } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { MiB } from "../src/base/units.ts";
@@ -18,13 +17,13 @@ import { type ThreadSeconds, threadSeconds } from "./lib/thread-seconds.ts";
 
 export const readThreads: Benchmark = {
   name: "read-threads",
-  description: "main-thread CPU time per GB for cold, verified and warm reads, with and without receive threads",
+  description: "main-thread CPU time per GB for cold, verified and warm reads, with and without I/O threads",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
 const readings = ["cold", "checked", "again"] as const;
-const withLanes = "headpond, two threads";
-const asItComes = `headpond, ${availableParallelism()} processors`;
+const withThreads = "headpond, two threads";
+const withoutThreads = "headpond, no threads";
 
 type System = {
   readonly worker: ServerProcess;
@@ -45,8 +44,8 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
   try {
     const url = `http://127.0.0.1:${await firstLine(origin)}/`;
     const systems = new Map([
-      [withLanes, await start(join(directory, "lanes"), 2, url, parts)],
-      [asItComes, await start(join(directory, "auto"), "auto", url, parts)],
+      [withThreads, await start(join(directory, "two"), 2, url, parts)],
+      [withoutThreads, await start(join(directory, "none"), 0, url, parts)],
     ]);
     for (let i = 1 - warmUps; i <= runs; i++) {
       note(`run ${i} of ${runs}`);
@@ -65,8 +64,8 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
           [...systems].map(([system, { samples }]) => [system, median(samples[reading].map(pick))]),
         );
         for (const [system, value] of values) {
-          const ratio = round(value / (values.get(asItComes) as number));
-          const beside = system === withLanes ? { ratio, against: asItComes } : {};
+          const ratio = round(value / (values.get(withoutThreads) as number));
+          const beside = system === withThreads ? { ratio, against: withoutThreads } : {};
           emit({
             system,
             metric: `${name}_${reading}`,
@@ -87,7 +86,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
 }
 
 /** A cluster of one worker. */
-async function start(directory: string, threads: number | "auto", origin: string, parts: Parts): Promise<System> {
+async function start(directory: string, threads: number, origin: string, parts: Parts): Promise<System> {
   await mkdir(directory);
   const master = await startMaster(directory);
   parts.push(master.process);

@@ -280,6 +280,11 @@ export const settings = {
   "tls.serverName": optionalText(
     "A name shared by the certificates of all masters and workers, so that they need not list host names.",
   ),
+  "tls.blocksInZone": choice(
+    "encrypted",
+    ["encrypted", "plain"],
+    "`plain`: workers of one zone that both have this value exchange file contents without encryption, which saves CPU time. Anyone on that network can then read and change them (docs/operations/security.md).",
+  ),
   "log.level": choice("info", ["debug", "info", "warn", "error"], "Minimum severity of logged messages."),
 } as const satisfies Record<string, Setting<unknown>>;
 

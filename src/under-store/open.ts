@@ -45,7 +45,7 @@ export type OpenUnderStoreDependencies = {
   readonly network?: Network;
   /** Restricts the addresses that stores may have; unrestricted if absent. */
   readonly guard?: AddressGuard | undefined;
-  /** Receive threads for bulk reads. */
+  /** I/O threads for bulk reads. */
   readonly threads?: IoThreads | undefined;
 };
 

@@ -60,6 +60,7 @@ import { Holders } from "./peers/holders.ts";
 import { LoadingDomains } from "./peers/loading-domains.ts";
 import { Members } from "./peers/members.ts";
 import { Pace } from "./peers/pace.ts";
+import { PlainBlocks } from "./peers/plain-blocks.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import { Admission } from "./serve/admission.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
@@ -132,6 +133,8 @@ export type WorkerOptions = {
   readonly spareMemoryBytes?: (() => number) | undefined;
   /** Mutual TLS between masters and workers, if enabled. */
   readonly tls?: MutualTls | undefined;
+  /** With `tls`: exchange blocks in plain text with workers of the same zone that allow it too. */
+  readonly hasPlainBlocks?: boolean;
   /** Authenticates masters and workers to each other in a cluster without certificates. */
   readonly partToken?: string | undefined;
   /** The masters were restored as a new cluster, which the worker joins after a restart. Absent: only logged. */
@@ -248,16 +251,15 @@ function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
   const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
   const { partToken } = given;
   const headers = partToken === undefined ? {} : { [partHeader]: partToken };
-  const bulk = new HttpClient({
-    clock,
-    parts,
-    headers,
-    threads,
-    limits: { connectionsPerOriginMax: limits.peerConnectionsMax, keptMs: limits.peerIdleMs },
-  });
+  const many = { connectionsPerOriginMax: limits.peerConnectionsMax, keptMs: limits.peerIdleMs };
+  const bulk = new HttpClient({ clock, parts, headers, threads, limits: many });
   const control = new HttpClient({ clock, parts, headers, limits: few });
   const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
-  const peers = new PeerClient({ http: bulk, control, clock, limits: limits.peer, onBytes });
+  const plainBlocks =
+    parts !== undefined && given.hasPlainBlocks === true
+      ? new PlainBlocks({ clock, place, members, control, plain: new HttpClient({ clock, threads, limits: many }) })
+      : undefined;
+  const peers = new PeerClient({ http: bulk, control, plain: plainBlocks, clock, limits: limits.peer, onBytes });
   const pace = new Pace({ clock, random, members, peers, receivedBytes: () => metrics.receivedBytes });
   const holders = new Holders({
     self: id,
@@ -273,7 +275,7 @@ function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
       return address === undefined ? undefined : peers.holdings(address, file);
     },
   });
-  return { members, bulk, control, peers, pace, holders, bandwidth: peerBandwidth(clock, given.peerRate) };
+  return { members, bulk, control, peers, pace, holders, plainBlocks, bandwidth: peerBandwidth(clock, given.peerRate) };
 }
 
 /** Under stores, with their rate limits and egress accounting. */
@@ -575,6 +577,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     },
     connectionsMax: limits.connectionsMax,
     tls: given.tls,
+    plainBlocks: peering.plainBlocks,
     threads: given.threads,
     httpLimits: limits.http,
   });

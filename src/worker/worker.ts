@@ -176,6 +176,7 @@ export class Worker {
     await digests.close();
     await reports.settle();
     await peering.bulk.close();
+    await peering.plainBlocks?.close();
     await peering.control.close();
     await stores.close();
     await egress.close();

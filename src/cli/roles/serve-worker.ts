@@ -181,6 +181,7 @@ async function startWorker(
     digests: config["worker.digests"],
     spareMemoryBytes: config["worker.readAhead"] === "auto" ? () => spareMemoryBytes() : undefined,
     tls: network.tls,
+    hasPlainBlocks: config["tls.blocksInZone"] === "plain",
     partToken: runtime.partToken,
     onRestored: runtime.onFatal,
     software: version,

@@ -9,7 +9,7 @@ import type { Connection, Listener } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
-import { TlsListener } from "../tls/tls-listener.ts";
+import { type PlainException, TlsListener } from "../tls/tls-listener.ts";
 import type { HttpServer } from "./server.ts";
 
 const methods = ["GET ", "HEAD ", "PUT ", "POST ", "DELETE ", "OPTIONS ", "PATCH ", "CONNECT ", "TRACE "];
@@ -25,6 +25,7 @@ export type SharedPortOptions = {
   readonly reusePort?: boolean;
   /** The cluster's TLS settings. If TLS is on, clients need a cluster certificate. */
   readonly tls?: MutualTls | undefined;
+  readonly plainException?: PlainException | undefined;
   /** Threads that terminate TLS. */
   readonly threads?: IoThreads | undefined;
 };
@@ -62,9 +63,11 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     socket.on("close", decided);
     socket.on("readable", onReadable);
   };
-  const { tls, threads, connectionsMax = 20_000 } = options;
+  const { tls, threads, plainException, connectionsMax = 20_000 } = options;
   const tlsListener =
-    tls === undefined ? undefined : new TlsListener({ tls, admits: "parts", onSocket, threads, connectionsMax });
+    tls === undefined
+      ? undefined
+      : new TlsListener({ tls, admits: "parts", onSocket, threads, plainException, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
     if (tlsListener === undefined) onSocket(socket);
     else tlsListener.receive(socket);

@@ -23,6 +23,8 @@ import { ThreadAcceptor } from "./thread-socket.ts";
 
 export type Admission = "parts" | "anyone" | "pages";
 
+export type PlainException = { readonly prefix: string; readonly onSocket: (socket: net.Socket) => void };
+
 export type TlsListenerOptions = {
   readonly tls: MutualTls;
   readonly admits: Admission;
@@ -30,6 +32,8 @@ export type TlsListenerOptions = {
   readonly knowsCallers?: (() => boolean) | undefined;
   /** Receives each admitted connection, before any of its data is read. */
   readonly onSocket: (socket: net.Socket) => void;
+  /** Takes plain connections that start with `prefix`, in any mode. `onSocket` must authenticate each request. */
+  readonly plainException?: PlainException | undefined;
   /** Threads that terminate TLS; this thread if absent. */
   readonly threads?: IoThreads | undefined;
   /** Enforced here, because the TCP server does not count connections that moved to threads. */
@@ -95,7 +99,7 @@ export class TlsListener {
       // The stream resumes flowing only a tick after its "readable" listener is removed.
       process.nextTick(() => {
         if (isTls) this.#acceptor.accept(socket, this.#options.tls.identity());
-        else this.#onPlain(socket);
+        else this.#onPlain(socket, first);
         socket.off("error", onError);
       });
     };
@@ -145,10 +149,12 @@ export class TlsListener {
     else this.#refuse(socket, whyNotTaken(doubt, hasShownCertificate), 403);
   }
 
-  #onPlain(socket: net.Socket): void {
-    const { tls, admits, onSocket } = this.#options;
+  #onPlain(socket: net.Socket, first: Buffer): void {
+    const { tls, admits, onSocket, plainException } = this.#options;
+    const isExcepted = first.toString("latin1", 0, plainException?.prefix.length ?? 0) === plainException?.prefix;
     const isAdmitted = tls.mode === "accept" || admits === "pages" || (admits === "anyone" && isFromLoopback(socket));
-    if (isAdmitted) onSocket(socket);
+    if (isExcepted) plainException.onSocket(socket);
+    else if (isAdmitted) onSocket(socket);
     else this.#refuse(socket, needsTls(), 400);
   }
 

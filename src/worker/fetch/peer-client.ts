@@ -30,6 +30,7 @@ import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReply 
 import type { Fill } from "../fill/fill.ts";
 import type { Life } from "../peers/liveness.ts";
 import type { OwnPace } from "../peers/pace.ts";
+import type { PlainBlocks } from "../peers/plain-blocks.ts";
 
 export type PeerLimits = {
   readonly connectTimeoutMs: number;
@@ -125,6 +126,7 @@ const groupEntryBytes = 4 + tailBytes;
 export class PeerClient {
   readonly #http: HttpClient;
   readonly #control: HttpClient;
+  readonly #plain: PlainBlocks | undefined;
   readonly #clock: Clock;
   readonly #limits: PeerLimits;
   readonly #onBytes: (bytes: number) => void;
@@ -134,12 +136,15 @@ export class PeerClient {
     readonly http: HttpClient;
     /** For control requests, which must not queue behind waiting block requests. */
     readonly control: HttpClient;
+    /** Absent unless blocks may be fetched in plain text although TLS is on. */
+    readonly plain?: PlainBlocks | undefined;
     readonly clock: Clock;
     readonly limits: PeerLimits;
     readonly onBytes: (bytes: number) => void;
   }) {
     this.#http = options.http;
     this.#control = options.control;
+    this.#plain = options.plain;
     this.#clock = options.clock;
     this.#limits = options.limits;
     this.#onBytes = options.onBytes;
@@ -171,7 +176,7 @@ export class PeerClient {
     let late = this.#clock.timer(timeoutMs, onLate);
     const both = AbortSignal.any([signal, attempt.signal]);
     try {
-      const response = await this.#http.request({
+      const asked: HttpClientRequest = {
         method: "GET",
         url: blockUrl(request, first, fills.length),
         headers: { [descriptorHeader]: described(first.file.descriptor) },
@@ -180,7 +185,8 @@ export class PeerClient {
         connectTimeoutMs:
           this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : crossRegionTimeoutFactor),
         idleTimeoutMs: watchedIdleMs,
-      });
+      };
+      const response = (await this.#plain?.request(request.worker, asked)) ?? (await this.#http.request(asked));
       watch.heard();
       if (response.status !== 200) throw await refusal(response);
       response.onLost = request.onBytes;

@@ -17,6 +17,7 @@ import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
 import type { Claims } from "../loads/claims.ts";
+import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
@@ -39,6 +40,8 @@ export type DataServerOptions = {
   readonly rpc: Handlers<WorkerMethods>;
   readonly connectionsMax: number;
   readonly tls?: MutualTls | undefined;
+  /** Absent unless blocks may be sent in plain text although TLS is on. */
+  readonly plainBlocks?: PlainBlocks | undefined;
   /** Threads that terminate TLS. */
   readonly threads?: IoThreads | undefined;
   readonly httpLimits?: Partial<HttpLimits>;
@@ -47,17 +50,19 @@ export type DataServerOptions = {
 export class DataServer {
   readonly #options: DataServerOptions;
   readonly #http: HttpServer;
+  /** For plain connections, which have no other route than blocks. */
+  readonly #plainHttp: HttpServer;
   readonly #rpc: RpcServer<WorkerMethods>;
   #listener: Listener | undefined;
 
   constructor(options: DataServerOptions) {
     const { clock, logger } = options;
     this.#options = options;
-    this.#http = new HttpServer({
-      clock,
-      logger,
-      handler: (request, response) => this.#serve(request, response),
-      ...(options.httpLimits === undefined ? {} : { limits: options.httpLimits }),
+    const common = { clock, logger, limits: options.httpLimits ?? {} };
+    this.#http = new HttpServer({ ...common, handler: (request, response) => this.#serve(request, response) });
+    this.#plainHttp = new HttpServer({
+      ...common,
+      handler: (request, response) => this.#servePlain(request, response),
     });
     this.#rpc = new RpcServer({
       service: workerService,
@@ -77,6 +82,10 @@ export class DataServer {
       connectionsMax: this.#options.connectionsMax,
       tls: this.#options.tls,
       threads: this.#options.threads,
+      plainException: this.#options.plainBlocks && {
+        prefix: `GET ${plainBlocksPath}`,
+        onSocket: (socket) => this.#plainHttp.handleConnection(socket),
+      },
     });
     return this.#listener.address;
   }
@@ -87,12 +96,12 @@ export class DataServer {
   }
 
   get connectionCount(): number {
-    return this.#http.connectionCount + this.#rpc.connectionCount;
+    return this.#http.connectionCount + this.#plainHttp.connectionCount + this.#rpc.connectionCount;
   }
 
   async close(graceMs: number): Promise<void> {
     await this.#listener?.close();
-    await Promise.all([this.#http.close(graceMs), this.#rpc.close()]);
+    await Promise.all([this.#http.close(graceMs), this.#plainHttp.close(graceMs), this.#rpc.close()]);
   }
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
@@ -111,6 +120,15 @@ export class DataServer {
     });
   }
 
+  async #servePlain(request: HttpRequest, response: HttpResponse): Promise<void> {
+    const { peers, plainBlocks } = this.#options;
+    const [id = "", block, ...rest] = request.path.slice(plainBlocksPath.length).split("/");
+    const isBlock = request.method === "GET" && request.path.startsWith(plainBlocksPath) && rest.length === 0;
+    if (plainBlocks === undefined || !isBlock || block === undefined) throw noRoute(request);
+    plainBlocks.check(request);
+    return peers.serveBlock(request, response, id, block);
+  }
+
   async #route(
     request: HttpRequest,
     response: HttpResponse,
@@ -125,6 +143,10 @@ export class DataServer {
     }
     if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
       return peers.serveBlock(request, response, first, second);
+    }
+    const { plainBlocks } = this.#options;
+    if (kind === "plain-token" && method === "GET" && first === undefined && plainBlocks !== undefined) {
+      return plainBlocks.serveToken(request, response);
     }
     if (kind === "holdings" && method === "GET" && first !== undefined && second === undefined) {
       return peers.serveHoldings(response, first);
