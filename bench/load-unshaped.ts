@@ -95,8 +95,14 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
     const tls = variant.startsWith("_tls") ? await makeCertificate(rig.directory) : undefined;
     const { cluster, originPort } = await startModel(rig, model, { workers, threads, tls });
     const relays = needsPlain ? await rig.relays(workers, originPort, model.digest, tls) : undefined;
+    // Peers that lag also make a worker read back. With TLS the metrics port needs a certificate.
+    const digestBytes = async (): Promise<number> =>
+      tls ? 0 : cluster.total("headpond_worker_digest_read_bytes_total");
     const rounds = await repeat(context, async (label) => {
+      const before = await digestBytes();
       const ours = await measureLoad(cluster, modelPath, bytes);
+      const forDigests = ((await digestBytes()) - before) / workers / bytes;
+      if (forDigests > 0) note(`${label}${variant}: ${round(forDigests)} read back for digests`);
       const plain = relays && (await measure(relays.processes, bytes, () => relays.relay(bytes)));
       await relays?.free();
       note(`${label}${variant}: ${shown(ours)}${plain === undefined ? "" : `; plain ${shown(plain)}`}`);

@@ -21,6 +21,8 @@ export type ClusterOptions = {
 export type Cluster = {
   readonly client: HeadpondClient;
   readonly workers: readonly ServerProcess[];
+  /** A counter without labels, summed over the workers. */
+  total(metric: string): Promise<number>;
   /** Loads a path onto all workers. */
   load(path: string): Promise<void>;
   /** Frees a path, and waits until the workers have deleted their files. */
@@ -88,6 +90,14 @@ export class Rig {
     return {
       client,
       workers,
+      total: async (metric) => {
+        let total = 0;
+        for (const { http } of (await client.workers()).workers) {
+          const text = await (await fetch(`http://${http}/metrics`)).text();
+          total += Number(new RegExp(`^${metric} (.+)$`, "m").exec(text)?.[1] ?? 0);
+        }
+        return total;
+      },
       load: async (path) => {
         const done = await (await client.load(path, { to: "all" })).done();
         if (done.state !== "succeeded") throw new Error(`load ${done.state}: ${JSON.stringify(done.failed)}`);

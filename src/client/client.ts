@@ -58,6 +58,7 @@ import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./mo
 import { Permissions } from "./permissions.ts";
 import { Policies } from "./policies.ts";
 import { PriceList } from "./prices.ts";
+import { openProbe, type Probe } from "./probes.ts";
 import { LeasedCache } from "./read-leases.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "./read-options.ts";
 import { Session } from "./session.ts";
@@ -843,6 +844,14 @@ export class HeadpondClient implements AsyncDisposable {
    */
   get membership(): Membership {
     return new Membership(this.#masters);
+  }
+
+  /**
+   * Authorizes the measurements of `headpond bench`.
+   * @internal
+   */
+  openProbe(options: CallOptions = {}): Promise<Probe> {
+    return openProbe(this.#parts, options);
   }
 
   /**

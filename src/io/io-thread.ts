@@ -6,6 +6,7 @@ import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../bas
 import { readSmallFiles } from "./disk/file-reads.ts";
 import { endSha256, scanBlocks } from "./hash/scan-blocks.ts";
 import { closeHttpClient, httpRequest } from "./http/client.ts";
+import { drainUrl } from "./http/drain-url.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
 import { hashBlock } from "./ring/writer.ts";
 import { sendBody } from "./sendfile/send.ts";
@@ -20,6 +21,7 @@ const operations: readonly Operation<never, unknown, unknown, never>[] = [
   writeToConnection,
   sendBody,
   hashBlock,
+  drainUrl,
   scanBlocks,
   endSha256,
   readSmallFiles,

@@ -167,6 +167,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     prepareLease: leader((request) => services.leases.prepare(request)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 
+    // The access rules add the ticket.
+    prepareBench: leader(() => ({})),
+
     aliases: leader((request) => services.aliases.list(request)),
     setAlias: leader((request, context) => services.aliases.set(request, context)),
     removeAlias: leader((request) => services.aliases.remove(request)),

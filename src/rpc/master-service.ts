@@ -689,6 +689,9 @@ export const masterService = service("headpond.master", 1, {
   /** Replies when the worker has ended the lease. */
   revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),
 
+  /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
+  prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
+
   // Model versions.
   /** Aliases at or below `path`, and those of the model at `path`. */
   aliases: unary(

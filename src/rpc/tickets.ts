@@ -16,14 +16,16 @@ import type { TicketKey } from "./access-updates.ts";
 /** Lifetime of a ticket, and so the longest that revoked access persists at a worker that reaches no master. */
 export const ticketMs = 10 * 60_000;
 
-/** Permission to read a content, to write one to a key of a mount, or to lease the model at a path. */
+/** Permission to read a content, to write one to a key of a mount, to lease the model at a path, or to measure workers. */
 export type TicketSubject =
   | { readonly read: FileVersionId }
+  | { readonly bench: true }
   | { readonly lease: string; readonly isPermanent: boolean }
   | { readonly write: FileVersionId; readonly mountId: MountId; readonly key: string };
 
 /** The permission that a ticket stands for. A permanent lease pins its files, so it needs the same one as `pin`. */
 export function rightFor(subject: TicketSubject): Right {
+  if ("bench" in subject) return "admin";
   if ("lease" in subject) return subject.isPermanent ? "load" : "read";
   return "read" in subject ? "read" : "write";
 }

@@ -13,6 +13,7 @@
  * - `POST /v1/groups`, for peers: many complete small files in one response (docs/formats/blocks.md).
  * - `GET /v1/holdings/<fileVersionId>`: the bitmap of cached blocks.
  * - `GET /v1/digests/<fileVersionId>`, for peers: the result of the file's digest check (docs/formats/blocks.md).
+ * - `GET /v1/bench?bytes=<n>`, for peers: that many zeros, to measure the link.
  * - `HEAD /v1/alive`: liveness probe, `204`. With `awaits=<fileVersionId>`, the response has `x-headpond-awaits` while
  *   the worker is fetching blocks of that file.
  * - `PUT /v1/objects/<mountId>?key=<key>&ifAbsent=<bool>`: writes the body atomically to the under store and returns `{
@@ -37,6 +38,16 @@
 
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { Count, FileVersionIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
+import {
+  DiskProbeReply,
+  DiskProbeRequest,
+  InspectRequest,
+  LinkProbeRequest,
+  OriginProbeReply,
+  OriginProbeRequest,
+  Throughput,
+  WorkerFacts,
+} from "./bench-schemas.ts";
 import { bytes, service, unary } from "./method.ts";
 
 export const awaitsHeader = "x-headpond-awaits";
@@ -106,5 +117,10 @@ export const workerService = service("headpond.worker", 1, {
   renewLease: unary("renewLease", LeaseKey, Type.Object({})),
   /** Succeeds if the lease has ended. */
   releaseLease: unary("releaseLease", LeaseKey, Type.Object({})),
+  // Measurements for `headpond bench`. A worker runs one at a time, and refuses others with `overloaded`.
+  benchInspect: unary("benchInspect", InspectRequest, WorkerFacts),
+  benchDisks: unary("benchDisks", DiskProbeRequest, DiskProbeReply),
+  benchLink: unary("benchLink", LinkProbeRequest, Throughput),
+  benchOrigin: unary("benchOrigin", OriginProbeRequest, OriginProbeReply),
 });
 export type WorkerMethods = typeof workerService.methods;

@@ -47,10 +47,10 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
   worker: [
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
-    ...["verify", "masters", "loads", "writes", "serve"],
+    ...["verify", "masters", "loads", "writes", "bench", "serve"],
   ],
   gateway: ["hub", "s3"],
-  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes"],
+  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes", "bench"],
 };
 
 const foldersWithNode = ["io", "cli", "testing"];

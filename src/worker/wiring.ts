@@ -27,6 +27,7 @@ import { isShared, refOf } from "../io/system/shared-buffers.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { partHeader } from "../rpc/access-updates.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
+import { WorkerBench } from "./bench/worker-bench.ts";
 import { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { CacheDirectoryOptions } from "./cache/cache-directory.ts";
@@ -63,6 +64,7 @@ import { Pace } from "./peers/pace.ts";
 import { PlainBlocks } from "./peers/plain-blocks.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import { Admission } from "./serve/admission.ts";
+import { benchHandlers } from "./serve/bench-handlers.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
 import { FileRoutes } from "./serve/file-routes.ts";
@@ -546,7 +548,23 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
       if (mount !== undefined) egress.copied({ mountId, path: joinPath(mount as Path, key) }, bytes);
     },
   });
+  const bench = new WorkerBench({
+    ...origin,
+    bandwidth: peering.bandwidth,
+    clock,
+    cache,
+    members,
+    descriptors,
+    sender,
+    threads: given.threads,
+    tls: given.tls?.options,
+    headers: given.partToken === undefined ? {} : { [partHeader]: given.partToken },
+    prices: masters.prices,
+    readsMax: limits.fetcher.originReadsMax,
+    keepsModelsTogether: given.files !== undefined,
+  });
   const server = new DataServer({
+    bench,
     workerId: id,
     software,
     clock,
@@ -573,6 +591,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     admission,
     rpc: {
       ...workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
+      ...benchHandlers(id, admission, bench),
       ...leaseHandlers({ id, admission, files: given.files, report: () => links.beaten() }),
     },
     connectionsMax: limits.connectionsMax,

@@ -13,7 +13,7 @@ export const commandGroups: Readonly<Record<string, readonly string[]>> = {
   "Data:": ["mount", "unmount", "mounts", "fs", "load", "estimate", "free", "jobs"],
   "Models:": ["run", "models", "leases", "policy", "alias", "rollback", "artifacts"],
   "Costs and webhooks:": ["egress", "hooks"],
-  "Operations:": ["status", "cluster", "journal", "doctor", "config"],
+  "Operations:": ["status", "cluster", "journal", "doctor", "bench", "config"],
   "Security:": ["login", "logout", "access", "tokens", "certs", "secrets", "audit"],
   "Other:": ["version", "completion", "help"],
 };

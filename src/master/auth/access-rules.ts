@@ -248,6 +248,7 @@ export const rules: Rules = {
   cancelJob: onJob("load"),
   retryJob: onJob("load"),
   drain: administrator,
+  prepareBench: { ...administrator, ticketed: (_reply, ticket) => ({ ticket: ticket({ bench: true }) }) },
   drains: {
     ...member,
     view: () => ({

@@ -70,6 +70,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   retryJob: "change",
   drain: "change",
   drains: "quiet",
+  prepareBench: "change",
   models: "quiet",
   leases: "quiet",
   prepareLease: "change",

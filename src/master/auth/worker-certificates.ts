@@ -98,6 +98,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   ttl: true,
 
   rename: false,
+  prepareBench: false,
   pin: false,
   replicas: false,
   free: false,

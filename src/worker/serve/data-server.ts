@@ -16,6 +16,7 @@ import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
+import type { WorkerBench } from "../bench/worker-bench.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
@@ -36,6 +37,7 @@ export type DataServerOptions = {
   readonly copies: CopyRoutes;
   readonly claims: Pick<Claims, "serve">;
   readonly digests: Pick<FileDigests, "serve">;
+  readonly bench: Pick<WorkerBench, "serve">;
   readonly admission: Admission;
   readonly rpc: Handlers<WorkerMethods>;
   readonly connectionsMax: number;
@@ -154,6 +156,8 @@ export class DataServer {
     if (kind === "digests" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.digests.serve(request, response, first);
     }
+    if (kind === "bench" && method === "GET" && first === undefined)
+      return this.#options.bench.serve(request, response);
     if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
     if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {
       return claims.serve(request, response, first);

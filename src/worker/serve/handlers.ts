@@ -72,7 +72,7 @@ export function workerHandlers({
   };
 }
 
-function refuseWorker(certificate: PeerCertificate | undefined, method: string): void {
+export function refuseWorker(certificate: PeerCertificate | undefined, method: string): void {
   if (certificate?.limitedTo !== "worker") return;
   throw new HeadpondError("denied", `${certificate.name} has a worker certificate, which may not ${method} a cache`);
 }

@@ -95,6 +95,16 @@ test("every kind of digest is computed on an I/O thread, and a wrong one fails t
   });
 });
 
+test("CRCs are computed as blocks arrive, and nothing is read back", async () => {
+  await withCluster(async (cluster) => {
+    const [node] = (await addNodes(cluster, [{}])) as [Node];
+    const files = (["crc32", "crc32c", "crc64nvme"] as const).map((algorithm) => addFile(cluster, algorithm).file);
+    assert.deepEqual(await load(cluster, [node], files), ["ok", "ok", "ok"]);
+    assert.deepEqual(await methods([node]), [[3, 0]]);
+    assert.equal(await node.count("digest_read_bytes_total"), 0);
+  });
+});
+
 test("three workers compute the SHA-256 of a third of the shards each", async () => {
   await withCluster(async (cluster) => {
     const nodes = await addNodes(cluster, [{}, {}, {}]);

@@ -1,0 +1,41 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import fc from "fast-check";
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { Place } from "../../base/place.ts";
+import { GiB } from "../../base/units.ts";
+import { rangeBytes, ringLinks, shareRanges, sum } from "./plan.ts";
+
+test("links form a ring in each region, and only those between priced zones are capped and charged", () => {
+  const places = ["aws/r1/a/1", "aws/r1/a/2", "aws/r1/b/3", "aws/r2/a/4"];
+  const workers = places.map((place, i) => ({
+    id: `w${i + 1}` as WorkerId,
+    place: place as Place,
+    zoneDollarsPerGb: 0.02,
+  }));
+  assert.deepEqual(ringLinks(workers, { durationMs: 1000, bytesMax: 1e9 }), [
+    { from: "w3", to: "w1", bytesMax: 1e9, dollars: 0.02 },
+    { from: "w1", to: "w2", bytesMax: 50e9, dollars: 0 },
+    { from: "w2", to: "w3", bytesMax: 1e9, dollars: 0.02 },
+  ]);
+});
+
+test("origin ranges stay within their files and the byte limit, and never overlap", () => {
+  const size = fc.integer({ min: 1, max: 2 * GiB - 1 });
+  fc.assert(
+    fc.property(fc.array(size, { maxLength: 8 }), fc.integer({ min: 1, max: 9 }), size, (sizes, count, half) => {
+      const files = sizes.map((sizeBytes, i) => ({ id: `${i}-1` as FileVersionId, sizeBytes }));
+      const ranges = shareRanges(files, Array.from({ length: count }), 2 * half).flatMap((share) => share.ranges);
+      assert.equal(rangeBytes(ranges), Math.min(2 * half, sum(sizes)));
+      for (const { id, sizeBytes } of files) {
+        let end = 0;
+        for (const range of ranges.filter((each) => each.id === id)) {
+          assert.equal(range.position, end);
+          end += range.length;
+        }
+        assert.ok(end <= sizeBytes);
+      }
+    }),
+    { seed: 34 },
+  );
+});
