@@ -40,10 +40,21 @@ export class AdaptiveConcurrency {
   }
 
   setBounds(least: number, most: number): void {
-    if (!this.hasClimbed) this.#atOnce = least;
+    if (!this.hasClimbed) {
+      // Throughput that was measured with far fewer requests is no baseline for a trial.
+      if (least >= gain * this.#atOnce) this.#fromMs = undefined;
+      this.#atOnce = least;
+    }
     this.#least = least;
     this.#most = Math.max(least, most);
     if (this.#atOnce > this.#most) this.#begin(this.#most, this.#from);
+  }
+
+  /** Continues from a concurrency that was found elsewhere. `got`: as for `look`. */
+  set(atOnce: number, got: number): void {
+    this.#before = undefined;
+    this.#most = Math.max(this.#most, atOnce);
+    this.#begin(atOnce, got);
   }
 
   /** `got`: items received so far, including fractions. `left`: items not started yet. */

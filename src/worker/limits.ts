@@ -13,6 +13,8 @@ import { type PeerLimits, peerLimits } from "./fetch/peer-client.ts";
 import { type ModelFilesLimits, modelFilesLimits } from "./files/model-files.ts";
 import type { ClaimsLimits } from "./loads/claims.ts";
 import { type LoadRunnerLimits, loadRunnerLimits } from "./loads/load-runner.ts";
+import { type ReaderLoadsLimits, readerLoadsLimits } from "./loads/reader-loads.ts";
+import { type SchedulerLimits, schedulerLimits } from "./loads/scheduler.ts";
 import { type MasterLinkLimits, masterLinkLimits } from "./masters/master-link.ts";
 import { type WrittenVersionsLimits, writtenVersionsLimits } from "./masters/written-versions.ts";
 import { type OriginSharesLimits, originSharesLimits } from "./origin/shares.ts";
@@ -30,7 +32,9 @@ export type WorkerLimits = {
   readonly peer: PeerLimits;
   readonly reader: ReaderLimits;
   readonly loads: LoadRunnerLimits;
-  readonly claims: Omit<ClaimsLimits, "firstListWaitMs">;
+  readonly scheduler: SchedulerLimits;
+  readonly readerLoads: ReaderLoadsLimits;
+  readonly claims: ClaimsLimits;
   readonly masterLink: MasterLinkLimits;
   readonly meter: MeterLimits;
   readonly allowances: AllowanceLimits;
@@ -77,6 +81,8 @@ export const workerLimits: WorkerLimits = {
   peer: peerLimits,
   reader: readerLimits,
   loads: loadRunnerLimits,
+  scheduler: schedulerLimits,
+  readerLoads: readerLoadsLimits,
   claims: {
     isOn: true,
     service: { ...claimServiceLimits, table: claimLimits },

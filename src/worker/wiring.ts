@@ -48,6 +48,8 @@ import type { WorkerLimits } from "./limits.ts";
 import { Claims } from "./loads/claims.ts";
 import { LoadReports } from "./loads/load-reports.ts";
 import { LoadRunner } from "./loads/load-runner.ts";
+import { ReaderLoads } from "./loads/reader-loads.ts";
+import { Scheduler } from "./loads/scheduler.ts";
 import { ClusterBinding } from "./masters/cluster-binding.ts";
 import { Descriptors } from "./masters/descriptors.ts";
 import type { MasterConnection } from "./masters/master-link.ts";
@@ -338,7 +340,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     peers,
     descriptors,
     incarnation,
-    limits: { ...limits.claims, firstListWaitMs: limits.fetcher.firstListWaitMs },
+    limits: limits.claims,
     holders: (file) => holders.all(file),
   });
   const domains = new LoadingDomains(() => clock.monotonicMs());
@@ -458,10 +460,22 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       egressReports.hurry();
     },
   });
+  const scheduler = new Scheduler<CachedFile>({
+    clock,
+    limits: { ...limits.claims.service.table, ...limits.scheduler },
+    claims: {
+      areFor: (file) => claims.areFor(file),
+      begin: (file, user) => claims.begin(file, user, fetcher),
+      end: (file) => claims.end(file),
+    },
+    fetcher,
+  });
+  const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler });
   const loads = new LoadRunner({
     cache,
     fetcher,
-    claims,
+    scheduler,
+    untilListed: () => members.waitForFirst(limits.fetcher.firstListWaitMs),
     digests,
     domains,
     clock,
@@ -472,7 +486,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       if (outcome.ok) readAhead.add(cache.get(outcome.id));
     },
   });
-  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads };
+  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
@@ -496,6 +510,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
   const { buffers, claims, fetcher, digests } = fetching;
   const pool = new BufferPool({ bufferBytes: limits.pieceBytes, countMax: limits.piecesMax });
   const reader = new Reader({
+    readerLoads: fetching.readerLoads,
     clock,
     cache,
     fetcher,

@@ -17,6 +17,7 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import { type ModelCatalogue, ModelFiles } from "./files/model-files.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 import type { Claims } from "./loads/claims.ts";
+import type { LoadRunner } from "./loads/load-runner.ts";
 import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
 import type { Members } from "./peers/members.ts";
@@ -37,6 +38,7 @@ export class Worker {
   readonly reader: Reader;
   readonly pace: Pace;
   readonly claims: Claims;
+  readonly loads: Pick<LoadRunner, "prefer">;
   readonly prices: PriceView;
   readonly egress: EgressMeter;
   readonly #options: WorkerOptions;
@@ -67,6 +69,7 @@ export class Worker {
     this.fetcher = this.#parts.fetching.fetcher;
     this.reader = this.#parts.serving.reader;
     this.pace = this.#parts.peering.pace;
+    this.loads = this.#parts.fetching.loads;
     this.claims = this.#parts.fetching.claims;
     this.prices = this.#parts.masters.prices;
     this.egress = this.#parts.origin.egress;
@@ -165,6 +168,7 @@ export class Worker {
     await this.access.close();
     await scrub.close();
     await loads.close();
+    await fetching.readerLoads.close();
     await fetching.readAhead.close();
     await claims.close();
     await copies.close();

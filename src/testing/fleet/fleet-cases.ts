@@ -145,7 +145,8 @@ function starvation(random: Random, workers: number): Spell[] {
 
 /** max(S/origin, S/link, N S/(origin + all links)), and what the link of a region allows, in milliseconds. */
 export function boundMs(fleet: FleetCase): number {
-  const { fileBytes, workers, linkBytesPerSecond, originBytesPerSecond, regionLinkBytesPerSecond } = fleet;
+  const { workers, linkBytesPerSecond, originBytesPerSecond, regionLinkBytesPerSecond } = fleet;
+  const fileBytes = fleet.fileBytes * (fleet.files ?? 1);
   const all = originBytesPerSecond + workers * linkBytesPerSecond;
   return (
     1000 *

@@ -22,12 +22,15 @@ for (const [trouble, { blocks, mean, stillMs }] of Object.entries(allowed)) {
   test(`a load always ends, and what leaves the origin twice is little: ${trouble} (seeds from ${first})`, async () => {
     let sum = 0;
     for (let seed = first; seed < first + roundsEach; seed++) {
-      const fleet = randomFleet(seed, trouble as FleetTrouble);
+      // Every third case has the same bytes in several files, and every fourth has readers instead of a load.
+      const whole = randomFleet(seed, trouble as FleetTrouble);
+      const files = seed % 3 === 0 ? 3 : 1;
+      const fleet = { ...whole, files, fileBytes: Math.ceil(whole.fileBytes / files), readers: seed % 4 === 0 };
       const outcome = await new FleetSimulator(fleet).run();
-      const twice = (outcome.originBytes - fleet.fileBytes) / fleet.blockBytes;
+      const twice = (outcome.originBytes - whole.fileBytes) / fleet.blockBytes;
       assert.ok(twice <= blocks, `seed ${seed}: ${twice.toFixed(2)} blocks were read twice`);
       assert.ok(outcome.stillMs <= stillMs, `seed ${seed}: nothing moved for ${outcome.stillMs} ms`);
-      sum += outcome.originBytes / fleet.fileBytes;
+      sum += outcome.originBytes / whole.fileBytes;
     }
     assert.ok(sum / roundsEach <= mean, `seeds from ${first}: ${sum / roundsEach} of the file left the origin`);
   });

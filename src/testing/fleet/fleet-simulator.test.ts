@@ -151,3 +151,62 @@ test("a fleet that is killed, stalled and slowed at random always gets there, an
     );
   }
 });
+
+test("shards complete in order, and file boundaries cost no time even if the files are smaller than the window", async () => {
+  for (const [files, blocks] of [
+    [4, 20],
+    [16, 4],
+  ] as const) {
+    const fleet = { ...eight, files, fileBytes: blocks * 4 * MiB };
+    const outcome = await new FleetSimulator(fleet).run();
+    assert.ok(efficiency(fleet, outcome) >= 0.94, `${files} files: ${efficiency(fleet, outcome)}`);
+    assert.ok(Math.abs(outcome.originBytes / (files * fleet.fileBytes) - 1) < 1e-6);
+    const { fileDoneMs } = outcome;
+    assert.ok((fileDoneMs[0] ?? Infinity) < boundMs(fleet) / 2, `${fileDoneMs}`);
+    if (blocks > 4)
+      assert.deepEqual(
+        fileDoneMs,
+        fileDoneMs.toSorted((a, b) => a - b),
+      );
+  }
+});
+
+test("the window that one shard needed from an object store carries over to the next, in whole runs", async () => {
+  const store = {
+    ...eight,
+    workers: 3,
+    files: 12,
+    fileBytes: 1000 * MB,
+    linkBytesPerSecond: 3000 * MB,
+    originBytesPerSecond: 100_000 * MB,
+    originConnection: { bytesPerSecond: 90 * MB, firstByteMs: 40 },
+    peerReadsMax: 128,
+    stepMs: 5,
+    roundTripMs: 2,
+  };
+  const { fileDoneMs, meanRunBlocks } = await new FleetSimulator(store).run();
+  // Nine connections, with which each file would start otherwise, give a quarter of the link.
+  const rate = (8 * store.fileBytes * 1000) / ((fileDoneMs[11] ?? Infinity) - (fileDoneMs[3] ?? 0));
+  assert.ok(rate >= 0.8 * store.linkBytesPerSecond, `${rate / MB} MB/s`);
+  assert.ok(meanRunBlocks >= 8, `${meanRunBlocks} blocks`);
+});
+
+test("readers without a load each take hardly longer than their link needs, however far apart they start", async () => {
+  for (const startWithinMs of [20, 600, 2500]) {
+    const fleet = { ...eight, readers: true, isSettled: true, startWithinMs };
+    const { doneMs, startMs, originBytes } = await new FleetSimulator(fleet).run();
+    const slowestMs = Math.max(...doneMs.map((ms, worker) => (ms ?? Infinity) - (startMs[worker] ?? 0)));
+    assert.ok(boundMs(fleet) / slowestMs >= 0.92, `within ${startWithinMs} ms: ${boundMs(fleet) / slowestMs}`);
+    assert.ok(Math.abs(originBytes / fleet.fileBytes - 1) < 1e-6);
+  }
+});
+
+test("a slow worker that starts first, or in the middle of the tail, does not set the pace of the others", async () => {
+  // With this seed the workers start in the order 0, 4, 3, 1, 5, 7, 6, 2.
+  for (const slow of [0, 3]) {
+    const fleet = { ...eight, isSettled: true, startWithinMs: 2000, slow: new Map([[slow, 4 * MB]]) };
+    const { doneMs, startMs } = await new FleetSimulator(fleet).run();
+    const tookMs = doneMs.map((ms, worker) => (worker === slow ? 0 : (ms ?? Infinity) - (startMs[worker] ?? 0)));
+    assert.ok(boundMs(fleet) / Math.max(...tookMs) >= 0.5, `worker ${slow}: ${tookMs}`);
+  }
+});

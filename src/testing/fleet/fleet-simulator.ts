@@ -1,11 +1,11 @@
 /**
- * Simulates many workers loading one file, with the real claim service, sessions, members and block fetches
+ * Simulates many workers loading a model, with the real scheduler, claim service, sessions, members and block fetches
  * (`fleet-worker.ts`). In each time step, transfers run at max-min fair rates, limited by the worker, origin and region
  * links, the CPUs, and the bytes that the source has. Bytes received in one step can be forwarded in the next, so a
  * step is also the latency per hop. Processes die, are starved of CPU, or vanish with their hosts. A case and its seed
  * determine the history.
  *
- * Packets, disks and concurrent files are not simulated.
+ * Packets and disks are not simulated.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -13,7 +13,7 @@ import type { WorkerList } from "../../base/cluster.ts";
 import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex, FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.ts";
+import type { FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
@@ -21,15 +21,24 @@ import { claimServiceLimits } from "../../worker/claims/service.ts";
 import { claimSessionLimits } from "../../worker/claims/session.ts";
 import { type ClaimLimits, claimLimits } from "../../worker/claims/table.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
+import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
 import type { Life } from "../../worker/peers/liveness.ts";
 import type { ConnectionPace } from "../processes/shaped-origin.ts";
 import { FairShares } from "./fair-shares.ts";
 import { FleetTime, ProcessClock } from "./fleet-time.ts";
-import { type FleetFill, type FleetNetwork, FleetWorker, type FleetWorkerLimits } from "./fleet-worker.ts";
+import {
+  type FleetFile,
+  type FleetFill,
+  type FleetNetwork,
+  FleetWorker,
+  type FleetWorkerLimits,
+} from "./fleet-worker.ts";
 
 export type FleetCase = {
   readonly seed: number;
   readonly workers: number;
+  /** Files of the model, each of `fileBytes`; absent: one. */
+  readonly files?: number;
   readonly fileBytes: number;
   readonly blockBytes: number;
   readonly linkBytesPerSecond: number;
@@ -41,6 +50,12 @@ export type FleetCase = {
   readonly roundTripMs: number;
   /** Maximum delay until orders reach the workers. */
   readonly startWithinMs?: number;
+  /** There is no load: a reader on each worker reads the files in order. */
+  readonly readers?: boolean;
+  /** The worker list is old, so new tables do not wait for participants of an earlier coordinator. */
+  readonly isSettled?: boolean;
+  readonly cpu?: FleetCpu;
+  readonly peerReadsMax?: number;
   /** The number of regions. The origin is in the first; each other one has a link of this rate in each direction. */
   readonly regions?: number;
   /** Workers of each region; absent: as many in each. */
@@ -75,11 +90,23 @@ export type FleetCase = {
   readonly timeoutMs?: number;
 };
 
+export type FleetCpu = {
+  /** Main-thread time for each run that a worker fetches, and for each report that a coordinator answers. */
+  readonly runMs: number;
+  readonly reportMs: number;
+  /** What the cores of one worker can receive and forward. */
+  readonly bytesPerSecond: number;
+};
+
 export type Spell = { readonly worker: number; readonly atMs: number; readonly forMs: number };
 
 export type FleetOutcome = {
   /** Of each worker; undefined: it never had everything. */
   readonly doneMs: readonly (number | undefined)[];
+  /** When each worker started, and when each file was complete on the last worker. */
+  readonly startMs: readonly number[];
+  readonly fileDoneMs: readonly number[];
+  readonly meanRunBlocks: number;
   readonly originBytes: number;
   /** Into other regions than the first, and out of them. */
   readonly crossRegionBytes: number;
@@ -112,8 +139,7 @@ type Flow = {
 };
 
 export class FleetSimulator implements FleetNetwork {
-  readonly file: FileDescriptor;
-  readonly blockCount: number;
+  readonly files: readonly FileDescriptor[];
   readonly limits: FleetWorkerLimits;
   readonly #case: FleetCase;
   readonly #random: Random;
@@ -127,6 +153,9 @@ export class FleetSimulator implements FleetNetwork {
   readonly #vanished = new Set<WorkerId>();
   readonly #listed: Set<number>;
   readonly #doneMs: (number | undefined)[];
+  readonly #startMs: number[] = [];
+  readonly #fileDoneMs: number[] = [];
+  readonly #runs = { count: 0, blocks: 0 };
   #listVersion = 0;
   #lives = 0;
   #originBytes = 0;
@@ -149,28 +178,39 @@ export class FleetSimulator implements FleetNetwork {
     this.domains = this.#intoRegionBytes.map((_, region) => `sim/r${region}` as PriceLocation);
     this.#prices = new Prices({ version: 1, links: [{ from: "*", to: "*", dollarsPerGb }] }, []);
     this.#random = new Random(fleet.seed);
-    this.blockCount = Math.ceil(fleet.fileBytes / fleet.blockBytes);
-    this.file = {
-      id: `0000000000000001-${String(fleet.seed).padStart(16, "0")}` as FileVersionId,
-      inodeId: 1 as InodeId,
-      path: "/model" as Path,
-      contentVersion: 1,
-      sizeBytes: fleet.fileBytes,
-      blockSizeBytes: fleet.blockBytes,
-      mountId: 1 as MountId,
-      key: "model",
-      etag: "e",
-    } as unknown as FileDescriptor;
+    const blockCount = Math.ceil(fleet.fileBytes / fleet.blockBytes);
+    this.files = Array.from(
+      { length: fleet.files ?? 1 },
+      (_, index) =>
+        ({
+          id: `${String(index + 1).padStart(16, "0")}-${String(fleet.seed).padStart(16, "0")}` as FileVersionId,
+          inodeId: (index + 1) as InodeId,
+          path: `/model/${index}` as Path,
+          contentVersion: 1,
+          sizeBytes: fleet.fileBytes,
+          blockSizeBytes: fleet.blockBytes,
+          mountId: 1 as MountId,
+          key: "model",
+          etag: "e",
+        }) as unknown as FileDescriptor,
+    );
     this.limits = {
-      service: { ...claimServiceLimits, table: { ...claimLimits, ...fleet.limits } },
+      service: {
+        ...claimServiceLimits,
+        ...(fleet.isSettled === true ? { unsettledListMs: 0 } : {}),
+        table: { ...claimLimits, ...fleet.limits },
+      },
       session: claimSessionLimits,
+      peerReadsMax: fleet.peerReadsMax ?? fetcherLimits.peerReadsMax,
+      runCpuMs: fleet.cpu?.runMs ?? 0,
+      reportCpuMs: fleet.cpu?.reportMs ?? 0,
     };
     this.#doneMs = new Array<number | undefined>(fleet.workers).fill(undefined);
     this.#listed = new Set(this.#doneMs.keys());
     for (let number = 0; number < fleet.workers; number++) {
-      const have = new BlockBitmap(this.blockCount);
-      if (number === fleet.writer) for (let block = 0 as BlockIndex; block < have.length; block++) have.add(block);
-      this.#place(number, have);
+      const begin = (): BlockBitmap =>
+        number === fleet.writer ? BlockBitmap.full(blockCount) : new BlockBitmap(blockCount);
+      this.#place(number, this.files.map(begin));
     }
     this.#shares = new FairShares(this.#capacities());
     this.#tellList();
@@ -195,6 +235,9 @@ export class FleetSimulator implements FleetNetwork {
     await this.#stop();
     return {
       doneMs: this.#doneMs,
+      startMs: this.#startMs,
+      fileDoneMs: this.#fileDoneMs,
+      meanRunBlocks: this.#runs.blocks / this.#runs.count,
       originBytes: this.#originBytes,
       crossRegionBytes: this.#crossRegionBytes,
       intoRegionBytes: this.#intoRegionBytes,
@@ -204,11 +247,6 @@ export class FleetSimulator implements FleetNetwork {
       reportBytes: this.#reportBytes,
     };
   }
-
-  readonly lengthOf = (block: number): number => {
-    const { fileBytes, blockBytes } = this.#case;
-    return Math.min(blockBytes, fileBytes - block * blockBytes);
-  };
 
   ask<T>(
     from: FleetWorker,
@@ -305,9 +343,10 @@ export class FleetSimulator implements FleetNetwork {
     return Math.max(this.#cutUntilMs[one.region] ?? 0, this.#cutUntilMs[other.region] ?? 0);
   }
 
-  holders(requester: FleetWorker, isElsewhere = false): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
+  holders(requester: FleetWorker, file: number, isElsewhere = false): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
     const { promise, resolve } = Promise.withResolvers<ReadonlyMap<WorkerId, BlockBitmap>>();
     requester.clock.timer(this.#case.roundTripMs, () => {
+      const haveOf = ({ files }: FleetWorker): BlockBitmap => (files[file] as FleetFile).have;
       const others = this.#workers.filter(
         (worker) =>
           worker !== requester &&
@@ -316,13 +355,13 @@ export class FleetSimulator implements FleetNetwork {
           this.#healedMs(requester, worker) <= this.#time.nowMs &&
           !worker.clock.isPaused &&
           !this.#vanished.has(worker.id) &&
-          worker.have.count > 0,
+          haveOf(worker).count > 0,
       );
       resolve(
         new Map(
           others
             .slice(0, holdersMax)
-            .map((worker) => [worker.id, BlockBitmap.fromBytes(worker.have.toBytes(), this.blockCount)]),
+            .map((worker) => [worker.id, BlockBitmap.fromBytes(haveOf(worker).toBytes(), haveOf(worker).length)]),
         ),
       );
     });
@@ -335,8 +374,16 @@ export class FleetSimulator implements FleetNetwork {
     this.#reportBytes += 12 * reply.claims.length + 20 * (reply.workers.length + reply.ring.length) + 200;
   }
 
-  onDone(worker: FleetWorker): void {
-    if (worker.alive) this.#doneMs[worker.number] ??= this.#time.nowMs + this.#case.stepMs;
+  onRun(blocks: number): void {
+    this.#runs.count++;
+    this.#runs.blocks += blocks;
+  }
+
+  onDone({ alive, number, files }: FleetWorker, file: number): void {
+    if (!alive) return;
+    const atMs = this.#time.nowMs + this.#case.stepMs;
+    this.#fileDoneMs[file] = atMs;
+    if (files.every(({ isFull }) => isFull)) this.#doneMs[number] ??= atMs;
   }
 
   #regionOf(number: number): number {
@@ -350,7 +397,7 @@ export class FleetSimulator implements FleetNetwork {
     return `w${String(number).padStart(5, "0")}` as WorkerId;
   }
 
-  #place(number: number, have: BlockBitmap): FleetWorker {
+  #place(number: number, have: readonly BlockBitmap[]): FleetWorker {
     const id = this.#idOf(number);
     const region = this.#regionOf(number);
     const worker = new FleetWorker({
@@ -388,7 +435,8 @@ export class FleetSimulator implements FleetNetwork {
   }
 
   #rate(number: number): number {
-    return this.#case.slow?.get(number) ?? this.#case.linkBytesPerSecond;
+    const { slow, linkBytesPerSecond, cpu } = this.#case;
+    return Math.min(slow?.get(number) ?? linkBytesPerSecond, cpu?.bytesPerSecond ?? Number.POSITIVE_INFINITY);
   }
 
   #setRate(number: number, rate: number): void {
@@ -418,7 +466,8 @@ export class FleetSimulator implements FleetNetwork {
   }
 
   #begin(worker: FleetWorker, afterMs: number): void {
-    worker.clock.timer(afterMs, () => void worker.load());
+    this.#startMs[worker.number] ??= afterMs;
+    worker.clock.timer(afterMs, () => void (this.#case.readers === true ? worker.read() : worker.load()));
   }
 
   #tellList(): void {
@@ -464,7 +513,10 @@ export class FleetSimulator implements FleetNetwork {
   /** With what it held on its disk. */
   #restart(number: number): void {
     const old = this.#workers[number] as FleetWorker;
-    const worker = this.#place(number, old.have);
+    const worker = this.#place(
+      number,
+      old.files.map(({ have }) => have),
+    );
     // Connections to a vanished host stay open until a keep-alive reaches the restarted system, which resets them.
     this.#time.at(this.#time.nowMs + keepAliveMs, () => {
       for (const { source, end } of this.#flows) {
@@ -517,7 +569,7 @@ export class FleetSimulator implements FleetNetwork {
       if (source?.region !== to.region)
         this.#intoRegionBytes[to.region] = (this.#intoRegionBytes[to.region] ?? 0) + bytes;
       fill.add(bytes);
-      if (fill.filledBytes < this.lengthOf(fill.block) - 0.5) continue;
+      if (fill.filledBytes < fill.length - 0.5) continue;
       ended = true;
       if (to.clock.isPaused) to.clock.timer(0, () => end?.());
       else end?.();
@@ -534,8 +586,9 @@ export class FleetSimulator implements FleetNetwork {
   }
 
   #available({ source, fill }: Flow): number {
-    if (source === undefined || source.have.has(fill.block)) return this.lengthOf(fill.block);
-    const upstream = source.fills.get(fill.block);
+    const file = source?.files[fill.file.index];
+    if (source === undefined || file === undefined || file.has(fill.block)) return fill.length;
+    const upstream = file.fills.get(fill.block);
     // A process that has no turn passes nothing on, but its system still sends what it was given.
     return (source.clock.isPaused ? upstream?.seenBytes : upstream?.filledBytes) ?? 0;
   }
@@ -552,9 +605,11 @@ export class FleetSimulator implements FleetNetwork {
 
   #state(): string {
     return this.#workers
-      .map(({ id, alive, have, fills }) => {
-        const waits = [...fills.values()].map((fill) => `${fill.block}<${fill.asking ?? "origin"}@${fill.filledBytes}`);
-        return `${id}${alive ? "" : "+"} ${have.count} ${waits.slice(0, 4).join(",")}`;
+      .map(({ id, alive, files, fills }) => {
+        const waits = fills.map(
+          (fill) => `${fill.file.index}:${fill.block}<${fill.asking ?? "origin"}@${fill.filledBytes}`,
+        );
+        return `${id}${alive ? "" : "+"} ${files.map(({ have }) => have.count).join("/")} ${waits.slice(0, 4).join(",")}`;
       })
       .slice(0, 40)
       .join("; ");

@@ -1,9 +1,9 @@
 /**
- * A simulated worker: the real claim service, session, members and block fetches, with fills that carry no data, on its
+ * A simulated worker: the real scheduler, claim service, sessions, members and block fetches, with fills that carry no data, on its
  * process's clock and an injected network.
  */
 
-import { BlockBitmap } from "../../base/blocks.ts";
+import type { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerList } from "../../base/cluster.ts";
 import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -12,14 +12,14 @@ import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";
-import { ClaimSession, type ClaimSessionLimits } from "../../worker/claims/session.ts";
+import { ClaimSession, type ClaimSessionLimits, type SessionUser } from "../../worker/claims/session.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
 import { type ClaimedFill, type ClaimedResources, fetchClaimed } from "../../worker/fetch/claimed-fetch.ts";
 import { fetchFromOutside, type OutsideFill } from "../../worker/fetch/cross-region-fetch.ts";
 import { CrossRegionSources } from "../../worker/fetch/cross-region-sources.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
 import type { PeerRequest } from "../../worker/fetch/peer-request.ts";
-import { loadRunnerLimits } from "../../worker/loads/load-runner.ts";
+import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
 import { type Life, Liveness, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
@@ -28,21 +28,26 @@ import { SourcePace } from "../../worker/peers/source-pace.ts";
 import { loadPriority, Slots } from "../../worker/slots.ts";
 import type { ProcessClock } from "./fleet-time.ts";
 
-const { peerReadsMax, originReadsMax } = fetcherLimits;
-const { claimsAheadMax } = loadRunnerLimits;
+const { originReadsMax } = fetcherLimits;
 const retryMs = 500;
 const quietMs = 1500;
 const claimAnswerMs = 1000;
 const originSilenceMs = 4000;
 const priority = loadPriority(5);
 
-export type FleetWorkerLimits = { readonly service: ClaimServiceLimits; readonly session: ClaimSessionLimits };
+export type FleetWorkerLimits = {
+  readonly service: ClaimServiceLimits;
+  readonly session: ClaimSessionLimits;
+  readonly peerReadsMax: number;
+  /** Main-thread time for each run that the worker fetches, and for each report that it answers as a coordinator. */
+  readonly runCpuMs: number;
+  readonly reportCpuMs: number;
+};
 
 export type FleetNetwork = {
-  readonly file: FileDescriptor;
-  readonly blockCount: number;
+  /** In load order. */
+  readonly files: readonly FileDescriptor[];
   readonly limits: FleetWorkerLimits;
-  readonly lengthOf: (block: number) => number;
   /** Rejects with `unavailable` when nobody listens there or the connection breaks, with `timeout`, or as the answer did. */
   ask<T>(
     from: FleetWorker,
@@ -55,17 +60,77 @@ export type FleetNetwork = {
   /** Whether the system of a worker's host takes a connection for it. */
   connect(from: FleetWorker, to: WorkerId): Promise<Exclude<Life, "answers">>;
   /** In the requester's region, or in the others. */
-  holders(requester: FleetWorker, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
+  holders(requester: FleetWorker, file: number, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
   /** Where the origin is, and the regions that load together. */
   readonly origin: PriceLocation;
   readonly domains: readonly PriceLocation[];
   pricesOf(worker: number): Prices;
   onReport(coordinator: FleetWorker, request: ClaimRequest, reply: ClaimReply): void;
-  onDone(worker: FleetWorker): void;
+  /** A claimant starts a run. */
+  onRun(blocks: number): void;
+  onDone(worker: FleetWorker, file: number): void;
 };
 
-export class FleetFill implements ClaimedFill {
-  readonly file: ClaimedFill["file"] & OutsideFill["file"];
+/** A file on one worker. */
+export class FleetFile {
+  readonly index: number;
+  readonly descriptor: FileDescriptor;
+  readonly id: FileDescriptor["id"];
+  readonly blockCount: number;
+  readonly have: BlockBitmap;
+  readonly fills = new Map<number, FleetFill>();
+  readonly isGone = false;
+  session: ClaimSession | undefined;
+
+  constructor(index: number, descriptor: FileDescriptor, have: BlockBitmap) {
+    this.index = index;
+    this.descriptor = descriptor;
+    this.id = descriptor.id;
+    this.blockCount = have.length;
+    this.have = have;
+  }
+
+  get isFull(): boolean {
+    return this.have.isFull;
+  }
+
+  get heldBytes(): number {
+    return this.have.coveredBytes(this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
+  }
+
+  has(block: BlockIndex): boolean {
+    return this.have.has(block);
+  }
+
+  bitmap(): Uint8Array {
+    return this.have.toBytes();
+  }
+
+  blockLength(block: number): number {
+    const { sizeBytes, blockSizeBytes } = this.descriptor;
+    return Math.min(blockSizeBytes, sizeBytes - block * blockSizeBytes);
+  }
+
+  goneError(): HeadpondError {
+    return new HeadpondError("not-found", "gone");
+  }
+
+  underWay(): { block: BlockIndex; bytes: number; fromOrigin: boolean }[] {
+    return [...this.fills.values()]
+      .filter(({ phase }) => phase === "filling")
+      .map(({ block, filledBytes, readsOrigin }) => ({
+        block,
+        bytes: Math.floor(filledBytes),
+        fromOrigin: readsOrigin,
+      }));
+  }
+}
+
+export class FleetFill implements ClaimedFill, OutsideFill {
+  readonly file: FleetFile;
+  readonly length: number;
+  /** Resolves when the fill has succeeded or failed. */
+  ended: Promise<void> = Promise.resolve();
   readonly waits = new DomainWaits();
   readonly priority = priority;
   readonly block: BlockIndex;
@@ -80,11 +145,16 @@ export class FleetFill implements ClaimedFill {
   asking: WorkerId | undefined;
   #waiters: (() => void)[] = [];
 
-  constructor({ file: descriptor, blockCount, lengthOf }: FleetNetwork, block: BlockIndex) {
-    const { id } = descriptor;
-    const goneError = (): HeadpondError => new HeadpondError("not-found", "gone");
-    this.file = { id, descriptor, blockCount, blockLength: lengthOf, isGone: false, goneError };
+  constructor(file: FleetFile, block: BlockIndex) {
+    this.file = file;
     this.block = block;
+    this.length = file.blockLength(block);
+  }
+
+  get stored(): Promise<void> {
+    return this.ended.then(() => {
+      if (this.phase === "failed") throw new HeadpondError("unavailable", `block ${this.block} did not arrive`);
+    });
   }
 
   async progress(bytes: number): Promise<void> {
@@ -139,13 +209,12 @@ export class FleetWorker {
   readonly clock: ProcessClock;
   readonly members: Members;
   readonly service: ClaimService;
-  readonly have: BlockBitmap;
-  readonly fills = new Map<number, FleetFill>();
+  readonly files: readonly FleetFile[];
   readonly closing = new AbortController();
   alive = true;
-  session: ClaimSession | undefined;
   readonly #network: FleetNetwork;
-  readonly #peerSlots = new Slots({ name: "peer reads", limit: peerReadsMax });
+  readonly #scheduler: Scheduler<FleetFile>;
+  readonly #peerSlots: Slots;
   readonly #originSlots = new Slots({ name: "origin reads", limit: originReadsMax });
   readonly #sources = {
     fromPeer: (reception: FleetResources, question: PeerRequest) => this.#fromPeer(reception, question),
@@ -156,6 +225,8 @@ export class FleetWorker {
   readonly #signs: Liveness;
   readonly #probes = new Map<WorkerId, Promise<boolean>>();
   #sessions = 0;
+  /** When the main thread has worked off its queue. */
+  #freeMs = 0;
 
   constructor(options: {
     readonly id: WorkerId;
@@ -165,16 +236,35 @@ export class FleetWorker {
     readonly life: number;
     readonly clock: ProcessClock;
     readonly network: FleetNetwork;
-    readonly have: BlockBitmap;
+    readonly have: readonly BlockBitmap[];
   }) {
     this.id = options.id;
     this.number = options.number;
     this.region = options.region;
     this.clock = options.clock;
-    this.have = options.have;
     this.#network = options.network;
     this.members = new Members({ self: options.id, place: options.place, clock: options.clock });
     const { network, number } = options;
+    this.files = network.files.map((file, index) => new FleetFile(index, file, options.have[index] as BlockBitmap));
+    this.#peerSlots = new Slots({ name: "peer reads", limit: network.limits.peerReadsMax });
+    this.#scheduler = new Scheduler<FleetFile>({
+      clock: options.clock,
+      limits: { ...network.limits.service.table, ...schedulerLimits },
+      claims: {
+        areFor: () => true,
+        begin: (file, user) => (file.session = this.#begin(file, user)),
+        end: async (file) => {
+          const { session } = file;
+          file.session = undefined;
+          await session?.close();
+        },
+      },
+      fetcher: {
+        bringsInAll: false,
+        startRun: (file, blocks) => this.#startRun(file, blocks),
+        underWay: (file) => file.underWay(),
+      },
+    });
     this.#outside = new CrossRegionSources({
       hasStore: () => true,
       members: this.members,
@@ -185,7 +275,12 @@ export class FleetWorker {
       },
       placeOf: () => network.origin,
       loading: { of: () => network.domains, hear: () => {} },
-      heldElsewhere: () => network.holders(this, true),
+      heldElsewhere: ({ id }) =>
+        network.holders(
+          this,
+          network.files.findIndex((file) => file.id === id),
+          true,
+        ),
     });
     this.#signs = new Liveness({
       clock: options.clock,
@@ -210,58 +305,77 @@ export class FleetWorker {
 
   /** What a peer asks for: resolves when bytes from `from` on are there. */
   async serve(
-    block: BlockIndex,
+    { file: { index }, block, filledBytes: from }: FleetFill,
     by: WorkerId,
-    { claimant, elsewhere, skipped }: PeerRequest,
-    from: number,
+    { claimant, elsewhere, skipped, heldOnly }: PeerRequest,
     signal: AbortSignal,
   ): Promise<void> {
-    if (this.have.has(block)) return;
-    let fill = this.fills.get(block);
+    const file = this.files[index] as FleetFile;
+    if (file.has(block)) return;
+    let fill = file.fills.get(block);
+    if (heldOnly && fill === undefined) throw new HeadpondError("not-found", "not held");
     if (elsewhere !== undefined && fill?.readsOrigin !== true && !((fill?.filledBytes ?? 0) > from)) {
-      await this.#sendElsewhereOn(block, skipped, signal);
-      if (this.have.has(block)) return;
-      fill = this.#start(block);
+      await this.#sendElsewhereOn(file, block, skipped, signal);
+      if (file.has(block)) return;
+      fill = this.#start(file, block);
     }
     fill?.waits.add(elsewhere?.waiting ?? [], this.members.domain);
     if (fill === undefined) {
-      if (this.session === undefined) throw new HeadpondError("already-exists", "another worker owns it");
-      if (claimant !== undefined) this.session.view.hear(block, claimant);
-      fill = this.#start(block);
+      if (file.session === undefined) throw new HeadpondError("already-exists", "another worker owns it");
+      if (claimant !== undefined) file.session.view.hear(block, claimant);
+      fill = this.#start(file, block, this.#work(this.#network.limits.runCpuMs));
     } else if (fill.asking === by) {
       throw new HeadpondError("already-exists", "it comes from the requester itself");
     }
     await fill.progress(from);
   }
 
-  async #sendElsewhereOn(block: BlockIndex, skipped: readonly WorkerId[], signal: AbortSignal): Promise<void> {
+  async #sendElsewhereOn(
+    file: FleetFile,
+    block: BlockIndex,
+    skipped: readonly WorkerId[],
+    signal: AbortSignal,
+  ): Promise<void> {
     // A worker that has not begun its load yet, or begins it again.
-    while (this.session === undefined && !this.have.has(block)) await this.clock.sleep(retryMs / 10, signal);
-    const claimant = await this.session?.claimant(block, signal, true);
+    while (file.session === undefined && !file.has(block)) await this.clock.sleep(retryMs / 10, signal);
+    const claimant = await file.session?.claimant(block, signal, true);
     if (claimant === undefined || claimant === this.id || skipped.includes(claimant)) return;
-    throw sentOn(this.#network.file.id, block, claimant);
+    throw sentOn(file.id, block, claimant);
   }
 
-  /** Brings everything in, again and again if it must. Ends when it is all there, or with the process. */
+  /** Loads all files. Ends when they are complete, or with the process. */
   async load(): Promise<void> {
-    while (this.alive && !this.have.isFull) {
-      const session = this.#begin();
-      this.session = session;
-      try {
-        await this.#bringIn(session);
-      } catch {
-        if (!this.alive) return;
+    await Promise.all(this.files.map((file) => this.#load(file, false)));
+  }
+
+  /** Like an engine without a load: reads the files one after the other, each from its start. */
+  async read(): Promise<void> {
+    for (const file of this.files) {
+      const loading = this.#load(file, true);
+      await this.clock.nextTurn();
+      for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
+        if (!file.has(block)) await this.#start(file, block).ended;
       }
-      this.session = undefined;
-      await session.close();
-      if (!this.have.isFull) await this.clock.sleep(retryMs);
+      await loading;
     }
-    this.#network.onDone(this);
+  }
+
+  async #load(file: FleetFile, isForReaders: boolean): Promise<void> {
+    const request = { priority, order: file.index, isForReaders, signal: this.closing.signal };
+    while (this.alive && !file.isFull) {
+      await this.#scheduler.fetch(file, request).catch(() => {});
+      if (this.alive && !file.isFull) await this.clock.sleep(retryMs);
+    }
+    this.#network.onDone(this, file.index);
+  }
+
+  get fills(): readonly FleetFill[] {
+    return this.files.flatMap(({ fills }) => [...fills.values()]);
   }
 
   /** The process gets no turn; its system goes on. */
   pause(forMs: number): void {
-    if (!this.clock.isPaused) for (const fill of this.fills.values()) fill.seenBytes = fill.filledBytes;
+    if (!this.clock.isPaused) for (const fill of this.fills) fill.seenBytes = fill.filledBytes;
     this.clock.pause(forMs);
   }
 
@@ -270,44 +384,40 @@ export class FleetWorker {
     this.clock.kill();
   }
 
-  #begin(): ClaimSession {
+  /** Queues work for the main thread. Resolves when it is done; undefined if it costs nothing. */
+  #work(cpuMs: number): Promise<void> | undefined {
+    if (cpuMs === 0) return undefined;
+    const nowMs = this.clock.monotonicMs();
+    this.#freeMs = Math.max(this.#freeMs, nowMs) + cpuMs;
+    return this.clock.sleep(this.#freeMs - nowMs);
+  }
+
+  #begin(file: FleetFile, user: SessionUser): ClaimSession {
     const network = this.#network;
-    const { file } = network;
-    const { have } = this;
     return new ClaimSession({
+      ...user,
       name: `${this.id}/${++this.#sessions}`,
-      file: {
-        id: file.id,
-        has: (block) => have.has(block),
-        bitmap: () => have.toBytes(),
-        get isFull() {
-          return have.isFull;
-        },
-      },
+      file,
       members: this.members,
       clock: this.clock,
       logger: silentLogger,
       limits: network.limits.session,
-      underWay: () =>
-        [...this.fills.values()]
-          .filter(({ phase }) => phase === "filling")
-          .map(({ block, filledBytes, readsOrigin }) => ({
-            block,
-            bytes: Math.floor(filledBytes),
-            fromOrigin: readsOrigin,
-          })),
-      isStarted: (block) => this.fills.has(block),
-      start: (blocks) => this.#startRun(blocks),
-      ask: (worker, request, signal) => this.#report(worker, request, signal),
+      underWay: () => file.underWay(),
+      isStarted: (block) => file.fills.has(block),
+      start: (blocks) => {
+        network.onRun(blocks.length);
+        this.#startRun(file, blocks);
+      },
+      ask: (worker, request, signal) => this.#report(worker, file, request, signal),
       signs: this.#signs,
-      holders: () => network.holders(this),
+      holders: () => network.holders(this, file.index),
     });
   }
 
-  async #report(worker: WorkerId, request: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
-    const { file } = this.#network;
+  async #report(worker: WorkerId, file: FleetFile, request: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     const answer = async (coordinator: FleetWorker, aborted: AbortSignal): Promise<ClaimReply> => {
-      const reply = await coordinator.service.report(file, request, aborted);
+      await coordinator.#work(this.#network.limits.reportCpuMs);
+      const reply = await coordinator.service.report(file.descriptor, request, aborted);
       this.#network.onReport(coordinator, request, reply);
       return reply;
     };
@@ -315,61 +425,24 @@ export class FleetWorker {
     return this.#network.ask(this, worker, { timeoutMs: request.waitMs + claimAnswerMs, signal }, answer);
   }
 
-  async #bringIn(session: ClaimSession): Promise<void> {
-    const running = new Set<Promise<void>>();
-    let failure: Error | undefined;
-    const { claimed } = session.view;
-    const named = new BlockBitmap(this.#network.blockCount);
-    for (let at = 0; ; ) {
-      const news = claimed.slice(at) as BlockIndex[];
-      at = claimed.length;
-      for (const run of session.view.runs(news.filter((block) => named.add(block)))) {
-        const missing = (run as readonly BlockIndex[]).filter((block) => !this.have.has(block));
-        if (failure !== undefined) break;
-        if (missing.length === 0) continue;
-        while (running.size >= claimsAheadMax) await Promise.race(running);
-        const fills = this.#startRun(missing);
-        const ended = Promise.all(fills.map((fill) => this.#ended(fill)))
-          .then(() => {})
-          .catch((error: unknown) => {
-            failure = toHeadpondError(error);
-          })
-          .finally(() => running.delete(ended));
-        running.add(ended);
-      }
-      if (failure !== undefined) throw failure;
-      for (let block = 0 as BlockIndex; block < named.length; block++) if (this.have.has(block)) named.add(block);
-      if (named.isFull) break;
-      if (at === session.view.claimed.length) await session.changed(this.closing.signal);
-    }
-    await Promise.all(running);
-    if (!this.have.isFull) throw new HeadpondError("unavailable", "a block did not come");
-  }
-
-  readonly #ends = new Map<FleetFill, Promise<void>>();
-
-  async #ended(fill: FleetFill): Promise<void> {
-    await this.#ends.get(fill);
-    if (fill.phase === "failed") throw new HeadpondError("unavailable", `block ${fill.block} did not come`);
-  }
-
-  /** One after the other. */
-  #startRun(blocks: readonly BlockIndex[]): readonly FleetFill[] {
-    let before: Promise<void> | undefined;
-    return blocks.map((block) => {
-      const fill = this.#start(block, before);
-      fill.goesOn = before !== undefined;
-      before = this.#ends.get(fill);
+  /** The blocks are fetched one after the other. */
+  #startRun(file: FleetFile, blocks: readonly BlockIndex[]): readonly FleetFill[] {
+    const isNew = blocks.some((block) => !file.fills.has(block));
+    let before = isNew ? this.#work(this.#network.limits.runCpuMs) : undefined;
+    return blocks.map((block, at) => {
+      const fill = this.#start(file, block, before);
+      fill.goesOn = at > 0;
+      before = fill.ended;
       return fill;
     });
   }
 
-  #start(block: BlockIndex, before?: Promise<void>): FleetFill {
-    const known = this.fills.get(block);
+  #start(file: FleetFile, block: BlockIndex, before?: Promise<void>): FleetFill {
+    const known = file.fills.get(block);
     if (known !== undefined) return known;
-    const fill = new FleetFill(this.#network, block);
-    this.fills.set(block, fill);
-    this.#ends.set(fill, before === undefined ? this.#run(fill) : before.then(() => this.#run(fill)));
+    const fill = new FleetFill(file, block);
+    file.fills.set(block, fill);
+    fill.ended = before === undefined ? this.#run(fill) : before.then(() => this.#run(fill));
     return fill;
   }
 
@@ -377,7 +450,7 @@ export class FleetWorker {
     const reception = new FleetResources(fill, this.closing.signal);
     try {
       for (;;) {
-        const { session } = this;
+        const { session } = fill.file;
         if (session === undefined) throw new HeadpondError("unavailable", "the load is over");
         try {
           await fetchClaimed(reception, {
@@ -397,8 +470,7 @@ export class FleetWorker {
       fill.phase = "failed";
     } finally {
       reception.giveUp();
-      if (this.fills.get(fill.block) === fill) this.fills.delete(fill.block);
-      this.#ends.delete(fill);
+      fill.file.fills.delete(fill.block);
       fill.wake();
     }
   }
@@ -409,16 +481,14 @@ export class FleetWorker {
     const attempt = new AbortController();
     const end = (): void => attempt.abort(question.signal?.reason);
     question.signal?.addEventListener("abort", end, { once: true });
-    const length = this.#network.lengthOf(fill.block);
+    const { length } = fill;
     if (fill.filledBytes >= length) fill.filledBytes = length - 1;
     fill.asking = worker;
     const watch = claimant === undefined || claimant === worker ? this.#watch(fill, worker, attempt) : undefined;
     try {
       if (question.signal?.aborted === true) throw question.signal.reason;
       await this.#network.ask(this, worker, { timeoutMs: 120_000, signal: attempt.signal }, (peer, left) =>
-        question.heldOnly && !peer.have.has(fill.block) && !peer.fills.has(fill.block)
-          ? Promise.reject(new HeadpondError("not-found", "not held"))
-          : peer.serve(fill.block, this.id, question, fill.filledBytes, left),
+        peer.serve(fill, this.id, question, left),
       );
       fill.awaitsResources = true;
       try {
@@ -502,7 +572,7 @@ export class FleetWorker {
   async #fromOrigin(reception: FleetResources, signal: AbortSignal | undefined): Promise<void> {
     const { fill } = reception;
     await reception.take(this.#originSlots);
-    const length = this.#network.lengthOf(fill.block);
+    const { length } = fill;
     if (fill.filledBytes >= length) fill.filledBytes = length - 1;
     signal?.throwIfAborted();
     await this.#network.flow(this, fill, undefined, signal ?? this.closing.signal);
@@ -511,7 +581,7 @@ export class FleetWorker {
 
   #store(fill: FleetFill): void {
     fill.phase = "stored";
-    this.have.add(fill.block);
+    fill.file.have.add(fill.block);
   }
 
   #isAlive(worker: WorkerId): Promise<boolean> {

@@ -4,22 +4,18 @@
  * would then circulate while most links are idle. So no block starts while the median worker is far behind.
  */
 
-import { noteProgress, type Participant, type Progress, recentRate, timeBehind } from "./participant.ts";
+import { noteProgress, type Participant, type Progress, timeBehind } from "./participant.ts";
 import { ringsFor } from "./ring.ts";
 
 /** On a fast network many blocks are briefly in flight; only a longer lag counts. */
 const farMs = 500;
 /** Allowance per hop: in a long row a block takes longer without any worker being slow. */
 const hopMs = 10;
-/** Window for the median worker's rate. */
-const rateMs = 150;
 
 export class ClaimLead {
   readonly #brought: Progress = { marks: [], progress: 0, progressMs: 0 };
   /** Blocks that the median worker has, with fractions. */
-  middle = 0;
-  /** Blocks that it gets in a millisecond; 0: not known yet. */
-  middleRate = 0;
+  #middle = 0;
   #behindMs = 0;
   #farMs = farMs;
 
@@ -27,14 +23,13 @@ export class ClaimLead {
   look(feeding: readonly Participant[], broughtBlocks: number, nowMs: number): void {
     noteProgress(this.#brought, broughtBlocks, nowMs);
     const middle = feeding.toSorted((a, b) => a.progress - b.progress)[feeding.length >> 1];
-    this.middle = middle?.progress ?? Number.POSITIVE_INFINITY;
-    this.middleRate = (middle === undefined ? undefined : recentRate(middle, rateMs)) ?? 0;
+    this.#middle = middle?.progress ?? Number.POSITIVE_INFINITY;
     this.#farMs = farMs + (hopMs * feeding.length) / ringsFor(feeding.length) / 2;
     this.#behindMs = middle === undefined ? 0 : timeBehind(this.#brought, middle);
   }
 
   /** `begunBlocks`: blocks that any participant has or has claimed. */
   isFar(begunBlocks: number, blocksMax: number): boolean {
-    return this.#behindMs > this.#farMs && begunBlocks - this.middle >= blocksMax;
+    return this.#behindMs > this.#farMs && begunBlocks - this.#middle >= blocksMax;
   }
 }

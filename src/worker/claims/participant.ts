@@ -2,6 +2,7 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { WindowSize } from "./report.ts";
 
 /** Where a worker was at a moment, in blocks. */
 type Mark = { readonly atMs: number; readonly progress: number };
@@ -22,6 +23,9 @@ export type Participant = Progress & {
   /** Its claims that it does not hold yet, and since when they are its own. */
   readonly claims: Map<number, number>;
   arriving: ReadonlyMap<number, number>;
+  /** Blocks that it lacks of the files queued before and after this one. `progress` is reduced by `before`. */
+  queue: { readonly before: number; readonly after: number };
+  window: WindowSize | undefined;
   session: string;
   sequence: number;
   /** When it last reported, not counting time in which the coordinator was starved. */
@@ -33,6 +37,10 @@ export type Participant = Progress & {
   granted: number;
   /** Out of the ring, because it is slow or joined late. */
   apart: boolean;
+  /** Apart, and in the tail behind the ring: when it took its place at the end of that. */
+  tailedMs: number | undefined;
+  /** Its last report before any bytes arrived. */
+  start: Mark | undefined;
   /** Out of the ring and without claims, because it is silent. */
   quiet: boolean;
   apartUntilMs: number;
@@ -43,12 +51,14 @@ export type Participant = Progress & {
   fedBy: WorkerId | undefined;
   fedSinceMs: number;
   lagMinMs: number;
+  lagMinBlocks: number;
   /** The last one that fell behind it. */
   victim: WorkerId | undefined;
 };
 
 const marksMax = 64;
 const markGapMs = 50;
+const meanMsMin = 300;
 
 export function newParticipant(worker: WorkerId, rank: string, blockCount: number, nowMs: number): Participant {
   return {
@@ -57,6 +67,8 @@ export function newParticipant(worker: WorkerId, rank: string, blockCount: numbe
     have: new BlockBitmap(blockCount),
     claims: new Map(),
     arriving: new Map(),
+    queue: { before: 0, after: 0 },
+    window: undefined,
     session: "",
     sequence: 0,
     reportedMs: nowMs,
@@ -64,6 +76,8 @@ export function newParticipant(worker: WorkerId, rank: string, blockCount: numbe
     done: false,
     granted: 0,
     apart: false,
+    tailedMs: undefined,
+    start: undefined,
     quiet: false,
     apartUntilMs: 0,
     apartCount: 0,
@@ -74,6 +88,7 @@ export function newParticipant(worker: WorkerId, rank: string, blockCount: numbe
     fedBy: undefined,
     fedSinceMs: 0,
     lagMinMs: 0,
+    lagMinBlocks: 0,
     victim: undefined,
   };
 }
@@ -126,10 +141,16 @@ export function blocksBehind(
 }
 
 /** Blocks per millisecond over about so long before its last report; undefined: it is too new. */
-export function recentRate({ marks, progress, progressMs }: Participant, windowMs: number): number | undefined {
+export function recentRate({ marks, progress, progressMs }: Progress, windowMs: number): number | undefined {
   for (let at = marks.length - 1; at >= 0; at--) {
     const mark = marks[at] as Mark;
     if (progressMs - mark.atMs >= windowMs) return (progress - mark.progress) / (progressMs - mark.atMs);
   }
   return undefined;
+}
+
+/** Blocks per millisecond since its first bytes; undefined: that was only just now. */
+export function meanRate({ start, progress, progressMs }: Participant): number | undefined {
+  if (start === undefined || progressMs - start.atMs < meanMsMin) return undefined;
+  return (progress - start.progress) / (progressMs - start.atMs);
 }

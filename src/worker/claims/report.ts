@@ -4,7 +4,19 @@ import type { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { RingPlan } from "./route.ts";
 
-export type ClaimReport = {
+/** A claim window: this many runs may be claimed at once, each of `run` blocks. */
+export type WindowSize = { readonly claims: number; readonly run: number };
+
+/** A worker's schedule for the file's mount. Workers before 0.3.0 report none. */
+export type Schedule = {
+  /** Blocks that it lacks of the files queued before and after this one. */
+  readonly queue?: { readonly before: number; readonly after: number } | undefined;
+  readonly window?: WindowSize | undefined;
+  /** A new table need not wait for more participants than this. */
+  readonly expects?: number | undefined;
+};
+
+export type ClaimReport = Schedule & {
   readonly worker: WorkerId;
   /** Reports of a session are numbered, because they can arrive out of order. */
   readonly session: string;
@@ -51,4 +63,6 @@ export type ClaimUpdate = {
   readonly outside: readonly WorkerId[];
   /** Run length: this many consecutive blocks of one claimant are transferred in sequence. */
   readonly runBlocks: number;
+  /** The participant whose window applies, and that window. */
+  readonly pacer?: (WindowSize & { readonly worker: WorkerId }) | undefined;
 };

@@ -6,6 +6,8 @@
  * In a single ring a block enters at its claimant. With several rows, which keep paths short, dedicated feeders claim
  * the blocks. Each sends its blocks to the first worker of every row, and gets the other feeders' blocks from the last
  * workers, whose uplinks are otherwise idle.
+ *
+ * Workers that joined late form a chain behind the ring, so the ring sends one extra copy however many they are.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -17,7 +19,9 @@ export type RingPlan = {
   /** How many rows stand side by side; 1: the ring is closed. */
   readonly rings: number;
   /** The claimants when there are several rows; they are in no row. */
-  readonly feeders?: readonly WorkerId[];
+  readonly feeders?: readonly WorkerId[] | undefined;
+  /** Late workers, earliest first. Each takes its blocks from the one before it. */
+  readonly tail?: readonly WorkerId[] | undefined;
 };
 
 /** Up to so many neighbours are named; the claimant is always the last one. */
@@ -35,8 +39,16 @@ export function claimRoute(plan: RingPlan, self: WorkerId, claimant: WorkerId, b
   if (rings > 1 && place !== -1) return upTheRow(plan, place, at, claimant);
   const feeder = plan.feeders?.indexOf(self) ?? -1;
   if (feeder !== -1) return fromTheLast(plan, feeder, claimant);
-  // A worker outside the rings takes blocks from all members in rotation.
-  if (place === -1) return fromAll(ring, claimant, block);
+  // A worker outside the rings follows the tail, or takes blocks from all members in rotation.
+  if (place === -1) {
+    const { tail = [] } = plan;
+    const inTail = tail.indexOf(self);
+    const ahead = inTail === -1 ? [] : tail.slice(Math.max(0, inTail - 2), inTail).reverse();
+    // The tail continues the block's path from its last worker, which sends it to no other.
+    const first = inTail !== -1 && at !== -1 && rings === 1 ? at - 1 + ring.length : block;
+    const chain = [...ahead, ...fromAll(ring, claimant, first)];
+    return endWith(chain.slice(0, Math.min(sourcesMax, chain.indexOf(claimant) + 1)), claimant);
+  }
   // A claimant outside the ring sends each block to one member, in rotation.
   const entry = at === -1 ? block % ring.length : at;
   const chain: WorkerId[] = [];
@@ -85,10 +97,10 @@ function fromTheLast(plan: RingPlan, feeder: number, claimant: WorkerId): readon
   return endWith(chain, claimant);
 }
 
-function fromAll(ring: readonly WorkerId[], claimant: WorkerId, block: number): readonly WorkerId[] {
+function fromAll(ring: readonly WorkerId[], claimant: WorkerId, first: number): readonly WorkerId[] {
   const chain: WorkerId[] = [];
   for (let i = 0; i < Math.min(sourcesMax - 1, ring.length); i++) {
-    const worker = ring[(block + i) % ring.length] as WorkerId;
+    const worker = ring[(first + i) % ring.length] as WorkerId;
     if (worker !== claimant) chain.push(worker);
   }
   return endWith(chain, claimant);

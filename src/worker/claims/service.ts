@@ -25,7 +25,7 @@ export type ClaimServiceLimits = {
   /** How long a worker waits at least between two reports: with many workers longer. */
   readonly gapMs: number;
   readonly gapPerWorkerMs: number;
-  /** The same for each block of a run, where that has more than one: what is claimed lasts for longer. */
+  /** The same per block of a run, because long runs change less often. */
   readonly gapPerRunBlockMs: number;
   /** How long to wait for a newer worker list that the requester already has. */
   readonly listWaitMs: number;
@@ -38,8 +38,8 @@ export const claimServiceLimits: Omit<ClaimServiceLimits, "table"> = {
   tickMs: 100,
   idleMs: 10_000,
   gapMs: 20,
-  gapPerWorkerMs: 0.25,
-  gapPerRunBlockMs: 10,
+  gapPerWorkerMs: 0.4,
+  gapPerRunBlockMs: 4,
   listWaitMs: 500,
   unsettledListMs: 10_000,
 };
@@ -109,12 +109,14 @@ export class ClaimService {
     const knows = asked.table === entry.name ? asked.version : -1;
     if (knows === entry.table.version && asked.waitMs > 0) await this.#change(entry, asked, signal);
     const since = asked.table === entry.name ? asked.claimsVersion : 0;
-    const { gapMs: gapMsMin, gapPerWorkerMs, gapPerRunBlockMs } = this.#limits;
-    const { participantCount, runBlocks } = entry.table;
-    const gapMs = Math.ceil(
-      Math.max(gapMsMin, participantCount * gapPerWorkerMs, runBlocks > 1 ? runBlocks * gapPerRunBlockMs : 0),
-    );
-    return replyOf(entry.name, entry.table.news(since), gapMs);
+    return replyOf(entry.name, entry.table.news(since), this.#gapMs(entry.table, asked.by));
+  }
+
+  /** Feeders and the first workers of the rows keep the origin busy, so the size of the load does not slow them. */
+  #gapMs({ plan, participantCount, runBlocks }: ClaimTable, worker: WorkerId): number {
+    const { gapMs, gapPerWorkerMs, gapPerRunBlockMs } = this.#limits;
+    const isFirst = plan.feeders !== undefined && [...plan.feeders, ...plan.ring.slice(0, plan.rings)].includes(worker);
+    return Math.ceil(Math.max(gapMs, isFirst ? 0 : participantCount * gapPerWorkerMs, runBlocks * gapPerRunBlockMs));
   }
 
   /** Probes a silent or unreachable worker, and drops it at once if it is dead. */
@@ -175,7 +177,6 @@ export class ClaimService {
         details: { retryAfterMs: 1000 },
       });
     }
-    const seed = hashText(file.id, 0);
     const nowMs = this.#clock.monotonicMs();
     const entry: Entry = {
       name: `${this.#incarnation}/${++this.#made}`,
@@ -186,7 +187,7 @@ export class ClaimService {
         nowMs,
         expected: this.#members.peers().length + 1,
         isUnsettled: this.#members.unchangedForMs < this.#limits.unsettledListMs,
-        rankOf: (worker) => this.#rankOf(worker, seed),
+        rankOf: (worker) => this.#rankOf(worker),
       }),
       waiters: new Map(),
       spokenMs: nowMs,
@@ -196,9 +197,10 @@ export class ClaimService {
     return entry;
   }
 
-  #rankOf(worker: WorkerId, seed: number): string {
+  /** The same for all files, so that workers keep their neighbours and connections. */
+  #rankOf(worker: WorkerId): string {
     const zone = this.#members.place(worker)?.split("/").slice(0, 3).join("/") ?? "";
-    return `${zone} ${hashText(worker, seed).toString(16).padStart(8, "0")} ${worker}`;
+    return `${zone} ${hashText(worker, 0).toString(16).padStart(8, "0")} ${worker}`;
   }
 
   #tick(): void {

@@ -14,7 +14,7 @@ import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { coordinatorBlock } from "./service.ts";
 import { ClaimView } from "./view.ts";
-import { type ClaimReply, type ClaimRequest, newsOf } from "./wire.ts";
+import { type ClaimReply, type ClaimRequest, listedMax, newsOf } from "./wire.ts";
 
 export type ClaimSessionLimits = {
   /** How long a coordinator may hold a report while it has no update. */
@@ -46,7 +46,14 @@ export const claimSessionLimits: ClaimSessionLimits = {
 
 type UnderWay = { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean };
 
-export type ClaimSessionDependencies = {
+/** The scheduler's side of a session. */
+export type SessionUser = {
+  readonly schedule: () => Pick<ClaimRequest, "queue" | "window" | "expects">;
+  /** The view has changed. */
+  readonly onUpdate: () => void;
+};
+
+export type ClaimSessionDependencies = Partial<SessionUser> & {
   /** Another one for each session. */
   readonly name: string;
   readonly file: Pick<CachedFile, "id" | "has" | "bitmap" | "isFull">;
@@ -270,6 +277,7 @@ export class ClaimSession {
       this.view.learn(reply.table, newsOf(reply));
       this.#startOwn();
       this.#wake();
+      if (!this.#leaving) this.#deps.onUpdate?.();
     } catch (thrown) {
       if (!signal.aborted) await this.#afterFailure(asked, toHeadpondError(thrown));
       throw thrown;
@@ -326,16 +334,20 @@ export class ClaimSession {
       sequence: ++this.#sequence,
       madeMs: this.#deps.clock.monotonicMs(),
       have: Buffer.from(file.bitmap()).toString("base64"),
-      reading: [...reading],
+      reading: [...reading].slice(0, listedMax),
       // An answer of the coordinator that is asked now has not come yet: it may be another one than before.
       ...(this.#told === this.#coordinators ? {} : { peers: [...this.view.participants] }),
-      arriving: underWayNow.filter(({ bytes }) => bytes > 0).map(({ block, bytes }) => [block, bytes]),
-      lost: lost.map(([block, claimant]) => [block, claimant]),
-      wanted: [...this.#wanted].slice(0, 1024),
-      ...(this.#wantedElsewhere.size > 0 ? { wantedElsewhere: [...this.#wantedElsewhere].slice(0, 1024) } : {}),
+      arriving: underWayNow
+        .filter(({ bytes }) => bytes > 0)
+        .slice(0, listedMax)
+        .map(({ block, bytes }) => [block, bytes]),
+      lost: lost.slice(0, listedMax).map(([block, claimant]) => [block, claimant]),
+      wanted: [...this.#wanted].slice(0, listedMax),
+      ...(this.#wantedElsewhere.size > 0 ? { wantedElsewhere: [...this.#wantedElsewhere].slice(0, listedMax) } : {}),
       done: file.isFull,
       ...(this.#deps.asks === true ? { asks: true } : {}),
       ...(this.#leaving && !file.isFull ? { leaves: true } : {}),
+      ...(this.#leaving ? {} : this.#deps.schedule?.()),
       waitMs,
     };
   }

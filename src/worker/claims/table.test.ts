@@ -23,12 +23,11 @@ class PromptTable extends ClaimTable {
 
 type Report = Omit<ClaimReport, "madeMs"> & { readonly madeMs?: number };
 
-/** `runBlocksMax`: blocks of a claim; most tests look at single ones. */
-function table(expected = 3, runBlocksMax = 1): PromptTable {
+function table(expected = 3): PromptTable {
   return new PromptTable({
     blockCount,
     blockSizeBytes: 100,
-    limits: { ...claimLimits, claimsMax: 4, claimsPerWorkerMax: 2, runBlocksMax },
+    limits: { ...claimLimits, claimsMax: 4, claimsPerWorkerMax: 2 },
     nowMs: 0,
     expected,
     rankOf: (worker) => worker,
@@ -100,7 +99,7 @@ test("nothing is claimed before all that are expected have come, or a while has 
   const few = table();
   few.report(report(a), 0);
   few.tick(claimLimits.settleMs);
-  assert.equal(few.claimedCount, 2);
+  assert.equal(few.claimedCount, 4);
 });
 
 test("claims rotate, are bounded in total and per worker, and go next to workers that have finished theirs", () => {
@@ -340,26 +339,40 @@ test("a view that hears all news knows every owner, in whatever pieces the news 
   );
 });
 
-test("a claim is a run of blocks where they come in milliseconds, and one block where each takes long", () => {
-  for (const [blockMs, isFast] of [
-    [5, true],
-    [500, false],
-  ] as const) {
-    const claims = table(2, 4);
-    for (const worker of [a, b]) claims.report(report(worker), 0);
-    for (let got = 1; got <= 12; got++) {
-      const nowMs = got * 4 * blockMs;
-      // What is claimed first comes first.
-      const have = Array.from({ length: got }, (_, i) => i);
-      for (const worker of [a, b]) claims.report(report(worker, have), nowMs);
-    }
-    const mine = claimsOf(claims, a).filter((block) => block >= 12);
-    const runs = mine.filter((block) => !mine.includes(block - 1));
-    if (isFast)
-      assert.ok(claims.runBlocks > 1 && mine.length >= 2 * runs.length, `${mine} in runs of ${claims.runBlocks}`);
-    else assert.equal(claims.runBlocks, 1);
-    assert.ok(claims.claimedCount <= 4 * (isFast ? 4 : 1), "as many claims at once as without runs");
-  }
+test("claims have the size of the pacer's window, and the other workers are told that window", () => {
+  const claims = table(2);
+  claims.report(report(a, [], { window: { claims: 2, run: 4 } }), 0);
+  pass(claims, 100, 100, (nowMs) => claims.report(report(a, [], { window: { claims: 2, run: 4 } }), nowMs));
+  claims.report(report(b, [], { window: { claims: 9, run: 1 } }), 110);
+  assert.deepEqual(claims.news(0).claims, [
+    [0, 4, a],
+    [4, 4, b],
+  ]);
+  assert.deepEqual(claims.news(0).pacer, { worker: a, claims: 2, run: 4 });
+});
+
+test("blocks that are missing from earlier files count against the window, but not for awaited blocks", () => {
+  const claims = table(2);
+  const queued = (before: number, more = {}): Partial<ClaimReport> => ({ queue: { before, after: 0 }, ...more });
+  claims.report(report(a, [], queued(10)), 0);
+  claims.report(report(b, [], queued(12)), 0);
+  assert.equal(claims.claimedCount, 0);
+  claims.report(report(a, [], queued(3)), 10);
+  assert.equal(claims.claimedCount, 1);
+  claims.report(report(b, [], queued(12, { wanted: [20] })), 20);
+  assert.notEqual(claims.owner(20), undefined);
+  claims.report(report(b), 30);
+  assert.equal(claims.claimedCount, 4, "a worker before 0.3.0 reports no queue, and is not kept waiting");
+});
+
+test("workers that join after the first claims feed each other behind the ring", () => {
+  const claims = table(1);
+  claims.report(report(b), 0);
+  for (const worker of [c, a]) claims.report(report(worker), 10);
+  assert.deepEqual([claims.plan.ring, claims.plan.tail], [[b], [c, a]]);
+  const view = new ClaimView(a);
+  view.learn("t", claims.news(0));
+  assert.deepEqual(view.route(0), [c, b]);
 });
 
 test("a report that was overtaken takes nothing away", () => {

@@ -2,7 +2,8 @@
  * The claim table: assigns each block of a file version to the one worker of a region that reads it from the origin;
  * pure. The file's coordinator keeps it during a load. Workers report what they have and what is arriving, and receive
  * all claims. A bounded number of claims goes to the workers that are ahead. A block that a participant has is not
- * claimed again while that worker lives.
+ * claimed again while that worker lives. The window of open claims is shared with the files before this one in the
+ * workers' queues (window.ts), so a table that is joined in advance hands out nothing until its turn.
  *
  * A dead worker's claim goes to the worker with most of the block's bytes. A claim taken from a live worker waits until
  * that worker confirms that it has stopped reading. A worker that is only silent keeps its claims: waiting for a dead
@@ -15,15 +16,18 @@ import { assert } from "../../base/assert.ts";
 import type { BlockBitmap } from "../../base/blocks.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ClaimLateness } from "./lateness.ts";
-import { ClaimPace, type PaceLimits } from "./pace.ts";
+import { ClaimLead } from "./lead.ts";
 import { newParticipant, noteProgress, type Participant } from "./participant.ts";
-import type { ClaimReport, ClaimUpdate } from "./report.ts";
-import { judge, type LagLimits, leaveLateOnesApart, ringOf } from "./ring.ts";
+import type { ClaimReport, ClaimUpdate, WindowSize } from "./report.ts";
+import { judge, type LagLimits, leaveLateOnesApart, ringOf, tailedMax } from "./ring.ts";
 import type { RingPlan } from "./route.ts";
 import { ClaimWaits } from "./waits.ts";
+import type { WindowLimits } from "./window.ts";
 
 export type ClaimLimits = LagLimits &
-  PaceLimits & {
+  WindowLimits & {
+    /** Concurrent claims of one worker, or its share of the window if that is more. */
+    readonly claimsPerWorkerMax: number;
     /** A worker that is silent for this long, beyond the current report delay, leaves the ring and gets no claims. */
     readonly quietMs: number;
     /** After so long it is gone; after `excusedMs` if its system accepts connections. */
@@ -46,8 +50,9 @@ export const claimLimits: ClaimLimits = {
   claimsInLongRingMax: 8,
   claimsPerWorkerMax: 4,
   readsPerWorkerMax: 32,
-  runMs: 800,
-  runBlocksMax: 8,
+  runMs: 1800,
+  runBlocksMax: 16,
+  coveredMs: 250,
   quietMs: 1500,
   silentMs: 6000,
   excusedMs: 15_000,
@@ -64,8 +69,10 @@ export const claimLimits: ClaimLimits = {
 /** A worker that is not starved reports more often than this. */
 const reportGapMs = 600;
 const scanGapMs = 50;
-/** A worker that joins this soon after the first claims has missed little. */
+/** In a large load, a worker that joins this soon after the first claims enters the ring. */
 const lateMs = 1000;
+/** Claims are uneven: a worker may exceed its share by this factor. */
+const unevenness = 1.25;
 /** A slow worker keeps a claim that will finish within this time. */
 const worthMovingMs = 700;
 /** After this long without progress, a worker's claims move even if they are nearly finished. */
@@ -75,12 +82,13 @@ const patienceMaxMs = 30_000;
 export class ClaimTable {
   readonly blockCount: number;
   readonly #blockSizeBytes: number;
-  readonly #expected: number;
+  #expected: number;
   readonly #rankOf: (worker: WorkerId) => string;
   readonly #limits: ClaimLimits;
   #settledMs: number;
-  /** Claims have been handed out. */
-  #hasBegun = false;
+  #isSettled = false;
+  /** When the first block got an owner after settling. */
+  #begunMs = Number.POSITIVE_INFINITY;
   readonly #participants = new Map<WorkerId, Participant>();
   readonly #owners: (WorkerId | undefined)[];
   /** Blocks in the order in which their claims changed. */
@@ -103,7 +111,11 @@ export class ClaimTable {
   #claimed = 0;
   /** Blocks that have an owner. */
   #begun = 0;
-  readonly #pace: ClaimPace;
+  readonly #lead = new ClaimLead();
+  /** The participant whose window applies. */
+  #pacer: Participant | undefined;
+  /** The queue position of the participant that is nearest to this file's turn. */
+  #queue: Participant["queue"] = { before: Number.POSITIVE_INFINITY, after: 0 };
   /** Took part in the table before this one, and have not reported yet; undefined: there was none. */
   #awaited: Set<WorkerId> | undefined;
   #scannedMs: number;
@@ -127,7 +139,6 @@ export class ClaimTable {
     this.#rankOf = options.rankOf;
     this.#expected = options.expected;
     this.#limits = options.limits;
-    this.#pace = new ClaimPace(options.limits);
     this.#scannedMs = options.nowMs;
     const { settleMs, unsettledMs } = options.limits;
     this.#settledMs = options.nowMs + (options.isUnsettled === true ? unsettledMs : settleMs);
@@ -148,9 +159,11 @@ export class ClaimTable {
     return this.#claimed;
   }
 
-  /** Blocks of a claim, these days. */
+  /** Blocks in the next claim. The last runs of the last queued file are shorter, so that they end together. */
   get runBlocks(): number {
-    return this.#pace.runBlocks(this.blockCount - this.#begun);
+    const { claims, run } = this.#window();
+    const left = this.blockCount - this.#begun + this.#queue.after;
+    return Math.max(Math.ceil(run / 4), Math.min(run, Math.floor(left / claims)));
   }
 
   get participantCount(): number {
@@ -189,7 +202,8 @@ export class ClaimTable {
       return this.tick(nowMs);
     }
     if (report.succeeds) this.#succeed(report, nowMs);
-    const participant = this.#join(report.worker, nowMs);
+    this.#expected = Math.min(this.#expected, report.expects ?? this.#expected);
+    const participant = this.#join(report, nowMs);
     this.#awaited?.delete(report.worker);
     const isOld = participant.session === report.session && report.sequence < participant.sequence;
     if (!isOld) this.#take(report, participant, nowMs);
@@ -206,10 +220,11 @@ export class ClaimTable {
     if (this.#waits.expire(nowMs)) this.#version++;
     if (nowMs >= this.#settledMs) {
       this.#awaited?.clear();
-      if (!this.#hasBegun && leaveLateOnesApart(this.#participants.values(), this.#limits.claimsPerWorkerMax))
+      if (!this.#isSettled && leaveLateOnesApart(this.#participants.values(), this.#limits.claimsPerWorkerMax))
         this.#replan();
-      this.#hasBegun = true;
+      this.#isSettled = true;
       this.#grant();
+      if (this.#begun > 0) this.#begunMs = Math.min(this.#begunMs, nowMs);
     }
   }
 
@@ -256,8 +271,30 @@ export class ClaimTable {
       waits: this.#waits.blocks(),
       plan: this.#plan,
       outside: this.#outside,
-      runBlocks: this.runBlocks,
+      runBlocks: this.#window().run,
+      pacer: this.#pacer === undefined ? undefined : { worker: this.#pacer.worker, ...this.#window() },
     };
+  }
+
+  /** The pacer's window; the initial one if no participant reports any. */
+  #window(): WindowSize {
+    return this.#pacer?.window ?? { claims: this.#limits.claimsMax, run: 1 };
+  }
+
+  /** The pacer is the first unfinished worker of the ring, which is the same for all files while it keeps up. */
+  #survey(): void {
+    const canPace = (participant?: Participant): boolean => participant?.window !== undefined && !participant.done;
+    const first = this.#plan.ring.find((worker) => canPace(this.#participants.get(worker)));
+    const all = [...this.#participants.values()];
+    this.#pacer = first === undefined ? all.find(canPace) : this.#participants.get(first);
+    this.#queue = { before: Number.POSITIVE_INFINITY, after: 0 };
+    for (const participant of all) this.#noteQueue(participant);
+    const feeding = all.filter(({ done, apart, quiet }) => !done && !apart && !quiet);
+    if (feeding.length > 0) this.#lead.look(feeding, this.#begun - this.#claimed - this.#queue.before, this.#scannedMs);
+  }
+
+  #noteQueue({ queue, done, quiet }: Participant): void {
+    if (!done && !quiet && queue.before <= this.#queue.before) this.#queue = queue;
   }
 
   /** A gap between calls means that this process was starved; it counts against no worker. */
@@ -265,7 +302,7 @@ export class ClaimTable {
     const sinceMs = nowMs - this.#scannedMs;
     if (sinceMs < scanGapMs) return;
     this.#scannedMs = nowMs;
-    this.#pace.look(this.#participants.values(), this.#begun - this.#claimed, this.blockCount - this.#begun, nowMs);
+    this.#survey();
     const lostMs = sinceMs - reportGapMs;
     if (lostMs > 0) this.#lateness.note(lostMs, nowMs);
     for (const participant of this.#participants.values()) {
@@ -297,12 +334,14 @@ export class ClaimTable {
     for (const peer of peers) if (!this.#participants.has(peer)) this.#awaited.add(peer);
   }
 
-  #join(worker: WorkerId, nowMs: number): Participant {
+  #join({ worker, have }: ClaimReport, nowMs: number): Participant {
     const known = this.#participants.get(worker);
     if (known !== undefined) return known;
     const participant = newParticipant(worker, this.#rankOf(worker), this.blockCount, nowMs);
     // A late worker would delay its successors until it has caught up.
-    participant.apart = nowMs > this.#settledMs + lateMs;
+    participant.apart = nowMs > this.#begunMs + (this.#participants.size < tailedMax ? 0 : lateMs);
+    // One that returns with many blocks would be held up by the workers before it in the tail.
+    if (participant.apart && have.count <= this.blockCount / 8) participant.tailedMs = nowMs;
     this.#participants.set(worker, participant);
     this.#replan();
     return participant;
@@ -329,6 +368,10 @@ export class ClaimTable {
       participant.fedBy = undefined;
       this.#replan();
     }
+    participant.queue = report.queue ?? { before: 0, after: 0 };
+    participant.window = report.window;
+    if (this.#pacer === undefined && report.window !== undefined) this.#pacer = participant;
+    this.#noteQueue(participant);
     participant.arriving = new Map(report.arriving);
     this.#takeHoldings(participant, report.have);
     if (this.#waits.heard(participant.worker, isNewSession ? this.#log.length : report.knows, reading)) this.#version++;
@@ -337,8 +380,10 @@ export class ClaimTable {
     // The session's fastest report estimates the clock offset; any excess in others is network delay.
     const offsetMs = nowMs - report.madeMs;
     participant.clockOffsetMs = isNewSession ? offsetMs : Math.min(participant.clockOffsetMs, offsetMs);
-    const progress = report.have.count + arrivingBytes / this.#blockSizeBytes;
+    const progress = report.have.count + arrivingBytes / this.#blockSizeBytes - participant.queue.before;
     noteProgress(participant, progress, report.madeMs + participant.clockOffsetMs);
+    if (progress <= (participant.start?.progress ?? progress))
+      participant.start = { progress, atMs: participant.progressMs };
     if (judge(this.#participants, this.#plan, participant, this.#limits, this.#lateness.at(nowMs), nowMs))
       this.#replan();
     this.#relieve(participant, nowMs);
@@ -452,11 +497,14 @@ export class ClaimTable {
     }
     for (;;) {
       const { runBlocks } = this;
-      if (this.#claimed + runBlocks > this.#pace.claimsMax(runBlocks)) return;
+      const windowBlocks = this.#window().claims * runBlocks;
       const block = this.#nextBlock();
-      if (block === undefined) return;
+      if (block === undefined || this.#claimed + runBlocks > windowBlocks) return;
+      // Awaited blocks do not queue behind earlier files.
       const isNext = !this.#isWaitedFor(block);
-      if (isNext && !this.#pace.mayBegin(this.#begun, runBlocks)) return;
+      const { before } = this.#queue;
+      if (isNext && before + this.#claimed + runBlocks > windowBlocks) return;
+      if (isNext && this.#lead.isFar(this.#begun - before, windowBlocks)) return;
       const participant = this.#claimantFor(block, runBlocks);
       if (participant === undefined) return;
       this.#claim(block, participant, this.#scannedMs);
@@ -480,8 +528,15 @@ export class ClaimTable {
     return this.#next < this.blockCount ? this.#next : undefined;
   }
 
+  #claimsPerWorker(): number {
+    const { claimsPerWorkerMax, readsPerWorkerMax } = this.#limits;
+    const { feeders, ring } = this.#plan;
+    const share = Math.ceil((unevenness * this.#window().claims) / (feeders ?? ring).length);
+    return Math.max(claimsPerWorkerMax, Math.min(readsPerWorkerMax, share));
+  }
+
   /** Prefers the worker that has most of the block's bytes, even if it is busy; else the least busy one. */
-  #claimantFor(block: number, runBlocks = 1, most = this.#pace.claimsPerWorkerMax(runBlocks)): Participant | undefined {
+  #claimantFor(block: number, runBlocks = 1, most = this.#claimsPerWorker() * runBlocks): Participant | undefined {
     const feeders = this.#feeders;
     let best: Participant | undefined;
     let bestRank: readonly number[] = [];
@@ -499,7 +554,7 @@ export class ClaimTable {
 
   /** Moves the claims of a worker that was set apart to others, which resume from the bytes that they have. */
   #relieve(slow: Participant, nowMs: number): void {
-    if (!slow.apart || slow.claims.size === 0) return;
+    if (!slow.apart || slow.tailedMs !== undefined || slow.claims.size === 0) return;
     const isStuck = slow.progressMs - (slow.marks.at(-1)?.atMs ?? 0) > stuckMs + 3 * this.#lateness.at(nowMs);
     for (const [block, sinceMs] of slow.claims) {
       // What is young or soon there ends sooner by itself.

@@ -6,6 +6,8 @@ import { claimRoute, type RingPlan } from "./route.ts";
 
 export class ClaimView {
   readonly self: WorkerId;
+  /** Undefined with a coordinator before 0.3.0, which keeps a window of its own. */
+  pacer: ClaimUpdate["pacer"];
   readonly #claimants = new Map<number, WorkerId>();
   /** Claimed blocks in claim order, which is the order in which to fetch them. */
   readonly #order: number[] = [];
@@ -107,6 +109,7 @@ export class ClaimView {
     this.#waits = new Set(news.waits);
     this.#outside = news.outside;
     this.#runBlocks = news.runBlocks;
+    this.pacer = news.pacer;
     if (!isSame(news.plan, this.#plan)) this.#plan = news.plan;
     for (const [first, count, claimant] of news.claims) {
       for (let block = first; block < first + count; block++) this.#set(block, claimant);
@@ -142,9 +145,12 @@ export class ClaimView {
 }
 
 function isSame(a: RingPlan, b: RingPlan): boolean {
-  return a === b || (a.rings === b.rings && areSame(a.ring, b.ring) && areSame(a.feeders ?? [], b.feeders ?? []));
+  return (
+    a === b ||
+    (a.rings === b.rings && areSame(a.ring, b.ring) && areSame(a.feeders, b.feeders) && areSame(a.tail, b.tail))
+  );
 }
 
-function areSame(a: readonly WorkerId[], b: readonly WorkerId[]): boolean {
+function areSame(a: readonly WorkerId[] = [], b: readonly WorkerId[] = []): boolean {
   return a.length === b.length && a.every((worker, i) => worker === b[i]);
 }

@@ -10,11 +10,15 @@ import { Count, Type, WorkerIdSchema } from "../../base/schema.ts";
 import type { ClaimReport, ClaimUpdate } from "./report.ts";
 
 /** Blocks named in one report. */
-const listedMax = 1024;
+export const listedMax = 1024;
 const participantsMax = 16_384;
 export const claimBodyBytesMax = 4 * 1024 * 1024;
 
 const BlockList = Type.Array(Count, { maxItems: listedMax });
+const windowSize = {
+  claims: Type.Integer({ minimum: 1, maximum: 1_000_000 }),
+  run: Type.Integer({ minimum: 1, maximum: 64 }),
+};
 
 export const ClaimRequest = Type.Object({
   by: WorkerIdSchema,
@@ -45,6 +49,10 @@ export const ClaimRequest = Type.Object({
   /** A query that creates no table: `404` if the file is not being loaded. */
   asks: Type.Optional(Type.Boolean()),
   leaves: Type.Optional(Type.Boolean()),
+  /** The sender's `Schedule`. */
+  queue: Type.Optional(Type.Object({ before: Count, after: Count })),
+  window: Type.Optional(Type.Object(windowSize)),
+  expects: Type.Optional(Count),
   /** How long the answer may wait for something new. */
   waitMs: Type.Integer({ minimum: 0, maximum: 10_000 }),
 });
@@ -65,6 +73,9 @@ export const ClaimReply = Type.Object({
   feeders: Type.Optional(Type.Array(WorkerIdSchema)),
   /** Participants that are in no ring. */
   outside: Type.Array(WorkerIdSchema),
+  /** Those of them that joined late and feed each other, in this order. */
+  tail: Type.Optional(Type.Array(WorkerIdSchema)),
+  pacer: Type.Optional(Type.Object({ worker: WorkerIdSchema, ...windowSize })),
   /** So many blocks that follow each other and have one claimant come one after the other; absent: each by itself. */
   run: Type.Optional(Type.Integer({ minimum: 1 })),
   /** The next report is wanted so much later at the earliest. */
@@ -109,6 +120,9 @@ export function reportOf(asked: ClaimRequest, table: string, blockCount: number)
     leaves: asked.leaves === true,
     succeeds: asked.table !== "" && asked.table !== table,
     peers: asked.peers ?? [],
+    queue: asked.queue,
+    window: asked.window,
+    expects: asked.expects,
   };
 }
 
@@ -125,20 +139,23 @@ export function replyOf(table: string, news: ClaimUpdate, gapMs: number): ClaimR
     rings: news.plan.rings,
     ...(news.plan.feeders === undefined ? {} : { feeders: [...news.plan.feeders] }),
     outside: [...news.outside],
+    ...(news.plan.tail === undefined ? {} : { tail: [...news.plan.tail] }),
+    ...(news.pacer === undefined ? {} : { pacer: news.pacer }),
     ...(news.runBlocks > 1 ? { run: news.runBlocks } : {}),
     gapMs,
   };
 }
 
 export function newsOf(reply: ClaimReply): ClaimUpdate {
-  const { version, claimsVersion, claims, workers, waits, ring, rings, feeders, outside, run } = reply;
+  const { version, claimsVersion, claims, workers, waits, ring, rings, feeders, outside, run, tail, pacer } = reply;
   return {
     version,
     claimsVersion,
     claims: claims.map(([first, count, index]) => [first, count, workers[index] as (typeof workers)[number]]),
     waits,
-    plan: feeders === undefined ? { ring, rings } : { ring, rings, feeders },
+    plan: { ring, rings, feeders, tail },
     outside,
     runBlocks: run ?? 1,
+    pacer,
   };
 }

@@ -14,7 +14,12 @@ import { descriptorHeader } from "../../rpc/worker-service.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { ForeignLoads, foreignLoadsLimits } from "../claims/foreign-loads.ts";
 import { ClaimService, type ClaimServiceLimits } from "../claims/service.ts";
-import { ClaimSession, type ClaimSessionDependencies, type ClaimSessionLimits } from "../claims/session.ts";
+import {
+  ClaimSession,
+  type ClaimSessionDependencies,
+  type ClaimSessionLimits,
+  type SessionUser,
+} from "../claims/session.ts";
 import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimRequest } from "../claims/wire.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
@@ -33,7 +38,6 @@ export type ClaimsLimits = {
   readonly session: ClaimSessionLimits;
   /** Files with fewer blocks come from their blocks' owners. */
   readonly blocksMin: number;
-  readonly firstListWaitMs: number;
 };
 
 export type ClaimsDependencies = {
@@ -53,7 +57,7 @@ export class Claims {
   readonly #deps: ClaimsDependencies;
   readonly #signs: Liveness;
   readonly #foreign: ForeignLoads;
-  readonly #sessions = new Map<CachedFile, { readonly session: ClaimSession; users: number }>();
+  readonly #sessions = new Map<CachedFile, ClaimSession>();
   #begun = 0;
   #closed = false;
 
@@ -90,37 +94,29 @@ export class Claims {
 
   /** Of a file that is loaded here. */
   of(file: CachedFile): ClaimSession | undefined {
-    return this.#sessions.get(file)?.session;
+    return this.#sessions.get(file);
   }
 
-  /** Fetches the file's blocks by claims until `end`. Undefined if there is no peer to share it with. */
-  async begin(
+  /** Fetches the file's blocks by claims until `end`. */
+  begin(
     file: CachedFile,
+    user: SessionUser,
     fetcher: Pick<Fetcher, "underWay" | "isClaimUnderWay" | "startRun">,
-  ): Promise<ClaimSession | undefined> {
-    const { members, limits } = this.#deps;
-    if (!limits.isOn) return undefined;
-    await members.waitForFirst(limits.firstListWaitMs);
-    if (file.isFull || !this.areFor(file)) return undefined;
-    const known = this.#sessions.get(file);
-    if (known !== undefined) {
-      known.users++;
-      return known.session;
-    }
+  ): ClaimSession {
     const session = this.#session(file, {
+      ...user,
       underWay: () => fetcher.underWay(file),
       isStarted: (block) => fetcher.isClaimUnderWay(file, block),
       start: (blocks) => void fetcher.startRun(file, blocks, { priority: claimPriority }),
     });
-    this.#sessions.set(file, { session, users: 1 });
+    this.#sessions.set(file, session);
     return session;
   }
 
   async end(file: CachedFile): Promise<void> {
-    const entry = this.#sessions.get(file);
-    if (entry === undefined || --entry.users > 0) return;
+    const session = this.#sessions.get(file);
     this.#sessions.delete(file);
-    await entry.session.close();
+    await session?.close();
   }
 
   /** A session that observes a load of the file by other workers, if there is one. */
@@ -138,7 +134,7 @@ export class Claims {
 
   async close(): Promise<void> {
     this.#closed = true;
-    const sessions = [...this.#sessions.values()].map(({ session }) => session);
+    const sessions = [...this.#sessions.values()];
     this.#sessions.clear();
     await this.#foreign.close();
     await Promise.all([this.service.close(), ...sessions.map((session) => session.close())]);
@@ -146,7 +142,7 @@ export class Claims {
 
   #session(
     file: CachedFile,
-    part: Pick<ClaimSessionDependencies, "asks" | "underWay" | "isStarted" | "start">,
+    part: Pick<ClaimSessionDependencies, "asks" | "underWay" | "isStarted" | "start" | keyof SessionUser>,
   ): ClaimSession {
     const { members, clock, logger, limits, holders } = this.#deps;
     return new ClaimSession({

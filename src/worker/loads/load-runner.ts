@@ -1,44 +1,35 @@
 /**
- * Executes load orders. Reserves space for all files first, then fetches their blocks with bounded concurrency. Each
+ * Executes load orders. Reserves space for all files first, then passes them to the scheduler in order. Each
  * file is reported once it is complete, durable and digest-verified (if it has a digest), or with the reason for its
  * failure. Orders are idempotent: cached files are reported again, and running ones continue.
  */
 
-import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
+import type { FileVersionId, JobId } from "../../base/ids.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
-import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
-import type { ClaimSession } from "../claims/session.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
 import { loadPriority, type Priority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
-import type { Claims } from "./claims.ts";
 import { HeldTasks } from "./held-tasks.ts";
+import type { Scheduler } from "./scheduler.ts";
 
 export type LoadRunnerLimits = {
-  /** Concurrent files, counting jobs of equal or higher priority: lower-priority work never blocks a file. */
+  /** Files in the scheduler's queues, counting jobs of equal or higher priority. Those that await a digest do not count. */
   readonly filesMax: number;
   /** Small files are fetched in groups: files and bytes per group, and concurrent groups. */
   readonly groupFilesMax: number;
   readonly groupBytesMax: number;
   readonly groupsMax: number;
-  /** Blocks or runs of one file requested at once; the fetcher limits the total. */
-  readonly blocksAheadMax: number;
-  /** Blocks per run when a worker loads the file alone. */
-  readonly runBlocksMax: number;
-  /** The window for a file with claims, where most blocks only wait for a peer to receive them. */
-  readonly claimsAheadMax: number;
   /** Files per job whose space is reserved in advance. */
   readonly reservedFilesMax: number;
   /** How long a job's files stay protected after its last one, if no master ends the job. */
@@ -50,13 +41,10 @@ export type LoadRunnerLimits = {
 };
 
 export const loadRunnerLimits: LoadRunnerLimits = {
-  filesMax: 4,
+  filesMax: 32,
   groupFilesMax: 256,
   groupBytesMax: 4 * MiB,
   groupsMax: 3,
-  blocksAheadMax: 24,
-  runBlocksMax: 8,
-  claimsAheadMax: 64,
   reservedFilesMax: 10_000,
   keptAfterMs: 3_600_000,
   retryDelaysMs: [500, 2000, 5000],
@@ -73,7 +61,9 @@ export type FileOutcome = {
 export type LoadRunnerDependencies = {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
-  readonly claims: Pick<Claims, "begin" | "end">;
+  readonly scheduler: Scheduler<CachedFile>;
+  /** Resolves when the worker knows its peers, or has waited long enough for the list. */
+  readonly untilListed: () => Promise<void>;
   readonly digests: FileDigests;
   readonly domains: LoadingDomains;
   readonly clock: Clock;
@@ -87,8 +77,10 @@ type Task = {
   readonly jobId: JobId;
   readonly descriptor: FileDescriptor;
   readonly priority: Priority;
-  readonly order: number;
+  order: number;
   readonly end: TaskEnd;
+  /** All blocks have arrived; the task only verifies and flushes them. */
+  isFetched: boolean;
 };
 type LoadOrder = Extract<WorkerOrder, { kind: "load" }>;
 
@@ -131,6 +123,8 @@ export class LoadRunner {
   /** Waiting tasks whose budget is spent. */
   readonly #held: HeldTasks<Task>;
   #order = 0;
+  /** Counts down, for files that are moved to the front. */
+  #frontOrder = 0;
   #closed = false;
 
   constructor(dependencies: LoadRunnerDependencies) {
@@ -181,11 +175,25 @@ export class LoadRunner {
         priority: loadPriority(order.priority),
         order: this.#order++,
         end: new TaskEnd(),
+        isFetched: false,
       };
       this.#waiting.set(key, task);
       tasks.push(task);
     }
     this.#reserving = this.#reserving.then(() => this.#reserve(tasks));
+  }
+
+  /** Moves these files to the front of their loads, in this order. Files that no load is waiting for are ignored. */
+  prefer(ids: readonly FileVersionId[]): void {
+    this.#frontOrder -= ids.length;
+    const orders = new Map(ids.map((id, at) => [id, this.#frontOrder + at]));
+    for (const task of [...this.#waiting.values(), ...this.#active.values()]) {
+      task.order = orders.get(task.descriptor.id) ?? task.order;
+    }
+    for (const [priority, tasks] of this.#ready) {
+      this.#ready.set(priority, new Map([...tasks].sort(([, a], [, b]) => a.order - b.order)));
+    }
+    this.#startMore();
   }
 
   /** Cancels the job's tasks. Its cached files stay but become evictable. */
@@ -227,7 +235,7 @@ export class LoadRunner {
         continue;
       }
       const before = [...this.#active.values()].filter(
-        (other) => !isSmallFile(other) && other.priority <= task.priority,
+        (other) => !isSmallFile(other) && !other.isFetched && isAhead(other, task),
       );
       if (before.length >= filesMax) return;
       this.#take(key, task);
@@ -340,58 +348,30 @@ export class LoadRunner {
     }
   }
 
-  async #fetchFile({ descriptor, priority, jobId, end: { signal } }: Task): Promise<void> {
-    const { cache, digests, fetcher } = this.#deps;
+  async #fetchFile(task: Task): Promise<void> {
+    const { cache, digests, scheduler, untilListed } = this.#deps;
+    const { descriptor, priority, jobId } = task;
+    const { signal } = task.end;
+    task.isFetched = false;
     const file = await cache.open(descriptor);
     signal.throwIfAborted();
     this.#keep(jobId, file);
     if (descriptor.pinned) file.setPinned(true);
-    const claims = await this.#deps.claims.begin(file, fetcher);
-    try {
-      await this.#fetchBlocks(file, claims, priority, signal);
-    } finally {
-      if (claims !== undefined) await this.#deps.claims.end(file);
-    }
+    await untilListed();
+    await scheduler.fetch(file, {
+      priority,
+      signal,
+      get order() {
+        return task.order;
+      },
+    });
+    task.isFetched = true;
+    this.#startMore();
     await digests.verify(file, signal);
     await file.flush();
     if (!file.isComplete) {
       throw new HeadpondError("unavailable", `${descriptor.path}: blocks were lost while it was loaded`);
     }
-  }
-
-  /** Fetches with a bounded window. If other workers load the file too, follows the order of the claims. */
-  async #fetchBlocks(
-    file: CachedFile,
-    claims: ClaimSession | undefined,
-    priority: Priority,
-    signal: AbortSignal,
-  ): Promise<void> {
-    const { fetcher, limits } = this.#deps;
-    const running = new Set<Promise<void>>();
-    let onStored = (): void => {};
-    const failed = new AbortController();
-    const both = AbortSignal.any([signal, failed.signal]);
-    const runBlocks = fetcher.bringsInAll ? runBlocksAlone(file.blockCount, limits) : 1;
-    const runs = claims === undefined ? allBlocks(file, runBlocks) : claimedBlocks(file, claims, both);
-    const aheadMax = claims === undefined ? limits.blocksAheadMax : limits.claimsAheadMax;
-    for await (const run of runs) {
-      const missing = run.filter((block) => !file.has(block));
-      if (missing.length === 0) continue;
-      // Not `Promise.race`: each running promise would retain every one of these waits.
-      while (running.size >= aheadMax) await untilAborted(new Promise<void>((resolve) => (onStored = resolve)), both);
-      both.throwIfAborted();
-      const fills = fetcher.startRun(file, missing, { priority });
-      const stored = Promise.all(fills.map((fill) => fill.stored))
-        .then(() => {})
-        .catch((error: unknown) => failed.abort(error))
-        .finally(() => {
-          running.delete(stored);
-          onStored();
-        });
-      running.add(stored);
-    }
-    await untilAborted(Promise.all(running), both);
-    both.throwIfAborted();
   }
 
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
@@ -479,49 +459,11 @@ function keyOf({ jobId, descriptor }: Pick<Task, "jobId" | "descriptor">): strin
   return `${jobId}/${descriptor.id}`;
 }
 
+/** A file that was moved to the front does not wait for the files that it has passed. */
+function isAhead(other: Task, task: Task): boolean {
+  return other.priority < task.priority || (other.priority === task.priority && (task.order >= 0 || other.order < 0));
+}
+
 function isSmallFile({ descriptor }: Task): boolean {
   return descriptor.sizeBytes <= smallBytes;
-}
-
-async function* allBlocks(file: CachedFile, runBlocks: number): AsyncGenerator<readonly BlockIndex[]> {
-  for (let first = 0; first < file.blockCount; first += runBlocks) {
-    const count = Math.min(runBlocks, file.blockCount - first);
-    yield Array.from({ length: count }, (_, i) => (first + i) as BlockIndex);
-  }
-}
-
-/** Run length when loading alone: the longest that still leaves a run for every concurrent request. */
-function runBlocksAlone(
-  blockCount: number,
-  { blocksAheadMax, runBlocksMax }: Pick<LoadRunnerLimits, "blocksAheadMax" | "runBlocksMax">,
-): number {
-  return Math.max(1, Math.min(runBlocksMax, Math.floor(blockCount / (2 * blocksAheadMax))));
-}
-
-/** Yields every block, in runs, as its claim becomes known; in file order once there are no more claims. */
-async function* claimedBlocks(
-  file: CachedFile,
-  claims: ClaimSession,
-  signal: AbortSignal,
-): AsyncGenerator<readonly BlockIndex[]> {
-  const named = new BlockBitmap(file.blockCount);
-  for (let at = 0; ; ) {
-    const { claimed } = claims.view;
-    const news = claimed.slice(at) as BlockIndex[];
-    at = claimed.length;
-    for (const run of claims.view.runs(news.filter((block) => named.add(block)))) yield run as readonly BlockIndex[];
-    if (at < claims.view.claimed.length) continue;
-    const held = BlockBitmap.fromBytes(file.bitmap(), file.blockCount);
-    for (const block of named.differences(held)) if (file.has(block)) named.add(block);
-    if (named.isFull) return;
-    if (claims.isClosed) {
-      yield* allBlocks(file, 1);
-      return;
-    }
-    if (at === claims.view.claimed.length) {
-      await claims.changed(signal).catch((error: unknown) => {
-        if (signal.aborted || !claims.isClosed) throw error;
-      });
-    }
-  }
 }

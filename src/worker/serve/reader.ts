@@ -17,6 +17,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers, Loan } from "../fill/buffers.ts";
+import type { ReaderLoads } from "../loads/reader-loads.ts";
 import { readerPriority } from "../slots.ts";
 import type { FileDigests, PassingDigest } from "../verify/file-digest.ts";
 import { PiecesUnderWay } from "./pieces.ts";
@@ -74,6 +75,7 @@ export type ReaderDependencies = {
   readonly clock: Clock;
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
+  readonly readerLoads: Pick<ReaderLoads, "begin">;
   readonly digests: FileDigests;
   /** Blocks in memory, some of which are sent to readers without a copy. */
   readonly buffers: FillBuffers;
@@ -143,6 +145,10 @@ export class Reader {
     const ahead = this.#ahead(file);
     let prefetched = first;
     const missed = new Set<number>();
+    const bulk = this.#deps.readerLoads.begin(file, end - from);
+    for (let block = first as BlockIndex; block < last && bulk.isScheduled(); block++) {
+      if (!file.has(block)) missed.add(block);
+    }
     try {
       for (let at = from; at < end; ) {
         pieces.throwIfFailed();
@@ -150,7 +156,8 @@ export class Reader {
         const block = Math.floor(at / blockSizeBytes) as BlockIndex;
         const blockEnd = Math.min((block + 1) * blockSizeBytes, end);
         ahead.look(block - first, last - prefetched, clock.monotonicMs());
-        prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, ahead.atOnce, missed);
+        const window = bulk.isScheduled() ? 1 : ahead.atOnce;
+        prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, window, missed);
         const isLast = isWhole && blockEnd === end;
         if (isLast && passing === undefined && digests.isPending(file)) await digests.verify(file, signal);
         throwIfMismatched?.();
@@ -164,7 +171,7 @@ export class Reader {
           if (onDisk >= limits.sendFileBytesMin) {
             const lastOnDisk = Math.floor((at + onDisk - 1) / blockSizeBytes) as BlockIndex;
             const next = Math.max(prefetched, lastOnDisk);
-            prefetched = this.#prefetch(file, next, lastOnDisk, end, ahead.atOnce, missed);
+            prefetched = this.#prefetch(file, next, lastOnDisk, end, window, missed);
             await pieces.all();
             const sent = pieces.hasFailed ? 0 : await this.#sendFile(file, at, onDisk, sink.sendFile, missed);
             at += sent;
@@ -181,6 +188,7 @@ export class Reader {
         await this.#give(piece, pieces, sink);
       }
     } finally {
+      bulk.end();
       await pieces.all();
     }
     pieces.throwIfFailed();

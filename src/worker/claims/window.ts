@@ -1,0 +1,73 @@
+/**
+ * Sizes the claim window of one mount: how many runs may be claimed at once, and how long a run is; pure. It belongs to
+ * a worker, not to a file's table, so it carries over from file to file. Each table applies the window of one
+ * participant, its pacer, and the others copy that window so that they can take over.
+ *
+ * Arriving blocks go to all workers at once, so with a fast origin a few claims saturate the links. An object store has
+ * a low throughput per connection, so the window also grows while that raises the worker's throughput. A run takes a
+ * fixed time, which makes it one block on slow links.
+ */
+
+import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
+import { noteProgress, type Progress, recentRate } from "./participant.ts";
+import type { WindowSize } from "./report.ts";
+
+export type WindowLimits = {
+  /** Initial number of concurrent claims, and that for a long ring, whose blocks are in flight at more workers. */
+  readonly claimsMax: number;
+  readonly claimsInLongRingMax: number;
+  /** The window grows to at most this many claims per worker. */
+  readonly readsPerWorkerMax: number;
+  /** Target duration of a run. */
+  readonly runMs: number;
+  /** Blocks in the longest run. */
+  readonly runBlocksMax: number;
+  /** The window covers at least this much transfer time, because claims take a while to be reported and replaced. */
+  readonly coveredMs: number;
+};
+
+/** Rings with more workers are long. */
+const longRing = 32;
+/** Period over which throughput is measured; at the start, the last interval. */
+const rateMs = 200;
+
+export class ClaimWindow {
+  /** Blocks that this worker receives per millisecond; 0 until measured. */
+  rate = 0;
+  readonly #limits: WindowLimits;
+  readonly #concurrency: AdaptiveConcurrency;
+  readonly #received: Progress = { marks: [], progress: 0, progressMs: 0 };
+
+  constructor(limits: WindowLimits) {
+    this.#limits = limits;
+    this.#concurrency = new AdaptiveConcurrency(limits.claimsMax, limits.claimsMax);
+  }
+
+  get size(): WindowSize {
+    const { runMs, runBlocksMax } = this.#limits;
+    const claims = this.#concurrency.atOnce;
+    return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor((runMs * this.rate) / claims))) };
+  }
+
+  /** Records the blocks, with fractions, that arrived in the last `elapsedMs`. Idle time between files is left out. */
+  measure(blocks: number, elapsedMs: number): void {
+    const received = this.#received;
+    noteProgress(received, received.progress + blocks, received.progressMs + elapsedMs);
+    this.rate = recentRate(received, rateMs) ?? recentRate(received, 1) ?? 0;
+  }
+
+  /** On the pacer, after `measure`. `missing`: blocks of all queued files that have not arrived. */
+  adjust(workers: number, missing: number): void {
+    const { claimsMax, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
+    const least = workers > longRing ? claimsInLongRingMax : claimsMax;
+    const most = workers * readsPerWorkerMax;
+    const covering = Math.min(most, Math.ceil((this.rate * coveredMs) / runBlocksMax));
+    this.#concurrency.setBounds(Math.max(least, covering), most);
+    this.#concurrency.look(this.#received.progress, missing, this.#received.progressMs);
+  }
+
+  /** On the other workers: copies the pacer's number of claims. */
+  follow(claims: number): void {
+    this.#concurrency.set(claims, this.#received.progress);
+  }
+}

@@ -1,0 +1,76 @@
+/** Real workers that load or read several files through the scheduler. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { JobId } from "../../base/ids.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+
+const readerLoads = { ...testLimits.readerLoads, bulkBytes: 16 * testBlockBytes, lingerMs: 50 };
+
+/** The keys of origin reads in the order of their start. Reads wait until `release` is called. */
+function holdReads({ memory }: TestCluster): { readonly keys: string[]; readonly release: () => void } {
+  const read = memory.read.bind(memory);
+  const keys: string[] = [];
+  const { promise, resolve } = Promise.withResolvers<void>();
+  memory.read = async (key, options) => {
+    keys.push(key);
+    await promise;
+    await read(key, options);
+  };
+  return { keys, release: resolve };
+}
+
+test("workers that load several files read them from the origin in order, and a preferred file next", async () => {
+  await withCluster(async (cluster) => {
+    const scheduler = { ...testLimits.scheduler, stallMs: 600_000 };
+    const workers = await cluster.addWorkers(3, { limits: { scheduler, loads: { ...testLimits.loads, filesMax: 3 } } });
+    const added = Array.from({ length: 5 }, () => cluster.addFile(40 * testBlockBytes));
+    const files = added.map(({ file }) => file);
+    const { keys, release } = holdReads(cluster);
+    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files });
+    const last = files[4] ?? assert.fail();
+    await cluster.until("it has begun", () => keys.length > 0 && workers.every((w) => w.status().loading === 5));
+    assert.deepEqual(new Set(keys), new Set([files[0]?.key]));
+    for (const { loads } of workers) loads.prefer([last.id]);
+    await cluster.until("the preferred file is read", () => keys.includes(last.key));
+    release();
+    const isLoaded = (): boolean => workers.every(({ cache }) => files.every(({ id }) => cache.get(id)?.isComplete));
+    await cluster.until("all is loaded", isLoaded, 60_000);
+    const order = [...new Set(keys)].map((key) => files.findIndex((file) => file.key === key));
+    assert.deepEqual(order.slice(0, 2), [0, 4]);
+    for (const worker of workers) {
+      for (const { file, bytes } of added) assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    }
+  });
+});
+
+test("workers whose readers read a cold file share it by claims, without a load", async () => {
+  await withCluster(async (cluster) => {
+    const workers = await cluster.addWorkers(4, { limits: { readerLoads } });
+    const { file, bytes } = cluster.addFile(80 * testBlockBytes + 7);
+    const { keys, release } = holdReads(cluster);
+    const bodies = Promise.all(workers.map((worker) => cluster.getBytes(worker, file.id)));
+    const joined = (): number =>
+      workers.reduce((sum, { claims }) => sum + (claims.service.table(file.id)?.participantCount ?? 0), 0);
+    await cluster.until("all take part", () => keys.length > 0 && joined() === workers.length);
+    release();
+    for (const body of await bodies) assert.ok(body.equals(bytes));
+    assert.ok(cluster.origin.originBytes() < 1.2 * file.sizeBytes, `${cluster.origin.originBytes()} bytes`);
+  });
+});
+
+test("a short read starts no load, and the load of a reader that leaves ends", async () => {
+  await withCluster(async (cluster) => {
+    const [worker = assert.fail()] = await cluster.addWorkers(2, { limits: { readerLoads } });
+    const { file } = cluster.addFile(400 * testBlockBytes);
+    await cluster.getBytes(worker, file.id, { range: `bytes=0-${20 * testBlockBytes - 1}` });
+    assert.equal(cluster.origin.originBytes(), 20 * testBlockBytes);
+    const cached = worker.cache.get(file.id) ?? assert.fail();
+    const { release } = holdReads(cluster);
+    const response = await cluster.get(worker, file.id);
+    await cluster.until("it is loaded for the reader", () => worker.claims.of(cached) !== undefined);
+    response.destroy();
+    await cluster.until("the load has ended", () => worker.claims.of(cached) === undefined);
+    release();
+  });
+});

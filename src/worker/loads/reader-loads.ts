@@ -1,0 +1,111 @@
+/**
+ * Loads files that readers are reading in bulk. Nodes that start an engine at the same time then share the file by
+ * claims, like a load, instead of asking each block's owner. Such a load is best effort: it ends soon after the last
+ * read, and if it fails, readers fetch their own blocks and get their own errors.
+ */
+
+import { MiB } from "../../base/units.ts";
+import type { Clock, Timer } from "../../io/clock.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { loadPriority } from "../slots.ts";
+import type { Claims } from "./claims.ts";
+import type { Scheduler } from "./scheduler.ts";
+
+export type ReaderLoadsLimits = {
+  /** A file is loaded when reads have asked for this much of it, and at least as much is missing. */
+  readonly bulkBytes: number;
+  /** Reads must also have asked for this fraction of the file, which bounds the bytes that are fetched in vain. */
+  readonly bulkShare: number;
+  /** How long the load continues after the last read, to bridge the gaps between range requests. */
+  readonly lingerMs: number;
+  /** Files loaded for readers at once. */
+  readonly filesMax: number;
+  /** Files for which requested bytes are counted at once. */
+  readonly countedFilesMax: number;
+};
+
+export const readerLoadsLimits: ReaderLoadsLimits = {
+  bulkBytes: 64 * MiB,
+  bulkShare: 1 / 8,
+  lingerMs: 1000,
+  filesMax: 32,
+  countedFilesMax: 1024,
+};
+
+export type ReaderLoadsDependencies = {
+  readonly clock: Clock;
+  readonly limits: ReaderLoadsLimits;
+  readonly claims: Pick<Claims, "areFor">;
+  readonly scheduler: Scheduler<CachedFile>;
+};
+
+export type BulkRead = {
+  /** The scheduler fetches ahead of this read. Its own prefetch would cut the runs into single blocks. */
+  isScheduled(): boolean;
+  end(): void;
+};
+
+type Demand = { readers: number; bytes: number; linger?: Timer; load?: AbortController };
+
+const unscheduled: BulkRead = { isScheduled: () => false, end: () => {} };
+/** Ahead of all load jobs, but behind the block that a reader waits for. */
+const position = { priority: loadPriority(9), order: Number.MIN_SAFE_INTEGER, isForReaders: true };
+
+export class ReaderLoads {
+  readonly #deps: ReaderLoadsDependencies;
+  readonly #demands = new Map<CachedFile, Demand>();
+  readonly #loads = new Map<Demand, Promise<void>>();
+  #isClosed = false;
+
+  constructor(dependencies: ReaderLoadsDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Call when a read of `lengthBytes` begins. */
+  begin(file: CachedFile, lengthBytes: number): BulkRead {
+    if (file.isFull || file.isPassing || this.#isClosed) return unscheduled;
+    const { clock, limits, claims } = this.#deps;
+    const { sizeBytes } = file.descriptor;
+    const isLarge = sizeBytes - file.heldBytes >= limits.bulkBytes && this.#demands.size < limits.countedFilesMax;
+    if (!this.#demands.has(file) && !(isLarge && claims.areFor(file))) return unscheduled;
+    const demand = this.#demands.get(file) ?? { readers: 0, bytes: 0 };
+    this.#demands.set(file, demand);
+    demand.linger?.clear();
+    demand.readers++;
+    demand.bytes += lengthBytes;
+    const isBulk = demand.bytes >= Math.max(limits.bulkBytes, limits.bulkShare * sizeBytes);
+    if (isBulk && demand.load === undefined && this.#loads.size < limits.filesMax) this.#load(file, demand);
+    return {
+      isScheduled: () => lengthBytes >= limits.bulkBytes && this.#loads.has(demand),
+      end: () => {
+        if (--demand.readers > 0 || this.#isClosed) return;
+        demand.linger = clock.timer(limits.lingerMs, () => this.#end(file, demand));
+      },
+    };
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    for (const [file, demand] of this.#demands) this.#end(file, demand);
+    await Promise.all(this.#loads.values());
+  }
+
+  #load(file: CachedFile, demand: Demand): void {
+    demand.load = new AbortController();
+    file.protect();
+    const load = this.#deps.scheduler
+      .fetch(file, { ...position, signal: demand.load.signal })
+      .catch(() => {})
+      .finally(() => {
+        file.unprotect();
+        this.#loads.delete(demand);
+      });
+    this.#loads.set(demand, load);
+  }
+
+  #end(file: CachedFile, { linger, load }: Demand): void {
+    linger?.clear();
+    load?.abort();
+    this.#demands.delete(file);
+  }
+}

@@ -1,0 +1,108 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { claimLimits } from "../claims/table.ts";
+import { type FileRequest, type ScheduledFile, Scheduler, schedulerLimits } from "./scheduler.ts";
+
+class TestFile implements ScheduledFile {
+  readonly descriptor: FileDescriptor;
+  readonly blockCount: number;
+  readonly blocks = new Set<number>();
+
+  constructor(path: string, blockCount: number, mountId = 1) {
+    this.descriptor = { path, mountId, sizeBytes: blockCount, blockSizeBytes: 1 } as FileDescriptor;
+    this.blockCount = blockCount;
+  }
+
+  get heldBytes(): number {
+    return this.blocks.size;
+  }
+
+  get isFull(): boolean {
+    return this.blocks.size === this.blockCount;
+  }
+
+  has(block: BlockIndex): boolean {
+    return this.blocks.has(block);
+  }
+}
+
+type Run = { readonly name: string; readonly finish: () => void; readonly fail: (error: Error) => void };
+
+/** A worker without peers that requests three runs at once. `open` has the unfinished runs, oldest first. */
+function setUp() {
+  const clock = new ManualClock();
+  const open: Run[] = [];
+  const scheduler = new Scheduler<TestFile>({
+    clock,
+    limits: { ...claimLimits, ...schedulerLimits, claimsMax: 1, runsAheadMax: 3, runsMin: 2, runBlocksMax: 4 },
+    claims: { areFor: () => false, begin: () => assert.fail(), end: () => assert.fail() },
+    fetcher: {
+      bringsInAll: true,
+      underWay: () => [],
+      startRun: (file, blocks) => {
+        const { promise: stored, resolve, reject: fail } = Promise.withResolvers<void>();
+        const finish = (): void => {
+          for (const block of blocks) file.blocks.add(block);
+          resolve();
+        };
+        open.push({ name: `${file.descriptor.path}${blocks.join("")}`, finish, fail });
+        return [{ stored }];
+      },
+    },
+  });
+  const fetch = (file: TestFile, request: Partial<FileRequest> = {}): Promise<void> =>
+    scheduler.fetch(file, { priority: 5, order: 0, signal: new AbortController().signal, ...request });
+  const names = async (): Promise<string[]> => {
+    await clock.advance(0);
+    return open.map(({ name }) => name);
+  };
+  return { clock, open, fetch, names };
+}
+
+test("runs are requested in file order, and the next file starts while the last run of one is in flight", async () => {
+  const { open, fetch, names } = setUp();
+  const done = [fetch(new TestFile("b", 8), { order: 2 }), fetch(new TestFile("a", 8), { order: 1 })];
+  assert.deepEqual(await names(), ["a0123", "a4567", "b0123"]);
+  open.shift()?.finish();
+  assert.deepEqual(await names(), ["a4567", "b0123", "b4567"]);
+  while ((await names()).length > 0) open.shift()?.finish();
+  await Promise.all(done);
+});
+
+test("a file of higher priority and a file of another mount do not wait for the queue", async () => {
+  const { fetch, names } = setUp();
+  void fetch(new TestFile("a", 40));
+  await names();
+  void fetch(new TestFile("urgent", 4), { priority: 1 });
+  void fetch(new TestFile("other", 1, 2));
+  assert.deepEqual(await names(), ["a0123", "a4567", "a891011", "urgent0123", "other0"]);
+});
+
+test("a file that receives nothing is passed by the next one", async () => {
+  const { clock, fetch, names } = setUp();
+  void fetch(new TestFile("a", 40));
+  void fetch(new TestFile("b", 4));
+  await clock.advance(schedulerLimits.stallMs - 200);
+  assert.deepEqual(await names(), ["a0123", "a4567", "a891011"]);
+  await clock.advance(400);
+  assert.deepEqual(await names(), ["a0123", "a4567", "a891011", "b0123"]);
+});
+
+test("requests for one file share its runs, outlive each other, and fail together", async () => {
+  const { open, fetch, names } = setUp();
+  const file = new TestFile("a", 13);
+  const cancel = new AbortController();
+  const cancelled = assert.rejects(fetch(file, { signal: cancel.signal }), /cancelled/);
+  const failed = [fetch(file), fetch(file)].map((done) => assert.rejects(done, /broken/));
+  assert.deepEqual(await names(), ["a0123", "a4567", "a891011"]);
+  cancel.abort(new Error("cancelled"));
+  await cancelled;
+  open.shift()?.finish();
+  assert.deepEqual(await names(), ["a4567", "a891011", "a12"]);
+  open.shift()?.fail(new HeadpondError("under-store", "broken"));
+  await Promise.all(failed);
+});

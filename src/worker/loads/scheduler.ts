@@ -1,0 +1,305 @@
+/**
+ * Fetches whole files as one pipeline per mount. Files are queued by priority and order, and their runs are requested
+ * in that order, so files complete one after the other while the transfers in flight span file boundaries.
+ *
+ * With peers, a file's runs are those that its claim table hands out. The worker joins the table shortly before the
+ * file's turn and reports how many blocks are queued ahead of it, which the table subtracts from the shared window.
+ * Without claims, the scheduler cuts the runs itself. A file that stalls is passed by the files behind it.
+ */
+
+import { BlockBitmap } from "../../base/blocks.ts";
+import { toHeadpondError } from "../../base/errors.ts";
+import type { BlockIndex, MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { isFeeding } from "../claims/route.ts";
+import type { ClaimSession, SessionUser } from "../claims/session.ts";
+import { ClaimWindow, type WindowLimits } from "../claims/window.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
+import type { Priority } from "../slots.ts";
+
+export type SchedulerLimits = {
+  /** Runs of one mount requested at once, or three times the claim window if that is more. The fetcher limits transfers. */
+  readonly runsAheadMax: number;
+  /** Without claims, runs are shortened until the queued files make at least this many. */
+  readonly runsMin: number;
+  /** How long before a file's turn the worker joins its claim table. */
+  readonly joinAheadMs: number;
+  /** After this long without a byte, the first file of a queue no longer holds up the others. */
+  readonly stallMs: number;
+  /** Interval between throughput measurements. */
+  readonly tickMs: number;
+  /** How long a mount's window is remembered after its last file. */
+  readonly rememberMs: number;
+};
+
+export const schedulerLimits: SchedulerLimits = {
+  runsAheadMax: 64,
+  runsMin: 48,
+  joinAheadMs: 1000,
+  stallMs: 3000,
+  tickMs: 50,
+  rememberMs: 30_000,
+};
+
+export type ScheduledFile = Pick<CachedFile, "descriptor" | "blockCount" | "heldBytes" | "isFull" | "has">;
+
+export type SchedulerDependencies<F extends ScheduledFile> = {
+  readonly clock: Clock;
+  readonly limits: SchedulerLimits & WindowLimits;
+  readonly claims: {
+    /** Whether the file is shared out by claims. */
+    areFor(file: F): boolean;
+    begin(file: F, user: SessionUser): ClaimSession;
+    end(file: F): Promise<void>;
+  };
+  readonly fetcher: {
+    /** No peer owns blocks, so consecutive blocks have one source even without claims. */
+    readonly bringsInAll: boolean;
+    startRun(
+      file: F,
+      blocks: readonly BlockIndex[],
+      options: { readonly priority: Priority },
+    ): readonly { readonly stored: Promise<void> }[];
+    underWay(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
+  };
+};
+
+export type FileRequest = {
+  readonly priority: Priority;
+  /** Position among the files of one priority; lower goes first. Ties go by path, which all workers agree on. */
+  readonly order: number;
+  /** Readers wait for the file, so the worker joins its table at once. */
+  readonly isForReaders?: boolean;
+  readonly signal: AbortSignal;
+};
+
+export class Scheduler<F extends ScheduledFile> {
+  readonly #deps: SchedulerDependencies<F>;
+  readonly #queues = new Map<MountId, MountQueue<F>>();
+
+  constructor(dependencies: SchedulerDependencies<F>) {
+    this.#deps = dependencies;
+  }
+
+  /**
+   * Resolves when every block has been fetched once. Rejects with the first block's error or the signal's reason; runs
+   * that have started continue. Requests for one file share its transfers, at the best position among them.
+   */
+  fetch(file: F, request: FileRequest): Promise<void> {
+    for (const [mountId, queue] of this.#queues) if (queue.isExpired) this.#queues.delete(mountId);
+    return getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps)).fetch(file, request);
+  }
+}
+
+/** A queued file. */
+class Entry<F extends ScheduledFile> {
+  readonly file: F;
+  readonly requests = new Set<FileRequest>();
+  readonly ended = Promise.withResolvers<void>();
+  /** Blocks that are in `pending`, have been requested, or were already cached. */
+  readonly planned: BlockBitmap;
+  readonly pending: (readonly BlockIndex[])[] = [];
+  running = 0;
+  session: ClaimSession | undefined;
+  /** Claims of the session that have been planned. */
+  claimsSeen = 0;
+  /** The blocks here at the last tick, with fractions. */
+  received: number;
+  idleMs = 0;
+  /** Blocks missing from the files before and after this one. */
+  position = { before: 0, after: 0 };
+
+  constructor(file: F) {
+    this.file = file;
+    this.planned = new BlockBitmap(file.blockCount);
+    this.received = file.heldBytes / file.descriptor.blockSizeBytes;
+  }
+
+  /** The request that decides the file's position. */
+  get request(): FileRequest {
+    return [...this.requests].reduce((best, other) => (compareRequests(other, best) < 0 ? other : best));
+  }
+
+  get missing(): number {
+    const { sizeBytes, blockSizeBytes } = this.file.descriptor;
+    return Math.max(0, sizeBytes / blockSizeBytes - this.received);
+  }
+}
+
+class MountQueue<F extends ScheduledFile> {
+  readonly #deps: SchedulerDependencies<F>;
+  readonly #window: ClaimWindow;
+  #entries: Entry<F>[] = [];
+  /** Workers that share the current or last file. The next table need not wait for more. */
+  #workers: number | undefined;
+  #ticks: ProgressWatchdog | undefined;
+  #tickedMs = 0;
+
+  constructor(dependencies: SchedulerDependencies<F>) {
+    this.#deps = dependencies;
+    this.#window = new ClaimWindow(dependencies.limits);
+  }
+
+  get isExpired(): boolean {
+    const { clock, limits } = this.#deps;
+    return this.#entries.length === 0 && clock.monotonicMs() - this.#tickedMs > limits.rememberMs;
+  }
+
+  async fetch(file: F, request: FileRequest): Promise<void> {
+    const { clock, limits, claims } = this.#deps;
+    if (this.#entries.length === 0) {
+      this.#tickedMs = clock.monotonicMs();
+      this.#ticks = new ProgressWatchdog({ clock, intervalMs: limits.tickMs, progress: () => 0, check: this.#tick });
+    }
+    const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
+    if (entry.requests.size === 0) this.#entries.push(entry);
+    entry.requests.add(request);
+    this.#sort();
+    // Files that are requested together are queued together before any of them is planned.
+    void Promise.resolve().then(this.#advance);
+    try {
+      await untilAborted(entry.ended.promise, request.signal);
+    } finally {
+      entry.requests.delete(request);
+      if (entry.requests.size === 0) {
+        this.#entries = this.#entries.filter((other) => other !== entry);
+        if (this.#entries.length === 0) this.#ticks?.stop();
+        const ending = entry.session === undefined ? undefined : claims.end(file);
+        this.#advance();
+        await ending;
+      }
+    }
+  }
+
+  #sort(): void {
+    const pathOf = ({ file }: Entry<F>): string => file.descriptor.path;
+    this.#entries.sort((a, b) => compareRequests(a.request, b.request) || (pathOf(a) < pathOf(b) ? -1 : 1));
+  }
+
+  /** Joins the tables of files whose turn is near, and requests runs in queue order. */
+  readonly #advance = (): void => {
+    const { limits } = this.#deps;
+    const { claims, run } = this.#window.size;
+    // The pacer may double the window at any moment.
+    const near = 2 * claims * run + this.#window.rate * limits.joinAheadMs;
+    let runsBefore = 0;
+    let before = 0;
+    let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
+    for (const entry of this.#entries) {
+      after -= entry.missing;
+      entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
+      if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
+      else if (!entry.planned.isFull) this.#plan(entry, before <= near);
+      const runsMax =
+        (isOutsideRing(entry.session) ? 1.5 * claims : Math.max(limits.runsAheadMax, 3 * claims)) - runsBefore;
+      while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, entry.pending.shift() ?? []);
+      if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
+      if (entry.idleMs >= limits.stallMs) continue;
+      before += entry.missing;
+      runsBefore += entry.running;
+    }
+  };
+
+  /** Adds the runs that have become known to `pending`. */
+  #plan(entry: Entry<F>, isNear: boolean): void {
+    const { claims, fetcher, limits } = this.#deps;
+    const { file, planned, pending, position } = entry;
+    if (entry.session === undefined && claims.areFor(file)) {
+      // Without a session, a waiting reader would fetch from owners what its peers are claiming.
+      if (!isNear && entry.request.isForReaders !== true) return;
+      entry.session = claims.begin(file, this.#userOf(entry));
+    }
+    if (entry.session?.isClosed === false) {
+      const { view } = entry.session;
+      const news = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
+      entry.claimsSeen = view.claimed.length;
+      for (const blocks of view.runs(news)) pending.push(blocks as readonly BlockIndex[]);
+      return;
+    }
+    const even = Math.floor((position.before + entry.missing + position.after) / limits.runsMin);
+    const runBlocks = fetcher.bringsInAll ? Math.max(1, Math.min(limits.runBlocksMax, even)) : 1;
+    for (let first = 0; first < file.blockCount; first += runBlocks) {
+      const length = Math.min(runBlocks, file.blockCount - first);
+      pending.push(Array.from({ length }, (_, i) => (first + i) as BlockIndex).filter((block) => planned.add(block)));
+    }
+  }
+
+  #userOf(entry: Entry<F>): SessionUser {
+    return {
+      onUpdate: this.#advance,
+      schedule: () => ({
+        queue: entry.position,
+        window: this.#window.size,
+        ...((entry.request.isForReaders === true || entry.position.before > 0) && this.#workers !== undefined
+          ? { expects: this.#workers }
+          : {}),
+      }),
+    };
+  }
+
+  #start(entry: Entry<F>, run: readonly BlockIndex[]): void {
+    const { file } = entry;
+    const blocks = run.filter((block) => !file.has(block));
+    if (blocks.length === 0) return;
+    entry.running++;
+    const fills = this.#deps.fetcher.startRun(file, blocks, { priority: entry.request.priority });
+    Promise.all(fills.map(({ stored }) => stored)).then(
+      () => {
+        entry.running--;
+        this.#advance();
+      },
+      (error: unknown) => entry.ended.reject(toHeadpondError(error)),
+    );
+  }
+
+  /** Measures throughput, adjusts the window, and detects a stalled file. */
+  readonly #tick = (): void => {
+    const { clock, limits, fetcher } = this.#deps;
+    const elapsedMs = clock.monotonicMs() - this.#tickedMs;
+    this.#tickedMs += elapsedMs;
+    let blocks = 0;
+    for (const entry of this.#entries) {
+      const { file, running, session, position } = entry;
+      const arriving = running === 0 && session === undefined ? [] : fetcher.underWay(file);
+      const bytes = arriving.reduce((sum, fill) => sum + (file.has(fill.block) ? 0 : fill.bytes), file.heldBytes);
+      const received = bytes / file.descriptor.blockSizeBytes;
+      if (received > entry.received) entry.idleMs = 0;
+      else if (position.before === 0) entry.idleMs += limits.tickMs;
+      blocks += Math.max(0, received - entry.received);
+      entry.received = received;
+    }
+    this.#window.measure(blocks, elapsedMs);
+    this.#pace();
+    this.#sort();
+    this.#advance();
+  };
+
+  /** The first table with unclaimed blocks decides whether this worker is the pacer. */
+  #pace(): void {
+    const open = this.#entries.filter(({ session, planned }) => session?.isClosed === false && !planned.isFull);
+    const view = open[0]?.session?.view;
+    if (view?.isPlaced === true) this.#workers = view.participants.length;
+    if (view?.pacer === undefined) return;
+    if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer.claims);
+    const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
+    this.#window.adjust(view.participants.length, missing);
+    const { claims, run } = this.#window.size;
+    // Regular reports would be too late for a changed window, and for a table whose turn begins.
+    for (const { session, position, planned } of open) {
+      const isDue = position.before < claims * run && (position.before > 0 || planned.count === 0);
+      if (isDue || (position.before === 0 && claims * run !== view.pacer.claims * view.pacer.run)) session?.hurry();
+    }
+  }
+}
+
+/** Such a worker finds many blocks ready. Fetching all at once would deliver none early, to it or to its followers. */
+function isOutsideRing(session: ClaimSession | undefined): boolean {
+  return session?.isClosed === false && !isFeeding(session.view.plan, session.view.self);
+}
+
+function compareRequests(a: FileRequest, b: FileRequest): number {
+  return a.priority - b.priority || a.order - b.order;
+}
