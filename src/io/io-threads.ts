@@ -12,6 +12,7 @@ import { type ErrorDocument, errorFromDocument, HeadpondError } from "../base/er
 import { untilAborted } from "../base/until-aborted.ts";
 import { type Logger, silentLogger } from "./logger.ts";
 import { type SharedMemory, sharedMemories } from "./system/shared-buffers.ts";
+import { systemCalls } from "./system/system-calls.ts";
 
 /** Work that can run on any thread. Its input, output, updates and replies must survive a structured clone. */
 export type Operation<Input, Output, Update = never, Reply = void> = {
@@ -72,6 +73,8 @@ export class IoThreads {
   /** Resolves when the first thread is ready or has failed. With `countMax` 0, operations run on the calling thread. */
   static async open(options: { readonly countMax: number; readonly logger: Logger }): Promise<IoThreads> {
     const threads = new IoThreads(options.countMax, options.logger);
+    // Native code is loaded by one thread at a time.
+    if (options.countMax > 0) await systemCalls();
     await threads.#grow()?.started;
     return threads;
   }
