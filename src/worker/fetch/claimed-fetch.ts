@@ -62,24 +62,24 @@ export type ClaimedFetchDependencies<R extends ClaimedResources> = {
 
 /**
  * Fetches ascending blocks of one claimant in one request to the upstream neighbour. Blocks that do not arrive keep
- * their bytes and continue individually. Resolves with the neighbour if it should be skipped then. Never rejects.
+ * their bytes and are left to the caller. Resolves with the neighbour if it should be skipped then. Never rejects.
  */
 export async function fetchRun<R extends ClaimedResources>(
   run: readonly R[],
   dependencies: ClaimedFetchDependencies<R>,
   onBlock: (resources: R, stored: Promise<void>) => void,
 ): Promise<WorkerId | undefined> {
-  const { session, members, sources, logger } = dependencies;
+  const { session, members, sources, logger, passOver } = dependencies;
   const { view } = session;
   const { block, file } = (run[0] as R).fill;
   // The response has consecutive blocks, so a block that is cached or fetched separately ends the run.
   const gap = run.findIndex(({ fill }, at) => fill.block !== block + at);
   const runResources = gap < 0 ? run : run.slice(0, gap);
-  if (runResources.length < 2) return undefined;
+  if (runResources.length < 2) return passOver;
   const fills = runResources.map(({ fill }) => fill);
   const claimant = view.claimant(block);
-  const worker = view.route(block)?.[0];
-  if (claimant === undefined || worker === undefined || !view.isPlaced || members.isSuspected(worker)) return undefined;
+  const worker = view.route(block)?.find((each) => !members.isSuspected(each) && (each !== passOver || each === claimant));
+  if (claimant === undefined || worker === undefined || !view.isPlaced) return undefined;
   const attempt = new AbortController();
   const watch = watchAttempt(dependencies, fills, worker, claimant, attempt);
   const question = { worker, skipped: [], heldOnly: false, claimant, signal: attempt.signal };

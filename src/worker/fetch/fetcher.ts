@@ -135,8 +135,8 @@ export class Fetcher {
   readonly chains: BlockChains;
   readonly #deps: FetcherDependencies;
   readonly #fills = new Map<string, Fill>();
-  /** Of fills that wait for others of their run: lets them go their own way at once. */
-  readonly #waiting = new Map<Fill, () => void>();
+  /** Fills that wait for the first block of their broken run. `isOwn`: this worker was to read that run itself. */
+  readonly #waiting = new Map<Fill, Pick<Turn, "resolve"> & { readonly isOwn: boolean }>();
   /** Fills that wait for the owners of their blocks. */
   readonly #askOwners = new Map<Fill, { readonly attempt: AbortController; readonly sinceMs: number }>();
   readonly #running = new Set<Promise<void>>();
@@ -235,18 +235,16 @@ export class Fetcher {
 
   /** The same for ascending blocks of one claimant. Those that are consecutive and not under way form one run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
-    const runs: Turn[][] = [];
+    const turns: Turn[] = [];
     const fills = blocks.map((block) => {
       if (blocks.length === 1 || file.isPassing || file.has(block)) return this.start(file, block, options);
       return this.#begin(file, block, options, (fill) => {
         const turn = { resources: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
-        const run = runs.at(-1);
-        if (run?.at(-1)?.resources.fill.block === block - 1 && run.length < runBlocksLimit) run.push(turn);
-        else runs.push([turn]);
+        turns.push(turn);
         return this.#run(fill, () => this.#receiveInTurn(turn));
       });
     });
-    for (const run of runs) void this.#fetchBlockRun(run);
+    this.#fetchInRuns(turns);
     return fills;
   }
 
@@ -260,7 +258,7 @@ export class Fetcher {
       if (options.priority < running.priority) {
         running.priority = options.priority;
         // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
-        if (options.priority === readerPriority) this.#waiting.get(running)?.();
+        if (options.priority === readerPriority) this.#stopWaiting(running);
       }
       return running;
     }
@@ -393,6 +391,8 @@ export class Fetcher {
   isClaimUnderWay(file: CachedFile, block: BlockIndex): boolean {
     const fill = this.#fills.get(warmKey(file.id, block));
     if (fill?.file !== file) return false;
+    // The claim has moved here, and others wait for the block.
+    if (this.#waiting.get(fill)?.isOwn === false) this.#stopWaiting(fill);
     const waiting = this.#askOwners.get(fill);
     if (waiting === undefined || fill.readsOrigin || fill.filledBytes > 0) return true;
     const { clock, claims } = this.#deps;
@@ -463,38 +463,65 @@ export class Fetcher {
     }
   }
 
-  /** Blocks that do not arrive with their run are fetched individually: a neighbour's at once, and own ones in turn. */
-  async #fetchBlockRun(run: readonly Turn[]): Promise<void> {
+  /** Splits ascending blocks into runs: consecutive blocks of one claimant. */
+  #fetchInRuns(turns: readonly Turn[], passOver?: WorkerId): void {
+    const runs: Turn[][] = [];
+    for (const turn of turns) {
+      const { file, block } = turn.resources.fill;
+      const view = this.#deps.claims.of(file)?.view;
+      const run = runs.at(-1) ?? [];
+      const follows = run.at(-1)?.resources.fill.block === block - 1 && run.length < runBlocksLimit;
+      if (follows && view?.claimant(block) === view?.claimant(block - 1)) run.push(turn);
+      else runs.push([turn]);
+    }
+    for (const run of runs) void this.#fetchRun(run, passOver);
+  }
+
+  /**
+   * If the run breaks, its first missing block is fetched alone, with the full search for a source. The others wait for
+   * it and then form a run again: fetching them all alone would add load just when the cluster is overloaded.
+   */
+  async #fetchRun(run: readonly Turn[], stalled: WorkerId | undefined): Promise<void> {
     const { members, logger, clock, claims, limits } = this.#deps;
     const { file, block } = (run[0] as Turn).resources.fill;
     await members.waitForFirst(limits.firstListWaitMs);
     const session = this.isLoading(file) ? claims.of(file) : undefined;
+    const claimant = session?.view.claimant(block);
+    const isOwn = session === undefined ? this.bringsInAll : claimant === members.self;
     const missing = new Map(run.map((turn) => [turn.resources, turn]));
     const onBlock: OnBlock = (resources, stored) => {
       missing.get(resources)?.resolve({ stored });
       missing.delete(resources);
     };
     const dependencies = { members, clock, logger, sources: this.#sources, signal: this.#closing.signal };
-    if (session === undefined ? this.bringsInAll : session.view.claimant(block) === members.self) {
+    let passOver = stalled;
+    const fetchAlone = (): void => {
+      for (const { resolve } of missing.values()) resolve({ passOver });
+    };
+    if (file.directory.state !== "healthy" || (!isOwn && claimant === undefined)) return fetchAlone();
+    if (isOwn) {
       const error = await fetchOwnRun([...missing.keys()], { ...dependencies, session }, onBlock);
-      if (error === undefined) return this.#inTurn([...missing.values()]);
-      for (const { reject } of missing.values()) reject(error);
-      return;
+      if (error !== undefined) return [...missing.values()].forEach(({ reject }) => reject(error));
+    } else if (session !== undefined) {
+      passOver = await fetchRun([...missing.keys()], { ...dependencies, session, passOver }, onBlock);
     }
-    const passOver = session && (await fetchRun([...missing.keys()], { ...dependencies, session }, onBlock));
-    for (const { resolve } of missing.values()) resolve({ passOver });
+    const [first, ...rest] = missing.values();
+    if (first === undefined) return;
+    first.resolve({ passOver });
+    for (const { resources, resolve } of rest) this.#waiting.set(resources.fill, { isOwn, resolve });
+    const hasArrived = await first.resources.fill.verified.then(
+      () => true,
+      () => false,
+    );
+    const waiting = rest.filter(({ resources }) => this.#waiting.delete(resources.fill));
+    if (hasArrived) this.#fetchInRuns(waiting, passOver);
+    else fetchAlone();
   }
 
-  async #inTurn(run: readonly Turn[]): Promise<void> {
-    for (const { resources, resolve } of run) {
-      if (resources.fill.priority === readerPriority) resolve({});
-      else this.#waiting.set(resources.fill, () => resolve({}));
-    }
-    for (const { resources, resolve } of run) {
-      this.#waiting.delete(resources.fill);
-      resolve({});
-      await resources.fill.verified.catch(() => {});
-    }
+  /** Lets a block that waits for the first of its broken run go alone at once. */
+  #stopWaiting(fill: Fill): void {
+    this.#waiting.get(fill)?.resolve({});
+    this.#waiting.delete(fill);
   }
 
   /** Many blocks of it may have been on their way. */

@@ -49,7 +49,7 @@ export class Run {
   /** The first block, and the bytes of all. */
   readonly block: BlockIndex;
   readonly length: number;
-  /** The disk did not take a block. The source is not at fault, and the rest is fetched block by block. */
+  /** The disk did not take a block. The source is not at fault, so it is not asked again for this run. */
   hasDiskFailed = false;
   readonly #blocks: readonly FillResources[];
   readonly #last: FillResources;
