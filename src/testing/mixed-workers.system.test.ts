@@ -21,14 +21,19 @@ for (const release of ["a514ed5", "3dba2e0b"]) {
   const isKnown = spawnSync("git", ["cat-file", "-e", `${release}^{commit}`], { cwd: root }).status === 0;
   const skip = !isKnown && `the history of this checkout lacks ${release}`;
 
-  test(`workers of ${release} load with new ones, and their caches open whole`, { skip, timeout: 300_000 }, async () => {
+  test(`workers of ${release} load with new ones, and their caches open whole`, {
+    skip,
+    timeout: 300_000,
+  }, async () => {
     const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
     const origin = await FaultOrigin.start();
     const running: StartedRole[] = [];
     try {
       const old = join(directory, "old");
       await mkdir(old);
-      execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', release, old], { cwd: root });
+      execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', release, old], {
+        cwd: root,
+      });
       await symlink(join(root, "node_modules"), join(old, "node_modules"));
       // Replaces the program in the command line: `node PROGRAM ARGS`.
       const asOld = { prefix: ["bash", "-c", 'exec "$1" "$0" "$3" "$4" "$5" "$6"', join(old, "bin", "headpond")] };

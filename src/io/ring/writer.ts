@@ -129,10 +129,13 @@ export class RingWriter {
     );
     const write = this.#allocated
       .then(() => fileAt(file).write(bytes, at))
-      .catch((error: unknown) => {
-        this.failure ??= { message: (error as Error).message, code: errnoOf(error) };
-      });
-    this.#writes = Promise.all([this.#writes, write]).then(() => {
+      .then(
+        () => undefined,
+        (error: unknown): WriteFailure => ({ message: (error as Error).message, code: errnoOf(error) }),
+      );
+    // Writes count in order, so that the blocks before a failed one are kept.
+    this.#writes = Promise.all([write, this.#writes]).then(([failure]) => {
+      this.failure ??= failure;
       if (this.failure !== undefined) return ring.wake();
       ring.set("written", block + 1);
       return this.#onWritten();

@@ -78,7 +78,9 @@ export async function fetchRun<R extends ClaimedResources>(
   if (runResources.length < 2) return passOver;
   const fills = runResources.map(({ fill }) => fill);
   const claimant = view.claimant(block);
-  const worker = view.route(block)?.find((each) => !members.isSuspected(each) && (each !== passOver || each === claimant));
+  const worker = view
+    .route(block)
+    ?.find((each) => !members.isSuspected(each) && (each !== passOver || each === claimant));
   if (claimant === undefined || worker === undefined || !view.isPlaced) return undefined;
   const attempt = new AbortController();
   const watch = watchAttempt(dependencies, fills, worker, claimant, attempt);
