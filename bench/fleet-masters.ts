@@ -106,7 +106,7 @@ function spentBy({ role, rpc }: MasterNode): Spent {
 }
 
 /** The simulated workers, in processes of their own. */
-class Fleet {
+export class Fleet {
   readonly #count: number;
   readonly #patienceMs: number;
   readonly #processes: { readonly running: ServerProcess; told: Told }[] = [];

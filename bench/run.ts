@@ -6,6 +6,7 @@
 
 import { parseArgs } from "node:util";
 import { chain } from "./chain.ts";
+import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
 import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
@@ -46,6 +47,7 @@ const benchmarks: readonly Benchmark[] = [
   s3Read,
   s3Clients,
   chain,
+  webConsole,
   estimate,
   loadSmall,
   loadUnshaped,

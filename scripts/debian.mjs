@@ -46,7 +46,7 @@ const programs = [
     gates: ["e2e", "system", "soak", "bench"],
   },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
-  { package: "chromium", program: "chromium", purpose: "the status page in a browser", gates: ["browser"] },
+  { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
   { package: "faketime", program: "faketime", purpose: "wall clocks that jump", gates: ["e2e", "system", "soak"] },
   {
     package: "python3-venv",

@@ -102,6 +102,11 @@ export const WorkerStatus = Type.Object({
   version: Type.Optional(Type.String()),
   /** From `worker.labels` and its Kubernetes Node. Absent if it has none. */
   labels: Type.Optional(Type.Record(Type.String(), Type.String({ maxLength: 63 }))),
+  /** The part of `usedBytes` that cannot be evicted. */
+  keptBytes: Type.Optional(Count),
+  /** Bytes per second that it receives from under stores, and from other workers. */
+  originRate: Type.Optional(Type.Number()),
+  peerRate: Type.Optional(Type.Number()),
 });
 export type WorkerStatus = Static<typeof WorkerStatus>;
 
@@ -368,6 +373,9 @@ export const JobStatus = Type.Object({
   reason: Type.Optional(Type.String()),
   /** Absent if the job loads all files. */
   selection: Type.Optional(FileSelection),
+  /** The price of its plan, and of direct reads by every worker. Absent if both are 0. */
+  plannedDollars: Type.Optional(Type.Number()),
+  copiesDollars: Type.Optional(Type.Number()),
 });
 export type JobStatus = Static<typeof JobStatus>;
 

@@ -60,7 +60,7 @@ export const settings = {
   ),
   "master.dir": text("/var/lib/headpond/master", "Directory of the journal and the state."),
   "master.rpc": address("0.0.0.0:7070", "Listen address for clients and workers."),
-  "master.http": address("0.0.0.0:7071", "Listen address for the status page, JSON API, health checks and metrics."),
+  "master.http": address("0.0.0.0:7071", "Listen address for the console, JSON API, health checks and metrics."),
   "master.advertise": optionalText(
     "Host name or address by which clients, workers and other masters reach this master. Default: the listen host, or its host in `journal.raft.members`.",
   ),

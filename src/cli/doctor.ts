@@ -5,6 +5,7 @@ import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
+import { checkStates, checkVoters, type Finding } from "../base/status/master-checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { holderOf } from "../io/tls/certificates.ts";
 import { daysLeft, fetchPeerCertificate, isOverdue } from "../io/tls/expiry.ts";
@@ -17,12 +18,6 @@ import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { version } from "./version.ts";
-
-type Finding = {
-  readonly check: string;
-  readonly state: "ok" | "warning" | "problem";
-  readonly message: string;
-};
 
 const workersNamedMax = 10;
 const nodeMajorMin = 24;
@@ -370,30 +365,4 @@ function checkElection(name: string, election: JournalStatus["election"]): Findi
   }
   if (candidates > 1) return [{ check, state: "ok", message: `${candidates} masters take part` }];
   return [{ check, state: "warning", message: "no other master takes part: start a second master" }];
-}
-
-/** Checks that a majority of voters is alive, and would be after one more failure. */
-function checkVoters({ masters }: ClusterStatus): Finding {
-  const voters = masters.filter(({ voter }) => voter);
-  const live = voters.filter(({ reachable }) => reachable !== false).length;
-  const majority = Math.floor(voters.length / 2) + 1;
-  const message = `${live} of ${voters.length} live, ${majority} decide`;
-  if (live < majority) return { check: "voters", state: "problem", message: `${message}: nothing can be changed` };
-  if (live > majority) return { check: "voters", state: "ok", message };
-  const advice = live < voters.length ? "bring back or replace the dead one" : "add one more master";
-  return { check: "voters", state: "warning", message: `${message}: the loss of one more stops changes, ${advice}` };
-}
-
-/** Masters that have applied the same entries have the same state. */
-function checkStates({ masters }: ClusterStatus): Finding {
-  const known = masters.filter(({ digest, digestIndex, reachable }) => {
-    return reachable !== false && digest !== "" && digestIndex !== undefined;
-  });
-  const byIndex = Map.groupBy(known, ({ digestIndex }) => digestIndex);
-  for (const [index, rows] of byIndex) {
-    if (new Set(rows.map(({ digest }) => digest)).size < 2) continue;
-    const shown = rows.map(({ id, digest }) => `${id} ${digest}`).join(", ");
-    return { check: "states", state: "problem", message: `they differ at entry ${index}: ${shown}` };
-  }
-  return { check: "states", state: "ok", message: "the same where the same entries are applied" };
 }

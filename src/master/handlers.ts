@@ -16,6 +16,7 @@ import type { MasterOptions } from "./options.ts";
 import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
 import type { ReplicationManager } from "./replication/replication-manager.ts";
+import type { Activity } from "./services/activity.ts";
 import type { BackupService } from "./services/backup.ts";
 import { renewCertificate } from "./services/certificates.ts";
 import type { DataService } from "./services/data.ts";
@@ -23,6 +24,7 @@ import type { EgressService } from "./services/egress.ts";
 import { moveStep } from "./services/journal-move.ts";
 import type { LeaseService } from "./services/leases.ts";
 import type { MemberService } from "./services/members.ts";
+import type { ModelSummaries } from "./services/model-summaries.ts";
 import type { MountService } from "./services/mounts.ts";
 import type { NamespaceService } from "./services/namespace.ts";
 import type { PriceService } from "./services/prices.ts";
@@ -50,6 +52,8 @@ export type Services = {
   readonly leases: LeaseService;
   readonly aliases: AliasService;
   readonly policies: PolicyService;
+  readonly summaries: ModelSummaries;
+  readonly activity: Activity;
   readonly events: EventLog;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
@@ -162,6 +166,16 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       const found = await models.list(path, request.limit ?? modelsListedDefault, filter);
       return { models: services.policies.labelled(found) };
     }),
+
+    modelPaths: async ({ search }) => {
+      await leadership.barrier({ consistency: "local" });
+      return { paths: await services.summaries.paths(search) };
+    },
+    modelSummaries: async (request) => {
+      await leadership.barrier({ consistency: "local" });
+      return { models: await services.summaries.of(request) };
+    },
+    activity: () => services.activity.read(),
 
     leases: settled((request) => services.leases.list(request)),
     prepareLease: leader((request) => services.leases.prepare(request)),

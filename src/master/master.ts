@@ -282,6 +282,7 @@ export class Master {
       await this.#clock.sleep(workerTickMs, signal).catch(() => {});
       if (signal.aborted) return;
       registry.tick();
+      this.#parts.activity.tick(this.#leading);
       void this.#parts.access.refresh();
       if (this.#leading && this.#accessIsDue && tick % accessEveryTicks === 0) void this.#applyConfiguredAccess();
       this.#followTime(tick % clocksEveryTicks === 0);

@@ -153,10 +153,19 @@ export function makeMaster(context: MasterContext) {
     automation,
     hooks,
   };
-  const { handlers, housekeeping, access, accessService } = makeServices(context, parts);
+  const { handlers, activity, housekeeping, access, accessService } = makeServices(context, parts);
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics });
-  const admin = new Admin({ id, handlers, hooks: hooks.incoming, metrics, clock, version, notReady: life.notReady });
+  const admin = new Admin({
+    id,
+    handlers,
+    hooks: hooks.incoming,
+    metrics,
+    clock,
+    version,
+    notReady: life.notReady,
+    stateAgeMs: () => leadership.readInfo({ consistency: "local" })?.staleMs,
+  });
   const http =
     context.http ??
     new HttpServer({
@@ -167,5 +176,5 @@ export function makeMaster(context: MasterContext) {
       tls: network.tls,
       admits: "pages",
     });
-  return { ...parts, housekeeping, access, accessService, handlers, rpc, http };
+  return { ...parts, activity, housekeeping, access, accessService, handlers, rpc, http };
 }

@@ -60,6 +60,7 @@ import {
   withHeldPosition,
 } from "../base/schema.ts";
 import { StagedUploads } from "../base/staged-uploads.ts";
+import { ClusterEvent, ModelSummary, ThroughputSample } from "../base/status/summaries.ts";
 import {
   AccessChange,
   AccessChangeOptions,
@@ -651,6 +652,24 @@ export const masterService = service("headpond.master", 1, {
     "load",
     Type.Object({ ...firstLoadFields, ...mutation, selection }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
+  ),
+  /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */
+  modelPaths: unary(
+    "modelPaths",
+    Type.Object({ search: Type.Optional(Type.String({ maxLength: 4096 })) }),
+    Type.Object({ paths: Type.Array(PathText) }),
+  ),
+  /** The state of some models, counted per region. Any master answers. */
+  modelSummaries: unary(
+    "modelSummaries",
+    Type.Object({ paths: Type.Array(PathText, { maxItems: 100 }), withWorkers: Type.Optional(Type.Boolean()) }),
+    Type.Object({ models: Type.Array(ModelSummary) }),
+  ),
+  /** This master's last hour of throughput, oldest first, and its latest events, newest first. */
+  activity: unary(
+    "activity",
+    Empty,
+    Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
   ),
   free: unary("free", Type.Object({ path: PathText }), FreedBytes),
   jobs: unary("jobs", Type.Object({ limit: Type.Optional(Count) }), Type.Object({ jobs: Type.Array(JobStatus) })),

@@ -174,6 +174,8 @@ async function get(url: string, bearer?: string): Promise<string> {
   return String(response.status);
 }
 
+const consoleViews = "models model loads load workers mounts files costs costs.csv events masters action".split(" ");
+
 /** Every GET route of the master, the worker and the gateways, for one path. */
 async function urlsFor(path: string): Promise<string[]> {
   const { cluster, files, hub, s3 } = gateways;
@@ -186,6 +188,7 @@ async function urlsFor(path: string): Promise<string[]> {
   const repository = path.replace("/models/", "");
   return [
     ...["/", ...pages, ...routes].map((route) => `${cluster.master.http}${route}?path=${path}&by=mount,store,model`),
+    ...consoleViews.map((view) => `${cluster.master.http}/${view}?path=${path}&id=1&name=load`),
     ...[...pages, "/v1/status"].map((route) => `${workerHttp()}${route}`),
     `${files}${path}`,
     `${s3}${path}`,

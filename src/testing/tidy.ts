@@ -36,14 +36,14 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
-  base: ["models", "egress", "auth"],
+  base: ["models", "egress", "auth", "status"],
   io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "memory"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
   master: [
     ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],
-    ...["jobs", "replication", "policies", "hub", "hooks", "services", "http"],
+    ...["jobs", "replication", "policies", "hub", "hooks", "services", "console", "http"],
   ],
   worker: [
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],

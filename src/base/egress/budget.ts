@@ -1,9 +1,10 @@
 /** Egress budgets: their schemas, their periods, and the traffic that counts against them. */
 
 import type { Static } from "typebox";
+import { HeadpondError } from "../errors.ts";
 import { isWithin, type Path } from "../path.ts";
 import { Count, oneOf, PathSchema, TimeMs, Type } from "../schema.ts";
-import { formatBytes } from "../units.ts";
+import { formatBytes, parseSizeBytes } from "../units.ts";
 import { type EgressAmounts, otherSubjects } from "./egress.ts";
 import { periodAt, periodName, periodStartMs } from "./periods.ts";
 import { formatDollars } from "./price-input.ts";
@@ -114,4 +115,23 @@ export function budgetRefusal(
     `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it resets at ${new Date(untilMs).toISOString().slice(0, 16)}Z. To continue ` +
     `sooner, raise the limit (headpond egress budget set ${budget.name} --limit ...)`
   );
+}
+
+/** Parses dollars (`$500`, `500 USD`, `1,500$`) or a size. A bare number is ambiguous. */
+export function parseBudgetLimit(text: string): Pick<EgressBudget, "unit" | "limit"> {
+  const money = /^(?:(?:\$|usd)\s*([\d.,]+)|([\d.,]+)\s*(?:\$|usd|dollars?))$/i.exec(text.trim());
+  if (money === null) {
+    if (/^-?\s*[\d.,]*$/.test(text.trim())) {
+      throw new HeadpondError("invalid", `limit ${text}: dollars or bytes? Write '$${text.trim()}', or e.g. 10TB`);
+    }
+    if (!/^[\d.,]+\s*[kmgtpe]?i?b?$/i.test(text.trim())) {
+      throw new HeadpondError("invalid", `limit ${text}: write dollars or bytes, e.g. '$500' or 10TB`);
+    }
+    return { unit: "bytes", limit: parseSizeBytes(text) };
+  }
+  // Accept commas only as thousands separators.
+  const number = (money[1] ?? money[2] ?? "").replace(/,(?=\d{3}(?:[,.]|$))/g, "");
+  const dollars = Number(number);
+  if (Number.isFinite(dollars)) return { unit: "dollars", limit: Math.round(dollars * 1e6) };
+  throw new HeadpondError("invalid", `limit ${text}: write e.g. '$500' or '$1,500.50'`);
 }

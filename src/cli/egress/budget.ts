@@ -2,11 +2,10 @@
 
 import type { Command } from "commander";
 import type { BudgetStatus, EgressBudget } from "../../base/egress/budget.ts";
-import { formatAmount } from "../../base/egress/budget.ts";
+import { formatAmount, parseBudgetLimit } from "../../base/egress/budget.ts";
 import { parseLocationPattern } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
-import { parseSizeBytes } from "../../base/units.ts";
 import { leaf } from "../core/command.ts";
 import type { Output } from "../core/output.ts";
 
@@ -62,7 +61,7 @@ export function budgetOf(name: string, flags: Readonly<Record<string, unknown>>)
     from: parseLocationPattern(String(flags["from"])),
     to: parseLocationPattern(String(flags["to"])),
     per: oneOfWords("--per", String(flags["per"]), ["day", "month"]),
-    ...parseLimit(String(flags["limit"])),
+    ...parseBudgetLimit(String(flags["limit"])),
     hard: flags["hard"] === true,
     readers,
   };
@@ -72,25 +71,6 @@ function oneOfWords<const T extends readonly string[]>(flag: string, text: strin
   const word = words.find((each) => each === text.trim().toLowerCase());
   if (word !== undefined) return word;
   throw new HeadpondError("invalid", `${flag} ${text}: use ${words.join(" or ")}`);
-}
-
-/** Parses dollars (`$500`, `500 USD`, `1,500$`) or a size. A bare number is ambiguous. */
-function parseLimit(text: string): Pick<EgressBudget, "unit" | "limit"> {
-  const money = /^(?:(?:\$|usd)\s*([\d.,]+)|([\d.,]+)\s*(?:\$|usd|dollars?))$/i.exec(text.trim());
-  if (money === null) {
-    if (/^-?\s*[\d.,]*$/.test(text.trim())) {
-      throw new HeadpondError("invalid", `--limit ${text}: dollars or bytes? Write '$${text.trim()}', or e.g. 10TB`);
-    }
-    if (!/^[\d.,]+\s*[kmgtpe]?i?b?$/i.test(text.trim())) {
-      throw new HeadpondError("invalid", `--limit ${text}: write dollars or bytes, e.g. '$500' or 10TB`);
-    }
-    return { unit: "bytes", limit: parseSizeBytes(text) };
-  }
-  // Accept commas only as thousands separators.
-  const number = (money[1] ?? money[2] ?? "").replace(/,(?=\d{3}(?:[,.]|$))/g, "");
-  const dollars = Number(number);
-  if (Number.isFinite(dollars)) return { unit: "dollars", limit: Math.round(dollars * 1e6) };
-  throw new HeadpondError("invalid", `--limit ${text}: write e.g. '$500' or '$1,500.50'`);
 }
 
 function showBudgets(output: Output, budgets: readonly BudgetStatus[]): void {

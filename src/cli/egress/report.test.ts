@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { csvOf } from "../../base/egress/csv.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
-import { csvOf, parseGroups } from "./report.ts";
+import { parseGroups } from "./report.ts";
 
 const sums = { bytes: 1_500_000_000, dollars: 0.135, copyBytes: 0, copyDollars: 0, savedDollars: -0.135 };
 

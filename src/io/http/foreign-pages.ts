@@ -9,14 +9,22 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { HttpRequest } from "./request.ts";
 
-/** Throws `denied`. Clients other than browsers send no `Origin`. */
-export function refuseCrossSiteRequest({ headers }: Pick<HttpRequest, "headers">): void {
+/**
+ * Throws `denied`. Clients other than browsers send no `Origin`. `hasCredential`: the caller has verified a credential
+ * that is not in the `Authorization` header, such as a session cookie.
+ */
+export function refuseCrossSiteRequest(
+  { headers }: Pick<HttpRequest, "headers">,
+  { hasCredential = false } = {},
+): void {
   const { origin, host, authorization } = headers;
   if (origin === undefined || host === undefined) return;
+  // A proxy may have rewritten `Host`, but no page can set this header.
+  if (hasCredential && headers["sec-fetch-site"] === "same-origin") return;
   if (origin !== `http://${host}` && origin !== `https://${host}`) {
     throw new HeadpondError("denied", `a page of ${origin.slice(0, 128)} may not change anything here`);
   }
-  if (authorization !== undefined || isOurs(host)) return;
+  if (hasCredential || authorization !== undefined || isOurs(host)) return;
   throw new HeadpondError(
     "denied",
     `a browser may not change anything here by the name ${host.slice(0, 128)}, which an outsider could control: use the IP address, or a token`,

@@ -272,6 +272,28 @@ export const rules: Rules = {
     }),
   },
 
+  modelPaths: {
+    ...member,
+    view: (requester) => ({ show: ({ paths }) => ({ paths: paths.filter((path) => requester.may("read", path)) }) }),
+  },
+  modelSummaries: {
+    ...member,
+    view: (requester) => ({
+      show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)) }),
+    }),
+  },
+  activity: {
+    ...member,
+    view: (requester) => ({
+      show: ({ samples, events }) => ({
+        samples,
+        events: events
+          .filter(({ path }) => path === undefined || requester.may("read", path))
+          .map(({ detail: _detail, ...event }) => event),
+      }),
+    }),
+  },
+
   leases: {
     ...member,
     view: (requester) => ({
@@ -374,7 +396,15 @@ export const rules: Rules = {
   // access-service.ts checks each part of the change.
   changeAccess: member,
 
-  prices: member,
+  prices: {
+    ...member,
+    view: (requester) => ({
+      show: ({ unpriced, ...state }) => {
+        const shown = unpriced?.filter(({ mount }) => requester.sees(mount)) ?? [];
+        return shown.length === 0 ? state : { ...state, unpriced: shown };
+      },
+    }),
+  },
   changePrices: administrator,
   egressBudgets: {
     ...member,

@@ -122,12 +122,11 @@ describe("a master over HTTP", () => {
     assert.match(policy, /default-src 'none'/);
     // What was found a moment ago is shown for a while.
     const text = await eventually("the page shows the model", async () => {
-      const page = await (await get("/")).text();
+      const page = await (await get("/models")).text();
       return page.includes("&lt;script&gt;") ? page : undefined;
     });
-    // Links to the pages of other masters are followed by people only.
-    assert.doesNotMatch(text.replaceAll(/<a href="[^"]*"/g, ""), /<script|https?:\/\//);
-    assert.match(text, /w1/);
+    assert.doesNotMatch(text.replace(/<script defer src="console\.js[^>]*>|xmlns="[^"]*"/g, ""), /<script|https?:\/\//);
+    assert.match(await (await get("/workers")).text(), /w1/);
   });
 
   it("tells changes as server-sent events, from an index on", async () => {
@@ -203,7 +202,7 @@ describe("a master over HTTP while access is on", () => {
     assert.equal((await fetch(`${test.http}/healthz`)).status, 200);
   });
 
-  it("lets a browser sign in with a token, to read and not to change anything", async () => {
+  it("lets a browser sign in with a token, and never lets its cookie change anything through the API", async () => {
     const asked = await fetch(`${test.http}/`);
     assert.equal(asked.status, 401);
     assert.match(await asked.text(), /<form[^>]*action="sign-in"/);

@@ -1,13 +1,13 @@
 /**
- * HTTP interface of the master: health, metrics, the status page, and a JSON API that calls the RPC handlers. Streams
- * are newline-delimited JSON, except `/api/v1/events` (server-sent events). The handlers' limits or those below bound
- * every response.
+ * HTTP interface of the master: health, metrics, the console, and a JSON API that calls the RPC handlers. Streams are
+ * newline-delimited JSON, except `/api/v1/events` (server-sent events). The handlers' limits or those below bound every
+ * response.
  *
- * With access control on, callers authenticate by token or certificate, and the RPC rules apply. A browser signs in
- * with a token and gets a read-only session.
+ * With access control on, callers authenticate by token or certificate, and the RPC rules apply. The console's session
+ * cookie is good for reading this API.
  *
  * CSRF protection: changes need the JSON content type, any `Origin` must be this server's, and cookies never authorize
- * a change.
+ * a call.
  */
 
 import { Compile } from "typebox/schema";
@@ -21,20 +21,17 @@ import type { Clock } from "../../io/clock.ts";
 import { refuseCrossSiteRequest } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
-import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { AnyMethod, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import { type ConsoleDependencies, WebConsole } from "../console/console.ts";
+import { contextOf, PageSessions } from "../console/sessions.ts";
 import { hooksPath, type IncomingHooks } from "../hooks/incoming.ts";
 import { type GetRoute, httpMethods, openApiDocument } from "./openapi.ts";
-import { type PageSession, PageSessions } from "./page-sessions.ts";
-import { signInPage, statusPage } from "./status-page.ts";
 
 const requestBytesMax = 4 * 1024 * 1024;
 const listLimitMax = 10_000;
-const jobsShownMax = 50;
-const modelsShownMax = 100;
 /** An idle stream sends a comment this often, so that proxies keep it open. */
 const eventsIdleMs = 15_000;
 
@@ -49,6 +46,7 @@ export type AdminDependencies = {
   readonly id: string;
   /** The reason why this master cannot serve, if any. */
   readonly notReady: () => string | undefined;
+  readonly stateAgeMs: ConsoleDependencies["stateAgeMs"];
 };
 
 type Checker = { Check(value: unknown): boolean };
@@ -58,11 +56,13 @@ export class Admin {
   readonly #checkers = new Map<string, Checker>();
   readonly #openApi: Readonly<Record<string, unknown>>;
   readonly #sessions: PageSessions;
+  readonly #console: WebConsole;
 
   constructor(dependencies: AdminDependencies) {
     this.#deps = dependencies;
     this.#openApi = openApiDocument(dependencies.version, getRoutes);
     this.#sessions = new PageSessions({ clock: dependencies.clock, master: dependencies.id });
+    this.#console = new WebConsole({ ...dependencies, sessions: this.#sessions });
   }
 
   /** The handler of an `HttpServer`. */
@@ -71,21 +71,16 @@ export class Admin {
       await this.#serve(request, response);
     } catch (error) {
       if (response.headSent || !isHeadpondError(error, "unauthenticated")) throw error;
-      if (request.path === "/") return sendPage(response, 401, signInPage(undefined));
       response.error(error, 401, { "www-authenticate": 'Bearer realm="headpond"' });
     }
   }
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
     if (request.path.startsWith(hooksPath)) return this.#deps.hooks.serve(request, response);
+    if (this.#console.serves(request)) return this.#console.serve(request, response);
     if (request.path.startsWith("/api/v1/rpc/")) {
       await this.#call(request, response, request.path.slice("/api/v1/rpc/".length));
       return;
-    }
-    if (request.method === "POST" && request.path === "/sign-in") return this.#signIn(request, response);
-    if (request.method === "POST" && request.path === "/sign-out") {
-      refuseCrossSiteRequest(request);
-      return response.empty(303, { location: "./", "set-cookie": this.#sessions.end(request.headers["cookie"]) });
     }
     if (request.method !== "GET" && request.method !== "HEAD") {
       response.error(new HeadpondError("unsupported", `${request.method} is not answered at ${request.path}`), 405, {
@@ -106,9 +101,6 @@ export class Admin {
       }
       case "/metrics":
         response.text(200, await this.#metrics(context), { "content-type": metrics.contentType });
-        return;
-      case "/":
-        sendPage(response, 200, await this.#page(request, context));
         return;
       case "/api/v1/openapi.json":
         response.json(200, this.#openApi);
@@ -173,48 +165,6 @@ export class Admin {
     const readsAll = who !== undefined && (!who.isOn || mayDo(who.caller, "read", rootPath, who.grants));
     const text = await metrics.text();
     return readsAll ? text : redactMetrics(text);
-  }
-
-  async #signIn(request: HttpRequest, response: HttpResponse): Promise<void> {
-    refuseCrossSiteRequest(request);
-    const token = new URLSearchParams(await request.text(requestBytesMax)).get("token")?.trim() ?? "";
-    try {
-      await this.#deps.handlers.identify({ token }, contextOf(request));
-    } catch (error) {
-      if (!isHeadpondError(error, "unauthenticated")) throw error;
-      return sendPage(response, 401, signInPage(error.message));
-    }
-    response.empty(303, { location: "./", "set-cookie": this.#sessions.begin(token, request.isEncrypted) });
-  }
-
-  async #page(request: HttpRequest, context: RequestContext): Promise<string> {
-    const { handlers, clock, notReady } = this.#deps;
-    const reason = notReady();
-    const isSignedIn = this.#sessions.find(request.headers["cookie"]) !== undefined;
-    const user = isSignedIn ? (await handlers.identify({}, context)).caller.name : undefined;
-    const cluster = await handlers.clusterStatus({}, context);
-    // A standby has no jobs to show; render the rest of the page anyway.
-    const none = { jobs: [], models: [], mounts: [] };
-    const [{ jobs }, { models }, { mounts }, egress, { budgets }] = await Promise.all([
-      reason === undefined ? Promise.resolve(handlers.jobs({ limit: jobsShownMax }, context)).catch(() => none) : none,
-      reason === undefined
-        ? Promise.resolve(handlers.models({ limit: modelsShownMax }, context)).catch(() => none)
-        : none,
-      Promise.resolve(handlers.mounts({}, context)).catch(() => none),
-      orElse(() => handlers.egress({ by: ["model"] }, context), undefined),
-      orElse(() => handlers.egressBudgets({}, context), { budgets: [] }),
-    ]);
-    return statusPage({
-      cluster,
-      jobs,
-      models,
-      mounts,
-      egress,
-      budgets,
-      notReady: reason,
-      user,
-      nowMs: clock.wallMs(),
-    });
   }
 
   async #list(request: HttpRequest, response: HttpResponse, context: RequestContext): Promise<void> {
@@ -361,37 +311,12 @@ function egressRequest(request: HttpRequest, nowMs: number): RequestOf<MasterMet
   });
 }
 
-/** Falls back to `other`, so that one failed section does not fail the page. */
 async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promise<T | Other> {
   try {
     return await ask();
   } catch {
     return other;
   }
-}
-
-/** A token in the request takes precedence over a browser session. */
-function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
-  const token = parseAuthorization(request.headers).own ?? session?.token;
-  return {
-    get signal() {
-      return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
-    },
-    deadlineMs: Number.POSITIVE_INFINITY,
-    remainingMs: () => Number.POSITIVE_INFINITY,
-    remote: request.remote,
-    peer: { software: "http", role: "client", name: request.remote, ...(token === undefined ? {} : { token }) },
-    certificate: request.certificate,
-  };
-}
-
-function sendPage(response: HttpResponse, status: number, page: string): void {
-  response.text(status, page, {
-    "content-type": "text/html; charset=utf-8",
-    "content-security-policy":
-      "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
-    "cache-control": "no-store",
-  });
 }
 
 function refuseForeign(request: HttpRequest): void {

@@ -155,6 +155,16 @@ export class Jobs {
     return files.length > 0 && files.every(isGone);
   }
 
+  ended(): Iterable<JobStatus> {
+    return this.#ended.values();
+  }
+
+  /** The workers of the running jobs that load any of these files. */
+  workersLoading(files: readonly FileDescriptor[]): ReadonlySet<WorkerId> {
+    const runs = [...this.#running.values()].filter(({ run }) => files.some(({ id }) => run.hasFile(id)));
+    return new Set(runs.flatMap(({ run }) => run.document.plan.workers));
+  }
+
   /** Whether a running job loads the file onto the worker. If so, it cannot be freed there. */
   brings(worker: WorkerId, version: FileVersionId): boolean {
     return [...this.#running.values()].some(({ run }) => run.has(worker) && run.hasFile(version));

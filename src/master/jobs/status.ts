@@ -47,6 +47,9 @@ export function jobStatus(
     workers: [...numbers.workers],
     failed: [...numbers.failed],
     ...(document.reason === undefined ? {} : { reason: document.reason }),
+    ...(plan.egress === undefined
+      ? {}
+      : { plannedDollars: plan.egress.dollars, copiesDollars: plan.egress.copiesDollars }),
     ...(document.selection === undefined ? {} : { selection: document.selection }),
   };
 }

@@ -41,6 +41,7 @@ import type { SelectionStore } from "../policies/selection-store.ts";
 import { type ReplicationParts } from "../replication/make-replication.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
+import { Activity } from "./activity.ts";
 import { aliased, pinnedReads } from "./alias-middleware.ts";
 import { BackupService } from "./backup.ts";
 import { DataService } from "./data.ts";
@@ -49,6 +50,7 @@ import { EgressService } from "./egress.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
 import { LeaseService } from "./leases.ts";
 import { MemberService } from "./members.ts";
+import { ModelSummaries } from "./model-summaries.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceService } from "./namespace.ts";
 import { PriceService } from "./prices.ts";
@@ -216,7 +218,16 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
   const { readLeases } = parts.state;
+  const activity = new Activity({
+    registry,
+    jobs,
+    notices: parts.state.notices,
+    leader: () => members.statuses().find(({ role, reachable }) => role === "leader" && reachable !== false)?.id,
+    clock,
+  });
   const handlers = masterHandlers({
+    activity,
+    summaries: new ModelSummaries({ models, policies, jobs, blockMap }),
     readLeases,
     hooks: hooks.service,
     access: accessService,
@@ -305,7 +316,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, housekeeping, access, accessService };
+  return { handlers: audited, activity, housekeeping, access, accessService };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

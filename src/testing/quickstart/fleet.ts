@@ -86,7 +86,7 @@ export async function showResult(
   say(`  verified               ${verified}`);
   say(`  total time             ${formatDuration(performance.now() - beganMs)}`);
   say("");
-  say(`  master    rpc ${masters}   status page ${statusPage}`);
+  say(`  master    rpc ${masters}   console ${statusPage}`);
   for (const { name, hf, files } of workers) say(`  ${name}  HF_ENDPOINT=${hf}   files ${files}`);
   if (keep) {
     say("\nEverything is still running; Ctrl-C stops it. Try next, in another terminal:");

@@ -1,16 +1,19 @@
 /**
- * Sign-in sessions of the status page. The cookie holds a random id instead of the token, because browsers also send it
- * to other servers on the same host. Sessions are read-only and last at most until this master restarts.
+ * Sign-in sessions of the console. The cookie holds a random id instead of the token, because browsers also send it
+ * to other servers on the same host. Sessions last at most until this master restarts.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import { parseAuthorization } from "../../io/http/shown-tokens.ts";
+import type { RequestContext } from "../../rpc/server.ts";
 
 const lifeMs = 12 * 3600_000;
 const sessionsMax = 1000;
 
 /** `ended` fires at sign-out, which ends the session's event streams. */
-export type PageSession = { readonly token: string; readonly ended: AbortSignal };
+export type PageSession = { readonly token: string; readonly formToken: string; readonly ended: AbortSignal };
 type Session = PageSession & { readonly untilMs: number; readonly end: () => void };
 
 export class PageSessions {
@@ -26,10 +29,10 @@ export class PageSessions {
 
   /** Returns the `Set-Cookie` value for a valid token. `isEncrypted` restricts the cookie to HTTPS. */
   begin(token: string, isEncrypted: boolean): string {
-    const id = Buffer.from(crypto.getRandomValues(new Uint8Array(24))).toString("base64url");
+    const id = randomId();
     const ended = new AbortController();
     const untilMs = this.#clock.monotonicMs() + lifeMs;
-    this.#sessions.set(id, { token, untilMs, ended: ended.signal, end: () => ended.abort() });
+    this.#sessions.set(id, { token, formToken: randomId(), untilMs, ended: ended.signal, end: () => ended.abort() });
     return `${this.#cookie}=${id}; HttpOnly; SameSite=Strict; Max-Age=${lifeMs / 1000}${isEncrypted ? "; Secure" : ""}`;
   }
 
@@ -49,4 +52,23 @@ export class PageSessions {
     const pairs = cookies.split(";").map((pair) => pair.trim().split("=", 2));
     return pairs.find(([name]) => name === this.#cookie)?.[1] ?? "";
   }
+}
+
+export function randomId(): string {
+  return Buffer.from(crypto.getRandomValues(new Uint8Array(24))).toString("base64url");
+}
+
+/** A token in the request takes precedence over a browser session. */
+export function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
+  const token = parseAuthorization(request.headers).own ?? session?.token;
+  return {
+    get signal() {
+      return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
+    },
+    deadlineMs: Number.POSITIVE_INFINITY,
+    remainingMs: () => Number.POSITIVE_INFINITY,
+    remote: request.remote,
+    peer: { software: "http", role: "client", name: request.remote, ...(token === undefined ? {} : { token }) },
+    certificate: request.certificate,
+  };
 }

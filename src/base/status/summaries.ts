@@ -1,0 +1,36 @@
+/** Summaries that the master computes for the console and the API, so that their size does not grow with the fleet. */
+
+import { Count, oneOf, PathSchema, type Static, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
+
+export const ModelSummary = Type.Object({
+  path: PathSchema,
+  /** The commit of its content. */
+  version: Type.String(),
+  bytes: Count,
+  files: Count,
+  /** Serving workers by state. `arriving`: a load is bringing the model. `partial`: some bytes, and no load. */
+  regions: Type.Array(
+    Type.Object({ region: Type.String(), workers: Count, ready: Count, arriving: Count, partial: Count }),
+  ),
+  aliases: Type.Optional(Type.Array(Type.String())),
+  policy: Type.Optional(Type.String()),
+  /** If requested: the arriving and partial workers with the fewest bytes. */
+  behind: Type.Optional(Type.Array(Type.Object({ worker: WorkerIdSchema, bytes: Count, isArriving: Type.Boolean() }))),
+});
+export type ModelSummary = Static<typeof ModelSummary>;
+
+/** Bytes per second that all workers together receive. */
+export const ThroughputSample = Type.Object({ timeMs: TimeMs, originRate: Type.Number(), peerRate: Type.Number() });
+export type ThroughputSample = Static<typeof ThroughputSample>;
+
+export const ClusterEvent = Type.Object({
+  timeMs: TimeMs,
+  kind: oneOf("leader", "worker", "model", "load", "budget"),
+  level: oneOf("info", "good", "warning", "error"),
+  message: Type.String(),
+  /** A caller needs `read` on it to see the event. */
+  path: Type.Optional(PathSchema),
+  /** Free text that may name any path. */
+  detail: Type.Optional(Type.String()),
+});
+export type ClusterEvent = Static<typeof ClusterEvent>;

@@ -1,0 +1,93 @@
+/**
+ * The console's only script, which keeps a view live. It fetches the page again and patches the differences into the
+ * document, so focus, selection, scroll position and typed text survive. Every view also works without it.
+ */
+
+/** The parts of the DOM that the script uses. The project is compiled without the browser's types. */
+type DomNode = {
+  readonly nodeName: string;
+  nodeValue: string | null;
+  textContent: string | null;
+  hidden: boolean;
+  readonly childNodes: Iterable<DomNode>;
+  readonly classList: { toggle(name: string, isOn: boolean): void };
+  readonly getAttributeNames?: () => string[];
+  getAttribute(name: string): string | null;
+  setAttribute(name: string, value: string): void;
+  removeAttribute(name: string): void;
+  isEqualNode(other: DomNode): boolean;
+  replaceWith(other: DomNode): void;
+  append(child: DomNode): void;
+  remove(): void;
+  focus(): void;
+  querySelector(selector: string): DomNode | null;
+  addEventListener(type: string, listener: (event: DomEvent) => void): void;
+};
+type DomEvent = { readonly key?: string; readonly target: DomNode; preventDefault(): void };
+type Browser = {
+  readonly document: DomNode;
+  readonly location: { readonly href: string; reload(): void };
+  readonly DOMParser: new () => { parseFromString(text: string, type: string): DomNode };
+};
+
+/** Runs in the browser, from its own source text: it must not use anything else in this file but types. */
+function run({ document, location, DOMParser }: Browser): void {
+  const [refreshMs, timeoutMs] = [2000, 10_000];
+  const [main, toggle] = [document.querySelector("main"), document.querySelector("#live")];
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "/" || event.target.nodeName === "INPUT") return;
+    event.preventDefault();
+    document.querySelector("#search")?.focus();
+  });
+  if (main === null || toggle === null) return;
+
+  const patch = (shown: DomNode, fresh: DomNode): void => {
+    if (shown.isEqualNode(fresh)) return;
+    if (shown.nodeName !== fresh.nodeName) return shown.replaceWith(fresh);
+    if (shown.getAttributeNames === undefined || fresh.getAttributeNames === undefined) {
+      shown.nodeValue = fresh.nodeValue;
+      return;
+    }
+    for (const name of new Set([...shown.getAttributeNames(), ...fresh.getAttributeNames()])) {
+      const value = fresh.getAttribute(name);
+      if (value === null) shown.removeAttribute(name);
+      else if (value !== shown.getAttribute(name)) shown.setAttribute(name, value);
+    }
+    const [olds, news] = [[...shown.childNodes], [...fresh.childNodes]];
+    for (const [i, child] of news.entries()) {
+      const old = olds[i];
+      if (old === undefined) shown.append(child);
+      else patch(old, child);
+    }
+    for (const old of olds.slice(news.length)) old.remove();
+  };
+
+  let isLive = true;
+  let updated = new Date();
+  const show = (isOffline: boolean): void => {
+    toggle.textContent = !isLive ? "Paused" : isOffline ? `No answer since ${updated.toLocaleTimeString()}` : "Live";
+    toggle.setAttribute("aria-pressed", String(isLive));
+    toggle.classList.toggle("bad", isOffline);
+  };
+  const refresh = async (): Promise<void> => {
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(timeoutMs) });
+    if (response.status === 401) return location.reload();
+    const fresh = new DOMParser().parseFromString(await response.text(), "text/html").querySelector("main");
+    if (fresh === null) throw new Error("the response is not a page of the console");
+    if (isLive) patch(main, fresh);
+    updated = new Date();
+    show(false);
+  };
+  const loop = (): void => {
+    const done = isLive && !document.hidden ? refresh().catch(() => show(true)) : Promise.resolve();
+    void done.then(() => setTimeout(loop, refreshMs));
+  };
+  toggle.hidden = false;
+  toggle.addEventListener("click", () => {
+    isLive = !isLive;
+    show(false);
+  });
+  setTimeout(loop, refreshMs);
+}
+
+export const browserScript = `"use strict";(${run.toString()})(window);`;

@@ -1,0 +1,66 @@
+/** What has changed: this master's events, and its audit log for administrators. */
+
+import type { ClusterEvent } from "../../base/status/summaries.ts";
+import {
+  ago,
+  badge,
+  card,
+  empty,
+  filterForm,
+  paged,
+  pageRows,
+  quiet,
+  sentence,
+  type Tone,
+  table,
+} from "./components.ts";
+import { type Html, html } from "./html.ts";
+import { matches, optional, type View, type Visit } from "./view.ts";
+
+const tones: Readonly<Record<ClusterEvent["level"], Tone>> = {
+  info: "idle",
+  good: "good",
+  warning: "warn",
+  error: "bad",
+};
+
+export const events: View = async (visit) => {
+  const { api, context, query, self, may } = visit;
+  const term = query.get("q") ?? "";
+  const found = (await api.activity({}, context)).events.filter(({ kind, message }) => matches(term, kind, message));
+  const { rows, pager } = paged(visit, found);
+  const audit = may("admin", "/") ? await optional(() => api.audit({ limit: pageRows }, context)) : undefined;
+  return {
+    title: "Events",
+    section: "events",
+    subtitle: `What ${self} has seen since it started.`,
+    body: [
+      card("Cluster", [eventList(visit, rows), pager], filterForm(visit, "Filter events")),
+      audit !== undefined &&
+        card(
+          "Audit log",
+          table(
+            "Audit log",
+            audit.entries.toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time)),
+            [
+              { title: "Caller", cell: ({ caller, from }) => [caller, quiet(` ${from}`)] },
+              { title: "Action", cell: ({ action }) => action },
+              { title: "Target", cell: ({ target }) => target },
+              { title: "Outcome", cell: ({ outcome, allowed }) => badge(outcome, allowed ? "idle" : "bad") },
+              { title: "When", cell: ({ time }) => ago(visit, Date.parse(time)), isNumber: true },
+            ],
+            "No change has been recorded.",
+          ),
+        ),
+    ],
+  };
+};
+
+export function eventList(visit: Visit, shown: readonly ClusterEvent[]): Html {
+  if (shown.length === 0) return empty("No events.");
+  const items = shown.map(
+    ({ kind, level, message, detail, timeMs }) =>
+      html`<li><div class="row">${badge(kind, tones[level])}<span>${sentence(message)} ${detail !== undefined && quiet(sentence(detail))}</span>${quiet(ago(visit, timeMs))}</div></li>`,
+  );
+  return html`<ul class="list">${items}</ul>`;
+}

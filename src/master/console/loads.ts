@@ -1,0 +1,217 @@
+/** The list of loads, and the page of one load. */
+
+import type { JobState, JobStatus } from "../../base/cluster.ts";
+import { formatDollars } from "../../base/egress/price-input.ts";
+import type { JobId } from "../../base/ids.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { rate } from "./chart.ts";
+import {
+  actionLink,
+  ago,
+  badge,
+  bar,
+  card,
+  duration,
+  empty,
+  facts,
+  filterForm,
+  link,
+  paged,
+  quiet,
+  sentence,
+  type Tone,
+  table,
+  tiles,
+  workerLink,
+} from "./components.ts";
+import { type Content, type Html, html } from "./html.ts";
+import { matches, type View, type Visit, wholeParameter } from "./view.ts";
+import { limitNames } from "./workers.ts";
+
+const jobsRead = 500;
+const runningShownMax = 5;
+const failuresShownMax = 50;
+
+const tones: Readonly<Record<JobState, Tone>> = {
+  planning: "busy",
+  running: "busy",
+  succeeded: "good",
+  partial: "warn",
+  failed: "bad",
+  cancelled: "idle",
+};
+
+export const loads: View = async (visit) => {
+  const { api, context, query } = visit;
+  const term = query.get("q") ?? "";
+  const jobs = (await api.jobs({ limit: jobsRead }, context)).jobs.filter(({ path, state }) =>
+    matches(term, path, state),
+  );
+  const { rows, pager } = paged(visit, jobs);
+  return {
+    title: "Loads",
+    section: "loads",
+    actions: actionLink("load", {}, "Load a model"),
+    body: card(
+      formatCount(jobs.length, "load"),
+      [loadTable(visit, rows), pager],
+      filterForm(visit, "Filter by model or state"),
+    ),
+  };
+};
+
+export const load: View = async (visit) => {
+  const { api, context, query, cluster, may } = visit;
+  const job = await api.job({ id: wholeParameter(query, "id") as JobId }, context);
+  const { id, path, state } = job;
+  const isRunning = state === "running" || state === "planning";
+  const workers = new Map(cluster.workers.map((worker) => [worker.id, worker]));
+  const { rows, pager } = paged(
+    visit,
+    job.workers.toSorted((a, b) => a.bytesDone - b.bytesDone),
+  );
+  const seconds = ((job.finishedMs ?? visit.nowMs) - (job.startedMs ?? job.createdMs)) / 1000;
+  const limitOf = (worker: (typeof rows)[number]): Content => {
+    const { limit, state: now } = workers.get(worker.worker) ?? { state: "lost" };
+    return worker.ready
+      ? badge("ready", "good")
+      : now === "lost"
+        ? badge("lost", "bad")
+        : isRunning && limit !== undefined
+          ? badge(`limited by ${limitNames[limit]}`, "warn")
+          : badge(isRunning ? "arriving" : "incomplete", isRunning ? "busy" : "warn");
+  };
+  return {
+    title: `Load ${id}`,
+    section: "loads",
+    subtitle: [stateOf(job), " ", link("search", { q: path }, path)],
+    actions:
+      may("load", path) &&
+      (isRunning
+        ? actionLink("cancel", { id }, "Cancel")
+        : state !== "succeeded" && actionLink("retry", { id }, "Retry")),
+    body: [
+      job.reason !== undefined && html`<p class="banner">${sentence(job.reason)}</p>`,
+      tiles(
+        ["Ready", `${job.workers.filter(({ ready }) => ready).length} of ${job.workers.length}`, "workers"],
+        [
+          "Rate",
+          rate(job.rate),
+          job.efficiency > 0 ? `${Math.round(100 * Math.min(1, job.efficiency))} % of the bound` : undefined,
+        ],
+        [
+          isRunning ? "Time left" : "Took",
+          isRunning ? (job.etaSeconds === undefined ? "–" : duration(job.etaSeconds)) : duration(seconds),
+          `at best ${duration(job.boundSeconds)} in all`,
+        ],
+        [
+          "Planned cost",
+          formatDollars(job.plannedDollars ?? 0),
+          `${formatDollars(Math.max(0, (job.copiesDollars ?? 0) - (job.plannedDollars ?? 0)))} saved`,
+        ],
+      ),
+      card(
+        "Details",
+        facts(
+          ["Progress", progressOf(job)],
+          ["From the origin", formatBytes(job.originBytes)],
+          ["From peers or the cache", formatBytes(Math.max(0, job.bytesDone - job.originBytes))],
+          ["Target", html`<code>${job.to}</code>`],
+          ["Priority", job.priority],
+          ["Started", ago(visit, job.createdMs)],
+        ),
+      ),
+      job.failed.length > 0 &&
+        card(
+          formatCount(job.failed.length, "failure"),
+          table(
+            "Failures",
+            job.failed.slice(0, failuresShownMax),
+            [
+              { title: "File", cell: (failure) => failure.path },
+              { title: "Worker", cell: ({ worker }) => workerLink(worker) },
+              { title: "Error", cell: ({ message }) => message },
+            ],
+            "",
+          ),
+        ),
+      card("Workers, slowest first", [
+        table(
+          "Workers",
+          rows,
+          [
+            { title: "Worker", cell: ({ worker }) => workerLink(worker) },
+            { title: "Location", cell: ({ worker }) => workers.get(worker)?.place },
+            { title: "State", cell: limitOf },
+            {
+              title: "Progress",
+              cell: ({ bytesDone, bytesTotal, ready }) =>
+                bar(
+                  bytesTotal,
+                  [[bytesDone, ready ? "good" : "busy"]],
+                  `${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`,
+                ),
+            },
+            { title: "From the origin", cell: ({ originBytes }) => formatBytes(originBytes), isNumber: true },
+          ],
+          "The load has no workers.",
+        ),
+        pager,
+      ]),
+    ],
+  };
+};
+
+export function loadTable(visit: Visit, jobs: readonly JobStatus[]): Html {
+  return table(
+    "Loads",
+    jobs,
+    [
+      { title: "Load", cell: ({ id, path }) => link("load", { id }, `${id}\u00a0${path}`) },
+      { title: "State", cell: stateOf },
+      { title: "Progress", cell: progressOf },
+      { title: "Rate", cell: (job) => rate(job.rate), isNumber: true },
+      { title: "Planned cost", cell: ({ plannedDollars = 0 }) => formatDollars(plannedDollars), isNumber: true },
+      { title: "Started", cell: ({ createdMs }) => ago(visit, createdMs), isNumber: true },
+    ],
+    "No load matches.",
+  );
+}
+
+/** The running loads, each with its progress per region. */
+export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[]): Html {
+  if (jobs.length === 0) return empty("No load is running.");
+  const regions = new Map(cluster.workers.map(({ id, place }) => [id, place.split("/", 2).join("/")]));
+  const items = jobs.slice(0, runningShownMax).map((job) => {
+    const bars = [...Map.groupBy(job.workers, ({ worker }) => regions.get(worker) ?? "unknown")].map(
+      ([region, workers]) => {
+        const [done, total] = [
+          workers.reduce((sum, { bytesDone }) => sum + bytesDone, 0),
+          workers.reduce((sum, { bytesTotal }) => sum + bytesTotal, 0),
+        ];
+        const ready = workers.filter((worker) => worker.ready).length;
+        return html`<span>${region}</span>${bar(total, [[done, ready === workers.length ? "good" : "busy"]], `${percent(done, total)}, ${ready}/${workers.length} ready`)}`;
+      },
+    );
+    const left = job.etaSeconds === undefined ? "" : `${duration(job.etaSeconds)} left`;
+    return html`<li><div class="row">${stateOf(job)}<h3>${link("load", { id: job.id }, job.path)}</h3>${quiet(left)}</div><div class="regions">${bars}</div>${job.reason !== undefined && quiet(sentence(job.reason))}</li>`;
+  });
+  return html`<ul class="list">${items}</ul>`;
+}
+
+/** A running load has a reason only while something holds it back. */
+function stateOf({ state, reason }: JobStatus): Html {
+  return state === "running" && reason !== undefined ? badge("waiting", "warn") : badge(state, tones[state]);
+}
+
+function progressOf({ bytesDone, bytesTotal, state }: JobStatus): Html {
+  return bar(
+    bytesTotal,
+    [[bytesDone, tones[state]]],
+    `${percent(bytesDone, bytesTotal)} of ${formatBytes(bytesTotal)}`,
+  );
+}
+
+function percent(part: number, whole: number): string {
+  return `${whole === 0 ? 0 : Math.floor((100 * part) / whole)} %`;
+}

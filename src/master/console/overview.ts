@@ -1,0 +1,123 @@
+/** The overview: one verdict, the problems, throughput, running loads and the latest events. Also the search results. */
+
+import { formatDollars } from "../../base/egress/price-input.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { rate, throughputChart } from "./chart.ts";
+import { ago, badge, card, empty, link, orReason, quiet, sentence, tiles } from "./components.ts";
+import { eventList } from "./events.ts";
+import { type Html, html } from "./html.ts";
+import { loadTable, runningLoads } from "./loads.ts";
+import { modelTable } from "./models.ts";
+import { type Problem, problemsOf } from "./problems.ts";
+import { attempt, matches, optional, type View, type Visit } from "./view.ts";
+import { workerTable } from "./workers.ts";
+
+const problemsShownMax = 10;
+const eventsShownMax = 6;
+const resultsShownMax = 10;
+const jobsRead = 100;
+const dayMs = 86_400_000;
+
+export const overview: View = async (visit) => {
+  const { api, context, cluster, nowMs } = visit;
+  const [jobs, budgets, policies, today, activity] = await Promise.all([
+    attempt(() => api.jobs({ limit: jobsRead }, context)),
+    optional(() => api.egressBudgets({}, context)),
+    optional(() => api.policies({}, context)),
+    optional(() => api.egress({ by: ["way"], sinceMs: nowMs - (nowMs % dayMs) }, context)),
+    api.activity({}, context),
+  ]);
+  const known = "jobs" in jobs ? jobs.jobs : [];
+  const problems = problemsOf({
+    cluster,
+    jobs: known,
+    budgets: budgets?.budgets ?? [],
+    policies: policies?.policies ?? [],
+    nowMs,
+  });
+  const serving = cluster.workers.filter(({ state }) => state === "live" || state === "draining");
+  const sum = (of: (worker: (typeof serving)[number]) => number | undefined): number =>
+    serving.reduce((total, worker) => total + (of(worker) ?? 0), 0);
+  const regions = new Set(serving.map(({ place }) => place.split("/", 2).join("/")));
+  const running = known.filter(({ state }) => state === "running" || state === "planning");
+  return {
+    title: "Overview",
+    section: "",
+    body: [
+      verdict(problems, running.length),
+      problems.length > 0 && card("Problems", problemList(visit, problems)),
+      tiles(
+        ["Workers", `${serving.length} of ${cluster.workers.length}`, `in ${formatCount(regions.size, "region")}`],
+        [
+          "Cache used",
+          formatBytes(sum(({ usedBytes }) => usedBytes)),
+          `of ${formatBytes(sum(({ capacityBytes }) => capacityBytes))}`,
+        ],
+        [
+          "Arriving",
+          rate(sum(({ originRate = 0, peerRate = 0 }) => originRate + peerRate)),
+          `${rate(sum(({ originRate }) => originRate))} from origins`,
+        ],
+        [
+          "Egress today",
+          today === undefined ? "–" : formatDollars(today.total.dollars),
+          today && `${formatDollars(Math.max(0, today.total.savedDollars))} saved`,
+        ],
+      ),
+      card("Throughput", throughputChart(activity.samples, nowMs)),
+      html`<div class="columns">${card(
+        "Running loads",
+        orReason(visit, jobs, () => runningLoads(visit, running)),
+        link("loads", {}, "All loads"),
+      )}
+${card("Latest events", eventList(visit, activity.events.slice(0, eventsShownMax)), link("events", {}, "All events"))}</div>`,
+    ],
+  };
+};
+
+export const search: View = async (visit) => {
+  const { api, context, cluster, query } = visit;
+  const term = query.get("q")?.trim() ?? "";
+  const page = { title: term === "" ? "Search" : `Search: ${term}` };
+  if (term === "")
+    return { ...page, body: empty("Type a model, a worker, an address, a label or the number of a load.") };
+  const { paths } = await api.modelPaths({ search: term }, context);
+  const { models } = await api.modelSummaries({ paths: paths.slice(0, resultsShownMax) }, context);
+  const workers = cluster.workers.filter(({ id, place, data, labels = {} }) =>
+    matches(term, id, place, data, ...Object.values(labels)),
+  );
+  const jobs = ((await optional(() => api.jobs({ limit: jobsRead }, context)))?.jobs ?? []).filter(
+    ({ id, path }) => String(id) === term.replace(/^(load|job|#)\s*/i, "") || matches(term, path),
+  );
+  const more = (view: string, count: number) => count > resultsShownMax && link(view, { q: term }, `All ${count}`);
+  const found = [
+    models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
+    workers.length > 0 &&
+      card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),
+    jobs.length > 0 && card("Loads", loadTable(visit, jobs.slice(0, resultsShownMax)), more("loads", jobs.length)),
+  ];
+  return { ...page, body: found.some(Boolean) ? found : empty("No model, worker or load matches.") };
+};
+
+function verdict(problems: readonly Problem[], runningCount: number): Html {
+  const severe = problems.filter(({ isSevere }) => isSevere).length;
+  const loads = runningCount === 0 ? "No load is running." : `${formatCount(runningCount, "load")} running.`;
+  const [tone, text] =
+    severe > 0
+      ? ["bad", formatCount(severe, "problem")]
+      : problems.length > 0
+        ? ["warn", formatCount(problems.length, "warning")]
+        : ["good", "Healthy"];
+  return html`<p class="verdict ${tone}"><b>${text}</b>${quiet(loads)}</p>`;
+}
+
+function problemList(visit: Visit, problems: readonly Problem[]): Html {
+  const items = problems
+    .slice(0, problemsShownMax)
+    .map(
+      ({ isSevere, message, remedy, sinceMs, address }) =>
+        html`<li><div class="row">${isSevere ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(message)} ${remedy !== undefined && quiet(remedy)} <a href="${address}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
+    );
+  const left = problems.length - items.length;
+  return html`<ul class="list">${items}${left > 0 && html`<li>${quiet(`${left} more; headpond doctor lists them all.`)}</li>`}</ul>`;
+}

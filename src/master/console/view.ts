@@ -1,0 +1,72 @@
+/**
+ * What a view gets and returns. Views read the cluster only through the RPC handlers, with the caller's credentials,
+ * so they show exactly what the API would, and actions are authorized and audited like commands.
+ */
+
+import type { Right } from "../../base/auth/access.ts";
+import type { ClusterStatus } from "../../base/cluster.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Content } from "./html.ts";
+
+export type Visit = {
+  readonly api: Handlers<MasterMethods>;
+  readonly context: RequestContext;
+  /** The view's name and parameters. */
+  readonly view: string;
+  readonly query: URLSearchParams;
+  readonly cluster: ClusterStatus;
+  /** The id of the master that serves the page. */
+  readonly self: string;
+  readonly nowMs: number;
+  /** Decides which actions to offer. The handlers decide whether they run. */
+  readonly may: (right: Right, path: string) => boolean;
+};
+
+export type Page = {
+  readonly title: string;
+  /** The view that the navigation marks as current. */
+  readonly section?: string;
+  readonly subtitle?: Content;
+  readonly actions?: Content;
+  readonly body: Content;
+  /** A form that must not change while it is read. */
+  readonly isStatic?: boolean;
+};
+
+export type View = (visit: Visit) => Promise<Page>;
+
+/** Returns the error instead of throwing it, so that one failed section does not fail its page. */
+export async function attempt<T>(ask: () => T | Promise<T>): Promise<T | HeadpondError> {
+  try {
+    return await ask();
+  } catch (error) {
+    return toHeadpondError(error);
+  }
+}
+
+/** For data that a page can do without. */
+export async function optional<T>(ask: () => T | Promise<T>): Promise<T | undefined> {
+  const result = await attempt(ask);
+  return result instanceof HeadpondError ? undefined : result;
+}
+
+/** Throws `invalid` if the parameter is missing. */
+export function parameter(query: URLSearchParams, name: string): string {
+  const value = query.get(name)?.trim() ?? "";
+  if (value === "") throw new HeadpondError("invalid", `the parameter ${name} is missing`);
+  return value;
+}
+
+export function wholeParameter(query: URLSearchParams, name: string): number {
+  const value = parameter(query, name);
+  if (/^\d{1,15}$/.test(value)) return Number(value);
+  throw new HeadpondError("invalid", `${name} is ${JSON.stringify(value.slice(0, 32))}, not a whole number`);
+}
+
+/** Whether any of the texts contains the search term, ignoring case. */
+export function matches(term: string, ...texts: readonly (string | undefined)[]): boolean {
+  const wanted = term.trim().toLowerCase();
+  return texts.some((text) => text?.toLowerCase().includes(wanted));
+}

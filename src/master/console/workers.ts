@@ -1,0 +1,194 @@
+/** The list of workers by region, and the page of one worker. */
+
+import type { WorkerLimit, WorkerState, WorkerStatus } from "../../base/cluster.ts";
+import { compareText } from "../../base/compare.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { egressDomain } from "../../base/place.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { rate } from "./chart.ts";
+import {
+  actionLink,
+  ago,
+  badge,
+  bar,
+  card,
+  facts,
+  filterForm,
+  link,
+  modelLink,
+  orReason,
+  paged,
+  sentence,
+  type Tone,
+  table,
+  tiles,
+  workerLink,
+} from "./components.ts";
+import { type Content, type Html, html } from "./html.ts";
+import { attempt, matches, optional, parameter, type View } from "./view.ts";
+
+export const limitNames: Readonly<Record<WorkerLimit, string>> = {
+  card: "network",
+  disk: "disk",
+  cores: "CPU",
+  origin: "origin",
+};
+const tones: Readonly<Record<WorkerState, Tone>> = { live: "good", registering: "busy", draining: "warn", lost: "bad" };
+
+export const workers: View = async (visit) => {
+  const { cluster, query } = visit;
+  const term = query.get("q") ?? "";
+  const isTroubled = ({ state, problems }: WorkerStatus): number => Number(state !== "live" || problems.length > 0);
+  const found = cluster.workers
+    .filter(({ id, place, data, state, labels = {} }) =>
+      matches(term, id, place, data, state, ...Object.entries(labels).map((pair) => pair.join("="))),
+    )
+    .sort((a, b) => isTroubled(b) - isTroubled(a) || compareText(a.place, b.place));
+  const { rows, pager } = paged(visit, found);
+  const regions = [...Map.groupBy(cluster.workers, ({ place }) => egressDomain(place))].sort(([a], [b]) =>
+    compareText(a, b),
+  );
+  return {
+    title: "Workers",
+    section: "workers",
+    body: [
+      regions.length > 1 &&
+        card(
+          "Regions",
+          table(
+            "Regions",
+            regions,
+            [
+              { title: "Region", cell: ([region]) => link("workers", { q: `${region}/` }, region) },
+              {
+                title: "Live",
+                cell: ([, all]) => `${all.filter(({ state }) => state === "live").length} of ${all.length}`,
+                isNumber: true,
+              },
+              { title: "Cache", cell: ([, all]) => cacheBar(all) },
+              { title: "Arriving", cell: ([, all]) => arriving(all), isNumber: true },
+            ],
+            "",
+          ),
+        ),
+      card(
+        formatCount(found.length, "worker"),
+        [workerTable(rows), pager],
+        filterForm(visit, "Filter by name or label"),
+      ),
+    ],
+  };
+};
+
+export const worker: View = async (visit) => {
+  const { api, context, cluster, query, may } = visit;
+  const wanted = parameter(query, "id");
+  const status = cluster.workers.find(({ id }) => id === wanted);
+  if (status === undefined) throw new HeadpondError("not-found", `there is no worker ${wanted}`);
+  const { id, state, usedBytes, capacityBytes, keptBytes = 0, labels = {} } = status;
+  const [ready, drains] = await Promise.all([
+    attempt(() => api.models({ readyOn: id }, context)),
+    optional(() => api.drains({}, context)),
+  ]);
+  const drain = drains?.drains.find((each) => each.worker === id);
+  return {
+    title: id,
+    section: "workers",
+    subtitle: [stateOf(status), " ", status.place],
+    actions:
+      may("admin", "/") &&
+      (state === "draining"
+        ? actionLink("undrain", { worker: id }, "Return to service")
+        : actionLink("drain", { worker: id }, "Drain")),
+    body: [
+      [...status.problems, ...(drain?.problems ?? [])].map(
+        (problem) => html`<p class="banner">${sentence(problem)}</p>`,
+      ),
+      tiles(
+        ["Not evictable", formatBytes(keptBytes), "pinned, leased or being read"],
+        ["Evictable", formatBytes(Math.max(0, usedBytes - keptBytes)), formatCount(status.files, "cached file")],
+        ["Free", formatBytes(Math.max(0, capacityBytes - usedBytes)), `of ${formatBytes(capacityBytes)}`],
+        ["Arriving", arriving([status]), status.limit && `limited by ${limitNames[status.limit]}`],
+      ),
+      html`<div class="columns">${card(
+        "Ready models",
+        orReason(visit, ready, ({ models }) => {
+          const { rows, pager } = paged(visit, models);
+          const useOf = ({ places: [here] }: (typeof models)[number]): Content =>
+            here?.leases?.map(({ holder }) => holder).join(", ") ?? here?.inUse;
+          return [
+            table(
+              "Ready models",
+              rows,
+              [
+                { title: "Model", cell: ({ path }) => modelLink(path) },
+                { title: "In use by", cell: useOf },
+                { title: "Size", cell: ({ bytes }) => formatBytes(bytes), isNumber: true },
+              ],
+              "No model is complete on this worker.",
+            ),
+            pager,
+          ];
+        }),
+      )}${card(
+        "Details",
+        facts(
+          ["Release", status.version],
+          ["Last heartbeat", ago(visit, status.lastSeenMs)],
+          ["Drain", drain && `${drain.state}; ${formatBytes(drain.bytes)} are only here`],
+          ["Read from origins", formatBytes(status.originBytes)],
+          ...Object.entries({ data: status.data, http: status.http, ...status.gateways }).map(
+            ([name, at]) => [`Port ${name}`, html`<code>${at}</code>`] as const,
+          ),
+          [
+            "Labels",
+            Object.keys(labels).length > 0 &&
+              Object.entries(labels).map((pair) => html`<code>${pair.join("=")}</code><br>`),
+          ],
+        ),
+      )}</div>`,
+    ],
+  };
+};
+
+export function workerTable(rows: readonly WorkerStatus[]): Html {
+  return table(
+    "Workers",
+    rows,
+    [
+      { title: "Worker", cell: ({ id }) => workerLink(id) },
+      { title: "Location", cell: ({ place }) => place },
+      { title: "State", cell: stateOf },
+      { title: "Cache", cell: (row) => cacheBar([row]) },
+      { title: "Arriving", cell: (row) => arriving([row]), isNumber: true },
+      { title: "Release", cell: ({ version }) => version },
+    ],
+    "No worker matches.",
+  );
+}
+
+function stateOf({ state, problems }: WorkerStatus): Content {
+  return [
+    badge(state, tones[state]),
+    problems.length > 0 && [" ", badge(formatCount(problems.length, "problem"), "bad")],
+  ];
+}
+
+function cacheBar(group: readonly WorkerStatus[]): Html {
+  const sum = (name: "usedBytes" | "capacityBytes" | "keptBytes"): number =>
+    group.reduce((total, each) => total + (each[name] ?? 0), 0);
+  const [used, capacity] = [sum("usedBytes"), sum("capacityBytes")];
+  const kept = Math.min(used, sum("keptBytes"));
+  return bar(
+    capacity,
+    [
+      [kept, "busy"],
+      [used - kept, "idle"],
+    ],
+    `${formatBytes(used)} of ${formatBytes(capacity)}`,
+  );
+}
+
+function arriving(group: readonly WorkerStatus[]): string {
+  return rate(group.reduce((sum, { originRate = 0, peerRate = 0 }) => sum + originRate + peerRate, 0));
+}

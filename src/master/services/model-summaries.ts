@@ -1,0 +1,77 @@
+/** Finds models by name and counts their workers per region. Any master can answer, from its own state. */
+
+import { compareText } from "../../base/compare.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { Path } from "../../base/path.ts";
+import { egressDomain } from "../../base/place.ts";
+import type { ModelSummary } from "../../base/status/summaries.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { RequestOf } from "../../rpc/method.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import type { Models } from "../models/models.ts";
+import type { PolicyService } from "../policies/policy-service.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+
+const behindMax = 10;
+
+export type ModelSummariesDependencies = {
+  readonly models: Pick<Models, "all" | "statusOf">;
+  readonly policies: Pick<PolicyService, "labelled">;
+  readonly jobs: Pick<Jobs, "workersLoading">;
+  readonly blockMap: Pick<BlockMap, "holders">;
+};
+
+export class ModelSummaries {
+  readonly #deps: ModelSummariesDependencies;
+
+  constructor(dependencies: ModelSummariesDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The models whose path contains `search`, ignoring case. Cached ones come first. */
+  async paths(search = ""): Promise<Path[]> {
+    const { models, blockMap } = this.#deps;
+    const wanted = search
+      .trim()
+      .toLowerCase()
+      .replace(/^hf:\/\//, "");
+    // The Hub mount spells `org/name` as `models--org--name`.
+    const found = (await models.all()).filter(({ path }) =>
+      [path, path.replaceAll("--", "/")].some((text) => text.toLowerCase().includes(wanted)),
+    );
+    const groups = Map.groupBy(found, ({ files }) =>
+      files.some(({ inodeId, contentVersion }) => blockMap.holders(inodeId, contentVersion).length > 0),
+    );
+    return [...(groups.get(true) ?? []), ...(groups.get(false) ?? [])].map(({ path }) => path);
+  }
+
+  /** In the order of `paths`. Those that are not models are left out. */
+  async of({ paths, withWorkers = false }: RequestOf<MasterMethods["modelSummaries"]>): Promise<ModelSummary[]> {
+    const { models, policies, jobs } = this.#deps;
+    const wanted = new Set(paths);
+    const found = (await models.all())
+      .filter(({ path }) => wanted.has(path))
+      .sort((a, b) => paths.indexOf(a.path) - paths.indexOf(b.path));
+    return policies.labelled(found.map((model) => models.statusOf(model))).map(({ places, ...model }, i) => {
+      const loading = jobs.workersLoading(found[i]?.files ?? []);
+      const regions = new Map<string, ModelSummary["regions"][number]>();
+      const behind: NonNullable<ModelSummary["behind"]> = [];
+      for (const { worker, place, state, bytes } of places) {
+        const region = egressDomain(place);
+        const counts = getOrCreate(regions, region, () => ({ region, workers: 0, ready: 0, arriving: 0, partial: 0 }));
+        const isArriving = loading.has(worker);
+        counts.workers++;
+        if (state === "READY") counts.ready++;
+        else if (isArriving || state === "FILLING") {
+          counts[isArriving ? "arriving" : "partial"]++;
+          behind.push({ worker, bytes, isArriving });
+        }
+      }
+      return {
+        ...model,
+        regions: [...regions.values()].sort((a, b) => compareText(a.region, b.region)),
+        ...(withWorkers ? { behind: behind.sort((a, b) => a.bytes - b.bytes).slice(0, behindMax) } : {}),
+      };
+    });
+  }
+}
