@@ -184,13 +184,15 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     const acknowledged = (await cluster.kubectl("logs", "writer", "-n", "others")).match(/^change-\d+$/gm) ?? [];
     assert.ok(acknowledged.length > 0);
     assert.deepEqual(new Set((await release.headpond("fs", "ls", "/")).match(/change-\d+/g)), new Set(acknowledged));
-    const later = await status();
     const facts = ({ clusterId, masters, workers }: ClusterStatus) => ({
       clusterId,
       masters: masters.map(({ id }) => id),
       workers: workers.map(({ id, files, state }) => [id, files, state]),
     });
-    assert.deepEqual(facts(later), facts(earlier.status));
+    await eventually("all workers have reported to the restarted master", async () => {
+      assert.deepEqual(facts(await status()), facts(earlier.status));
+      return true;
+    });
     assert.deepEqual(await secrets(), earlier.secrets);
     assert.equal(origin.cdnBytes, earlier.cdnBytes);
     assert.match(await release.headpond("mounts"), /^\/runs +workers:/m);

@@ -90,8 +90,8 @@ export class TestCluster {
     await this.stop();
     await this.#script("up", ...(ownerPid === undefined ? [] : [String(ownerPid)]));
     await this.#import(writePauseImage);
-    await Promise.all([systemNode, ...gpuNodes].map((node) => this.startNode(node)));
-    await this.updateImage(builds);
+    const nodes = Promise.all([systemNode, ...gpuNodes].map((node) => this.startNode(node)));
+    await Promise.all([nodes, this.#updateImage(builds, nodes)]);
     writeFileSync(this.#path("ready"), "");
   }
 
@@ -100,15 +100,8 @@ export class TestCluster {
   }
 
   /** Gives all nodes an image of the current sources. */
-  async updateImage(builds = false): Promise<void> {
-    if (!builds && !existsSync(this.#path("has-base"))) {
-      await this.#import(writeBaseImage);
-      writeFileSync(this.#path("has-base"), "");
-    }
-    const tag = await this.#import((archive) =>
-      builds ? buildImage(archive, this.directory) : assembleImage(archive),
-    );
-    writeFileSync(this.#path("tag"), tag);
+  updateImage(builds = false): Promise<void> {
+    return this.#updateImage(builds, Promise.resolve());
   }
 
   /** Adds a node, or boots a stopped one. All but the system node are GPU nodes, in the zones `a` and `b` by turns. */
@@ -174,10 +167,21 @@ export class TestCluster {
     return { server, address: `${controlAddress}:${(server.address() as net.AddressInfo).port}` };
   }
 
-  async #import<T>(write: (archive: string) => Promise<T>): Promise<T> {
+  async #updateImage(builds: boolean, nodes: Promise<unknown>): Promise<void> {
+    if (!builds && !existsSync(this.#path("has-base"))) {
+      await this.#import(writeBaseImage, nodes);
+      writeFileSync(this.#path("has-base"), "");
+    }
+    const write = (archive: string) => (builds ? buildImage(archive, this.directory) : assembleImage(archive));
+    writeFileSync(this.#path("tag"), await this.#import(write, nodes));
+  }
+
+  /** Writes an archive, and imports it once `nodes` have started. */
+  async #import<T>(write: (archive: string) => Promise<T>, nodes?: Promise<unknown>): Promise<T> {
     const archive = this.#path("image.tar");
     try {
       const result = await write(archive);
+      await nodes;
       const isPresent = existsSync(this.#path("tag")) && result === this.image.tag;
       if (!isPresent) await this.#script("import", archive);
       return result;
