@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { after, before, describe, test } from "node:test";
 import type { V1Pod, V1PodList, V1Secret, V1SecretList } from "@kubernetes/client-node";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { eventually, gpuNodes, openCluster, type TestCluster } from "../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../testing/kubernetes/hub.ts";
-import { createNamespace, idlePod, Release } from "../testing/kubernetes/release.ts";
+import { cacheDisk, createNamespace, idlePod, Release } from "../testing/kubernetes/release.ts";
 import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
+import { pythonClient } from "../testing/processes/hf-clients.ts";
 
 const weights = randomBytes(8 << 20);
 const weightsDigest = createHash("sha256").update(weights).digest("hex");
@@ -118,6 +120,35 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.match((await download("team", { scheme: "http" })).error ?? "", /use https/);
   });
 
+  test("huggingface_hub downloads from the mirror with the manual's variables", async (context) => {
+    const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+    if ("missing" in client) return context.skip(client.missing);
+    // On a node, because the image has no Python.
+    const home = `${cacheDisk}/client`;
+    const local = (name: string): string => cluster.pathOnNode(3, `${home}/${name}`);
+    mkdirSync(local(""));
+    writeFileSync(
+      local("token"),
+      await cluster.kubectl("create", "token", "default", "-n", "team", "--audience=headpond"),
+    );
+    writeFileSync(local("ca.crt"), await cluster.exec("team", "client", "cat", "/run/headpond/ca.crt"));
+    const variables = [
+      "HF_ENDPOINT=https://headpond.headpond.svc.cluster.local:7083",
+      ...[`HF_TOKEN_PATH=${home}/token`, `SSL_CERT_FILE=${home}/ca.crt`, "HF_HUB_DISABLE_XET=1", `HF_HOME=${home}`],
+    ];
+    await cluster.onNode(
+      3,
+      "env",
+      ...variables,
+      `${client.bin}/hf`,
+      "download",
+      "acme/tiny",
+      "--local-dir",
+      `${home}/model`,
+    );
+    assert.ok(readFileSync(local("model/model.safetensors")).equals(weights));
+  });
+
   test("a worker's labels follow its Node", async () => {
     const pool = async (): Promise<string | undefined> => (await status()).workers[1]?.labels?.["example.com/pool"];
     await cluster.kubectl("label", "node/node-3", "--overwrite", "example.com/pool=batch");
@@ -159,7 +190,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     );
     await cluster.apply([clientSecret, writer], "-n", "others");
 
-    const grants = [{ namespace: "others", serviceAccount: "default", right: "read", path: "/" }];
+    const grants = [{ namespace: "others", serviceAccount: "default", right: "read", path: "/hub/models--acme--tiny" }];
     await release.upgrade({ grants, podAnnotations: { revision: "2" } });
     assert.deepEqual(
       (await uids()).filter((uid) => earlier.uids.includes(uid)),

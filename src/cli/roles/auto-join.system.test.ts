@@ -20,7 +20,7 @@ async function statefulSet(context: TestContext) {
   const masters = all.map((seat) => at(seat, 0));
   const directory = (seat: number): string => join(home, `m${seat}`);
   const running = new Map<number, ServerProcess>();
-  const client = connect({ masters, timeoutMs: 60_000 });
+  let client = connect({ masters, timeoutMs: 60_000 });
   const kill = async (...seats: readonly number[]): Promise<void> => {
     for (const seat of seats) await running.get(seat)?.stop("SIGKILL");
   };
@@ -38,7 +38,15 @@ async function statefulSet(context: TestContext) {
     }
   };
   return {
-    ...{ client, directory, at, home, kill },
+    ...{ directory, at, home, kill },
+    get client() {
+      return client;
+    },
+    /** A client stays with the cluster id that it has seen. */
+    reconnect: async (): Promise<void> => {
+      await client.close();
+      client = connect({ masters, timeoutMs: 60_000 });
+    },
     start: (seats: readonly number[], more: NodeJS.ProcessEnv = {}): void => {
       for (const seat of seats) {
         const environment = {
@@ -127,6 +135,7 @@ test("an empty majority neither bootstraps nor joins beside a survivor, until th
   const target = ["--dir", set.directory(2), "--id", "m2", "--listen", set.at(2, 2)];
   const restored = await runCli(["journal", "restore", old, "--force-new-cluster", ...target], set.home);
   assert.equal(restored.code, 0, restored.stderr);
+  await set.reconnect();
   set.start([2]);
   await set.voters(/^m0-\w{6} m1-\w{6} m2$/);
   assert.equal((await set.client.stat("/kept")).kind, "directory");
@@ -144,6 +153,6 @@ test("after the loss of all disks, the old cluster id is never used again", asyn
 
   await set.kill(...all);
   set.start(all);
-  await using client = connect({ masters: [set.at(0, 0)], timeoutMs: 60_000 });
-  assert.notEqual((await client.cluster()).clusterId, clusterId);
+  await set.reconnect();
+  assert.notEqual((await set.client.cluster()).clusterId, clusterId);
 });

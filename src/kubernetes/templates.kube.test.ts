@@ -1,0 +1,94 @@
+/** The chart's optional values, rendered by Helm but not installed. */
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { before, describe, test } from "node:test";
+import type { V1ConfigMap, V1PodSpec } from "@kubernetes/client-node";
+import { parse, parseAllDocuments } from "yaml";
+import { loadConfig } from "../base/config.ts";
+import { chartDirectory, type Values } from "../testing/kubernetes/release.ts";
+import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kubernetes/scripts.ts";
+
+type Rendered = V1ConfigMap & { readonly spec?: { readonly template?: { readonly spec: V1PodSpec } } };
+
+function template(values: Values): Promise<string> {
+  const input = JSON.stringify({ image: { repository: "registry.example/headpond", tag: "new" }, ...values });
+  const args = ["template", "cache", chartDirectory, "--namespace", "ml", "--values", "-"];
+  return run(join(toolsDirectory, "bin/helm"), args, { input });
+}
+
+async function render(values: Values) {
+  const all = parseAllDocuments(await template(values)).flatMap(
+    (document) => (document.toJS() as Rendered | null) ?? [],
+  );
+  const find = (kind: string, role: string): Rendered | undefined =>
+    all.find((each) => each.kind === kind && each.metadata?.name === `cache-headpond-${role}`);
+  return {
+    kinds: all.map(({ kind }) => kind),
+    config: (role: string) =>
+      loadConfig({ file: parse(find("ConfigMap", role)?.data?.["headpond.yaml"] ?? "") }).config,
+    master: find("StatefulSet", "master")?.spec?.template?.spec,
+    worker: find("DaemonSet", "worker")?.spec?.template?.spec,
+  };
+}
+
+describe("the chart's templates", { skip: whyNoCluster() }, () => {
+  before(installTools);
+
+  test("render the same every time, and contain no Secret", async () => {
+    const text = await template({});
+    assert.equal(await template({}), text);
+    assert.doesNotMatch(text, /^kind: Secret/m);
+  });
+
+  test("refuse values that would be ignored or could not work", async () => {
+    for (const [values, message] of [
+      [{ image: {} }, /set image\.repository/],
+      [{ cache: { hostpath: "/mnt" } }, /hostpath/],
+      [{ masters: { replicas: 2 } }, /replicas/],
+      [{ grants: [{ serviceAccount: "vllm", right: "read", path: "/" }] }, /namespace/],
+      [
+        { tls: { issuerRef: { name: "a" }, existingSecrets: { master: "b", worker: "c" } } },
+        /either tls\.issuerRef or/,
+      ],
+    ] as const) {
+      await assert.rejects(template(values), message);
+    }
+  });
+
+  test("give the program settings that it accepts", async () => {
+    const { config, master, worker } = await render({
+      cache: { hostPath: ["/mnt/a", "/mnt/b/"], capacity: "1TiB" },
+      hub: { tokenSecret: "hub" },
+      masters: { replicas: 5, imageTag: "old" },
+      grants: [{ to: "group:sso:ML Team", right: "admin", path: "/" }],
+      config: { log: { level: "debug" }, worker: { files: "off" } },
+    });
+    const [ofMaster, ofWorker] = [config("master"), config("worker")];
+    assert.deepEqual(
+      ofWorker["worker.dirs"],
+      ["a", "b"].map((disk) => ({ path: `/mnt/${disk}/cache-headpond`, capacityBytes: 2 ** 40 })),
+    );
+    assert.deepEqual([ofWorker["worker.reserve"], ofWorker["worker.files"]], [{ share: 0.2 }, "off"]);
+    assert.equal(ofWorker["worker.masters"][4], "cache-headpond-master-4.ml.svc:7070");
+    assert.deepEqual(ofMaster["access.grants"], [{ to: "group:sso:ML Team", right: "admin", path: "/" }]);
+    assert.deepEqual([ofMaster["log.level"], ofMaster["hub.tokenFile"]], ["debug", "/run/headpond/hub/token"]);
+    assert.deepEqual(
+      [master, worker].map((pod) => pod?.containers[0]?.image),
+      ["registry.example/headpond:old", "registry.example/headpond:new"],
+    );
+  });
+
+  test("leave certificates to cert-manager or to the operator if asked", async () => {
+    const managed = await render({ tls: { issuerRef: { name: "ca" } } });
+    assert.deepEqual(
+      managed.kinds.filter((kind) => kind === "Certificate" || kind === "CronJob"),
+      ["Certificate", "Certificate"],
+    );
+    const own = await render({ tls: { existingSecrets: { master: "m", worker: "w" } } });
+    const secrets = [own.master, own.worker].map(
+      (pod) => pod?.volumes?.find(({ name }) => name === "tls")?.secret?.secretName,
+    );
+    assert.deepEqual([secrets, own.kinds.includes("CronJob")], [["m", "w"], false]);
+  });
+});
