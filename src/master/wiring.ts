@@ -84,6 +84,7 @@ export function makeMaster(context: MasterContext) {
     files,
     revisions,
     aliases,
+    selections,
     jobs,
     clock,
     logger,

@@ -11,12 +11,14 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type Area, areasOf } from "../../base/models/placement.ts";
+import { describeSelection } from "../../base/models/selection.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
-import { sizeOf } from "../models/subsets.ts";
+import { sizeOf, subsetOf } from "../models/subsets.ts";
 import type { CopyTask, PolicyDemand, PolicyDemands, PolicyPass } from "../replication/demand.ts";
 import type { EventLog } from "../state/events.ts";
 import type { Notices } from "../state/notices.ts";
@@ -33,6 +35,7 @@ import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
 import type { ReadyNotices } from "./ready-notices.ts";
 import { Retention, type RetentionDependencies } from "./retention.ts";
+import type { SelectionStore } from "./selection-store.ts";
 import { compareVersions } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 
@@ -46,6 +49,7 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly events: Pick<EventLog, "isUnchanged">;
   readonly policies: PolicyStore;
   readonly aliases: AliasStore;
+  readonly selections: Pick<SelectionStore, "of">;
   readonly versions: VersionStore;
   readonly lines: ModelLines;
   readonly publishing: Publishing;
@@ -58,6 +62,13 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly slices: Pick<TimeSlices, "forEach" | "pause">;
   readonly proposer: Pick<Proposer, "nowMs">;
   readonly notices: Notices;
+};
+
+/** Files of an alias's next version, and where they must be before the alias switches. */
+type AliasTarget = {
+  readonly files: readonly FileDescriptor[];
+  readonly selection: FileSelection | undefined;
+  readonly areas: readonly Area[];
 };
 
 type Idle = {
@@ -509,8 +520,8 @@ export class Automation implements PolicyDemands {
       if (next === undefined) continue;
       const { series } = splitAlias(path);
       const version = versionAt(decisions, next, series);
-      const areas = this.#areasOfAlias(path, decisions);
-      if (version === undefined || (areas !== undefined && !this.#isAt(version, areas))) continue;
+      if (version === undefined) continue;
+      if (!this.#targetsOfAlias(path, version, decisions).every((target) => this.#isAt(target, target.areas))) continue;
       const { by, ...to } = next;
       const newest = newestFor(path, ofModels.get(series));
       const heldAt = newest === undefined ? {} : { heldAt: { path: newest.path, commit: newest.commit } };
@@ -524,26 +535,41 @@ export class Automation implements PolicyDemands {
     return this.#deps.aliases.all().flatMap(({ path, next }) => {
       const version = next === undefined ? undefined : versionAt(decisions, next, splitAlias(path).series);
       if (version?.isCurrent !== true) return [];
-      const { selection } = decisions.find(({ versions }) => versions.includes(version))?.governing?.rule.policy ?? {};
-      const wanted = { path: version.path, files: wantedFiles(version), selection };
-      const shared = { name: nameOf(version), ...wanted, priority: priorityDefault, isNew: true };
-      const areas = this.#areasOfAlias(path, decisions) ?? [];
-      return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
+      const shared = { name: nameOf(version), path: version.path, priority: priorityDefault, isNew: true };
+      return this.#targetsOfAlias(path, version, decisions).flatMap(({ areas, ...wanted }) =>
+        areas.map(({ workers: within, copies }) => ({ ...shared, ...wanted, within, copies })),
+      );
     });
   }
 
-  /** Targets for an alias's next version: its policy's placement, else the workers with the current version, if any. */
-  #areasOfAlias(alias: Path, decisions: readonly Decision[]): Area[] | undefined {
+  /**
+   * Where an alias's next version must be READY: at its policy's placement, else on the workers that have the current
+   * version, each with the selections that it has of that one.
+   */
+  #targetsOfAlias(alias: Path, next: Version, decisions: readonly Decision[]): AliasTarget[] {
     const { series } = splitAlias(alias);
     const now = this.#deps.aliases.get(alias)?.target;
     const present = now === undefined ? undefined : versionAt(decisions, now, series);
+    const { selection } = decisions.find(({ versions }) => versions.includes(next))?.governing?.rule.policy ?? {};
+    const usual = { files: wantedFiles(next), selection };
     const spread = decisions.find((decision) => decision.series === present?.series)?.governing?.rule.spread;
-    if (spread !== undefined) return areasOf(spread, this.#workers());
-    const workers = new Set(present === undefined ? [] : this.readyOn(present));
-    return workers.size === 0 ? undefined : [{ name: "", workers, copies: workers.size }];
+    if (spread !== undefined) return [{ ...usual, areas: areasOf(spread, this.#workers()) }];
+    if (present === undefined) return [];
+    const on = (workers: readonly WorkerId[], wanted: Omit<AliasTarget, "areas">): AliasTarget[] =>
+      workers.length === 0
+        ? []
+        : [{ ...wanted, areas: [{ name: "", workers: new Set(workers), copies: workers.length }] }];
+    const whole = this.readyOn(present);
+    const selected = this.#deps.selections.of(present.path).flatMap((each) => {
+      const [before, after] = [subsetOf(present, each), subsetOf(next, each)];
+      if (before instanceof HeadpondError) return [];
+      const workers = this.readyOn(before).filter((id) => !whole.includes(id));
+      return on(workers, after instanceof HeadpondError ? usual : { files: after.files, selection: each });
+    });
+    return [...on(whole, usual), ...selected];
   }
 
-  #isAt(version: Version, areas: readonly Area[]): boolean {
+  #isAt(version: Pick<Version, "files" | "selected">, areas: readonly Area[]): boolean {
     const whole = new Set(this.readyOn(version));
     const isIn = ({ workers, copies }: Area): boolean => [...workers].filter((id) => whole.has(id)).length >= copies;
     return areas.length > 0 && areas.every(isIn);
@@ -602,9 +628,9 @@ function versionAt(decisions: readonly Decision[], target: ModelVersion, series:
 }
 
 /** One version may have a demand in each of several regions. */
-function keyOf({ name, within, copies }: PolicyDemand): string {
+function keyOf({ name, within, copies, selection = {} }: PolicyDemand): string {
   const [first = ""] = within;
-  return `${copies} ${first} ${name}`;
+  return `${copies} ${first} ${name} ${describeSelection(selection)}`;
 }
 
 /** The name of a version's demands. Stored in job documents as `wish`. */

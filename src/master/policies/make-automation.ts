@@ -62,6 +62,7 @@ export function makeAutomation(parts: AutomationParts): Automation {
     ready,
     versions,
     aliases,
+    selections: parts.selections,
     revisions,
     namespace,
     proposer,

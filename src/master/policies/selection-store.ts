@@ -40,16 +40,15 @@ export class SelectionStore {
     return String(this.#changedMs);
   }
 
-  /** A snapshot that returns the selections of a model: those of its path and of the directories above it. */
+  /** The selections of a model: those of its path and of the directories above it. */
+  of(model: Path): FileSelection[] {
+    return inherited(model, (path) => this.#stored.get(path));
+  }
+
+  /** Like `of`, but faster for many models. */
   snapshot(): (model: Path) => FileSelection[] {
-    const byPath = new Map(this.#stored.all().map(({ path, selections }) => [path, selections]));
-    return (model) => {
-      const found: FileSelection[] = [];
-      for (let at: Path | undefined = model; byPath.size > 0 && at !== undefined; at = parentPath(at)) {
-        found.push(...(byPath.get(at) ?? []));
-      }
-      return found;
-    };
+    const byPath = new Map(this.#stored.all().map((loaded) => [loaded.path, loaded]));
+    return (model) => (byPath.size === 0 ? [] : inherited(model, (path) => byPath.get(path)));
   }
 
   /**
@@ -107,4 +106,11 @@ export class SelectionStore {
       .sort((a, b) => a.changedMs - b.changedMs);
     if (oldest !== undefined) await this.#stored.change(oldest.path, () => undefined);
   }
+}
+
+function inherited(model: Path, find: (path: Path) => Loaded | undefined): FileSelection[] {
+  const found: FileSelection[] = [];
+  for (let at: Path | undefined = model; at !== undefined; at = parentPath(at))
+    found.push(...(find(at)?.selections ?? []));
+  return found;
 }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { WorkerId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
 
@@ -77,6 +78,42 @@ test("a load of a tree selects from each model, and a selection without weights 
     const weights = cached().filter((path) => !path.endsWith(".json"));
     assert.deepEqual(weights, ["/m/acme/a/model.safetensors", "/m/acme/b/pytorch_model.bin"]);
     await assert.rejects(load({ include: ["acme/a"] }), /selects no file: patterns match paths within the model/);
+  }));
+
+test("an alias that waits for READY loads the selection that the workers have of its current version", () =>
+  withMaster(async (master, cached) => {
+    const { client } = master;
+    for (const version of ["v1", "v2"]) publish(master, `chat/${version}`, "model.safetensors", "pytorch_model.bin");
+    await client.call(methods.load, { path: "/m/chat/v1", to: "all", selection: { weights: "auto" } });
+    await eventually("v1 is loaded", () => cached().length === 2);
+    await client.call(methods.setAlias, { path: "/m/chat@prod", target: "/m/chat/v1" });
+    await client.call(methods.setAlias, { path: "/m/chat@prod", target: "/m/chat/v2", whenReady: true });
+    await eventually(
+      "it switches",
+      async () => (await client.call(methods.aliases, {})).aliases[0]?.target.path === "/m/chat/v2",
+    );
+    assert.deepEqual(cached().slice(2), ["/m/chat/v2/config.json", "/m/chat/v2/model.safetensors"]);
+  }));
+
+test("a drain copies the selections that a worker has, and fetches no other format", () =>
+  withMaster(async (master, cached) => {
+    const { client } = master;
+    publish(master, "g", "g-Q4_K_M.gguf", "g-Q8_0.gguf", "g-F16.gguf", "notes.pdf");
+    const leaving = await FakeWorker.attach(master, { id: "w2" });
+    try {
+      for (const selection of [{ weights: "gguf" }, { weights: "gguf:Q8_0" }, { include: ["*.pdf"] }]) {
+        await client.call(methods.load, { path: "/m/g", to: "worker=w2", selection });
+      }
+      await eventually("they are loaded", () => leaving.held.size === 4);
+      await client.call(methods.drain, { worker: "w2" as WorkerId });
+      await eventually(
+        "it is drained",
+        async () => (await client.call(methods.drains, {})).drains[0]?.state === "drained",
+      );
+      assert.deepEqual(cached(), ["/m/g/config.json", "/m/g/g-Q4_K_M.gguf", "/m/g/g-Q8_0.gguf", "/m/g/notes.pdf"]);
+    } finally {
+      await leaving.close();
+    }
   }));
 
 test("selections are refused until the upgrade is confirmed, because an older leader would load everything", () =>

@@ -5,7 +5,8 @@ import type { WorkerId } from "../../base/ids.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { nearness, type Place } from "../../base/place.ts";
-import type { CopyTask, Demand } from "./demand.ts";
+import type { Subset } from "../models/subsets.ts";
+import { type CopyTask, type Demand, fileDemand } from "./demand.ts";
 
 export type CopyCluster = {
   /** The candidates, with the cache space available for new data. Copies on other workers do not count. */
@@ -66,6 +67,21 @@ export function mergeByModel(demands: readonly Demand[], hubRoot?: Path): Demand
     copies: group.reduce((most, { copies }) => Math.max(most, copies), 0),
     near: group.find(({ near }) => near !== undefined)?.near,
   }));
+}
+
+/**
+ * Splits the demand for a model that is cached only as these subsets, because loading its path would fetch all other
+ * files too. Files outside the subsets are loaded one by one.
+ */
+export function splitBySubsets(demand: Demand, subsets: readonly Subset[]): Demand[] {
+  const demanded = new Set(demand.files.map(({ id }) => id));
+  const needed = subsets.filter(({ files }) => files.some(({ id }) => demanded.has(id)));
+  const covered = new Set(needed.flatMap(({ files }) => files.map(({ id }) => id)));
+  const { copies, priority, near } = demand;
+  return [
+    ...needed.map(({ files, selection }) => ({ ...demand, files, selection })),
+    ...demand.files.filter(({ id }) => !covered.has(id)).map((file) => fileDemand(file, copies, priority, near)),
+  ];
 }
 
 /**

@@ -20,7 +20,7 @@ export function makeReplication(
   { proposer, slices }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry, lastHolders }: WorkerParts,
-  { files, held }: ModelParts,
+  { files, held, models }: ModelParts,
   {
     orders,
     jobs,
@@ -45,6 +45,7 @@ export function makeReplication(
     registry,
     blockMap,
     files,
+    models,
     slices,
     orders,
     namespace,

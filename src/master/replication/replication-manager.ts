@@ -21,12 +21,13 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { CachedContents } from "../models/cached-contents.ts";
+import type { Models } from "../models/models.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { mergeByModel, planCopies, surplusCopies } from "./copies.ts";
+import { mergeByModel, planCopies, splitBySubsets, surplusCopies } from "./copies.ts";
 import { type CopyTask, type Demand, drainPriority, fileDemand, healPriority, type PolicyDemands } from "./demand.ts";
 import type { Drains } from "./drain.ts";
 import { PinSync } from "./pin-sync.ts";
@@ -68,6 +69,7 @@ export type ReplicationManagerDependencies = {
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly files: TreeFiles;
+  readonly models: Pick<Models, "all">;
   readonly slices: TimeSlices;
   readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin" | "pushListSoon">;
   readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
@@ -278,7 +280,7 @@ export class ReplicationManager {
     const draining = await this.#drainDemands(kept, signal);
     await this.#refreshTargets(signal);
     // Each group is planned after the previous one's loads have started, so that it counts their copies and space.
-    const drainTasks = this.plan(mergeByModel(draining, hubRoot));
+    const drainTasks = this.plan(await this.#asSelected(mergeByModel(draining, hubRoot)));
     this.#lacking = drainTasks.filter(({ lacking }) => lacking > 0);
     await this.#startLoads(drainTasks);
     if (isHealTime) {
@@ -359,6 +361,24 @@ export class ReplicationManager {
     }
     this.#drainProgress = seen;
     return demands;
+  }
+
+  /** Limits the demands of a drain to the selections that the draining workers have, unless one has the whole model. */
+  async #asSelected(demands: readonly Demand[]): Promise<readonly Demand[]> {
+    if (demands.length === 0) return demands;
+    const { models, drains, blockMap } = this.#deps;
+    const isDraining = ({ files }: Pick<Demand, "files">): boolean =>
+      [...drains.workers].some((id) =>
+        files.every((file) => blockMap.isComplete(id, file.inodeId, file.contentVersion)),
+      );
+    const byPath = new Map((await models.all()).map((model) => [model.path, model]));
+    return demands.flatMap((demand) => {
+      const model = byPath.get(demand.path);
+      const subsets = model?.subsets.filter(isDraining) ?? [];
+      return model === undefined || subsets.length === 0 || isDraining(model)
+        ? demand
+        : splitBySubsets(demand, subsets);
+    });
   }
 
   /** Collects the files with a replica target, their own or inherited. */
