@@ -68,6 +68,8 @@ export async function startFakeHub(): Promise<FakeHub> {
 export class FakeHub {
   /** Every request, in the order in which they came. */
   readonly requests: HubRequest[] = [];
+  /** Bytes of all finished responses, with their headers. */
+  sentBytes = 0;
   readonly budget = new RateBudget();
   /** `good` may read what is gated or private, `other` is known but may not, `invalid` is no token of the Hub's. */
   readonly tokens = { good: "hf_goodtoken", other: "hf_othertoken", invalid: "hf_invalidtoken" } as const;
@@ -225,6 +227,11 @@ export class FakeHub {
   #server(server: "hub" | "cdn"): http.Server {
     return http.createServer((request, response) => {
       response.on("error", () => {});
+      const { socket } = request;
+      const before = socket.bytesWritten;
+      response.once("close", () => {
+        this.sentBytes += socket.bytesWritten - before;
+      });
       this.#serve(server, { request, response }).catch((error: unknown) => {
         if (response.headersSent) response.destroy();
         else response.writeHead(500).end(String(error));

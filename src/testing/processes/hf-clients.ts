@@ -35,9 +35,13 @@ export function condaClient(
   ]);
 }
 
-function environment(
+/** A command with its arguments, or a function that prepares files for the next command. */
+type InstallStep = readonly string[] | (() => void);
+
+/** Runs the steps once, to install `.cache/<name>`. */
+export function environment(
   name: string,
-  stepsIn: (directory: string) => readonly (readonly string[])[],
+  stepsIn: (directory: string) => readonly InstallStep[],
 ): Promise<PythonClient> {
   const directory = path.join(cacheDirectory, name);
   const client = { bin: path.join(directory, "bin") };
@@ -45,8 +49,13 @@ function environment(
   const find = (): PythonClient | undefined => (existsSync(mark) ? client : undefined);
   return madeOnce(name, find, async () => {
     rmSync(directory, { recursive: true, force: true });
-    for (const [command = "", ...args] of stepsIn(directory)) {
-      const { exitCode, stderr } = await run(command, args, { timeoutMs: 300_000 });
+    for (const step of stepsIn(directory)) {
+      if (typeof step === "function") {
+        step();
+        continue;
+      }
+      const [command = "", ...args] = step;
+      const { exitCode, stderr } = await run(command, args, { timeoutMs: 600_000 });
       if (exitCode === 0) continue;
       const why = stderr.trim().split("\n").at(-1) ?? "";
       return { missing: `${command} ${args.join(" ").slice(0, 200)} failed (${exitCode}): ${why}` };

@@ -1,0 +1,141 @@
+/** A node for real engines: a master, a worker with a small cache, a fake Hub, and a home directory for the engines. */
+
+import assert from "node:assert/strict";
+import { lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { MiB } from "../../base/units.ts";
+import { freePorts, headpondBin, ServerProcess } from "../../cli/roles/role-process.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
+import { type TestCluster, withCluster } from "../processes/cluster.ts";
+
+export type Engine = {
+  readonly process: ServerProcess;
+  /** The greedy continuation of a fixed prompt. */
+  readonly complete: (model: string) => Promise<string>;
+};
+
+export type EngineNode = {
+  readonly cluster: TestCluster;
+  readonly client: HeadpondClient;
+  readonly hub: FakeHub;
+  /** The directory that is mounted at `/models`. */
+  readonly store: string;
+  /** Runs a shell command with the engine's address appended, and waits until the engine is ready. */
+  readonly start: (command: string) => Promise<Engine>;
+  /** The size of all files of the worker and the engines. Hard links count once. */
+  readonly diskBytes: () => number;
+};
+
+export const cacheBytes = 330 * MiB;
+const waitMs = 480_000;
+
+/** Small, on one thread and on loopback, without telemetry. */
+const engineSettings = {
+  VLLM_NO_USAGE_STATS: "1",
+  DO_NOT_TRACK: "1",
+  HF_HUB_DISABLE_TELEMETRY: "1",
+  HF_HUB_DISABLE_UPDATE_CHECK: "1",
+  AWS_EC2_METADATA_DISABLED: "true",
+  VLLM_HOST_IP: "127.0.0.1",
+  GLOO_SOCKET_IFNAME: "lo",
+  VLLM_CPU_KVCACHE_SPACE: "1",
+  VLLM_CPU_OMP_THREADS_BIND: "nobind",
+  VLLM_ENABLE_V1_MULTIPROCESSING: "0",
+  OMP_NUM_THREADS: "1",
+};
+
+export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
+  for (const endMs = Date.now() + waitMs; !(await holds()); await sleep(250)) assert.ok(Date.now() < endMs, what);
+}
+
+/** The one line of the README's shell blocks that matches, without its comment. */
+export function readmeCommand(pattern: RegExp): string {
+  const readme = readFileSync(new URL("../../../README.md", import.meta.url), "utf8");
+  const lines = [...readme.matchAll(/```sh\n([^`]*)```/g)].flatMap(([, block = ""]) => block.split("\n"));
+  const [line = "", ...others] = lines.filter((each) => pattern.test(each));
+  assert.ok(line !== "" && others.length === 0, `the README has one command that matches ${pattern}`);
+  return line.replace(/\s+#.*/, "");
+}
+
+/** The visible files of a directory, by name. */
+export function filesOf(directory: string): Record<string, Buffer> {
+  const names = readdirSync(directory).filter((name) => !name.startsWith("."));
+  return Object.fromEntries(names.map((name) => [name, readFileSync(join(directory, name))]));
+}
+
+/** `bin` has the engine's programs. */
+export async function withEngineNode(bin: string, use: (node: EngineNode) => Promise<void>): Promise<void> {
+  const hub = await startFakeHub();
+  hub.xet = false;
+  const [mirrorPort] = await freePorts(1);
+  const worker = (_: number, directory: string) => ({
+    files: "ready",
+    dirs: [{ path: join(directory, "node/cache"), capacity: cacheBytes }],
+  });
+  const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_GATEWAYS_HF: `127.0.0.1:${mirrorPort}` };
+  const onCluster = async (cluster: TestCluster): Promise<void> => {
+    const at = (name: string): string => join(cluster.directory, name);
+    await using client = connect({ masters: cluster.masterAddress });
+    for (const name of ["models", "artifacts", "bin", "node/home"]) mkdirSync(at(name), { recursive: true });
+    await client.mount("/models", `file://${at("models")}`, { options: { sync: "1s" } });
+    await client.mount("/artifacts", `file://${at("artifacts")}`);
+    writeFileSync(at("bin/headpond"), `#!/bin/sh\nexec '${process.execPath}' '${headpondBin}' "$@"\n`, { mode: 0o755 });
+    const variables = {
+      ...engineSettings,
+      PATH: [at("bin"), bin, process.env["PATH"]].join(":"),
+      HOME: at("node/home"),
+      HEADPOND_MASTERS: cluster.masterAddress,
+      // An engine that asks a Hub by itself must not reach the real one.
+      HF_ENDPOINT: hub.endpoint,
+    };
+    const engines: ServerProcess[] = [];
+    const start = async (command: string): Promise<Engine> => {
+      const [port] = await freePorts(1);
+      const line = `exec env ${command.replace("localhost:7083", `127.0.0.1:${mirrorPort}`)} --host 127.0.0.1 --port ${port} >&2`;
+      const engine = new ServerProcess("engine", "sh", ["-c", line], variables);
+      engines.push(engine);
+      return untilServing(engine, `http://127.0.0.1:${port}`);
+    };
+    try {
+      await use({ cluster, client, hub, store: at("models"), start, diskBytes: () => diskBytes(at("node")) });
+    } finally {
+      await Promise.all(engines.map((engine) => engine.stop()));
+    }
+  };
+  try {
+    await withCluster(1, onCluster, { worker, environment });
+  } finally {
+    await hub.close();
+  }
+}
+
+async function untilServing(engine: ServerProcess, url: string): Promise<Engine> {
+  await until("the engine is ready", async () => {
+    assert.ok(!engine.hasExited, `the engine has exited:\n${engine.log}`);
+    const response = await fetch(`${url}/health`).catch(() => undefined);
+    await response?.body?.cancel();
+    return response?.ok === true;
+  });
+  const complete = async (model: string): Promise<string> => {
+    const body = JSON.stringify({ model, prompt: "The capital of France is", max_tokens: 3, temperature: 0 });
+    const response = await fetch(`${url}/v1/completions`, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body,
+    });
+    const text = await response.text();
+    assert.ok(response.ok, `${text}\n${engine.log}`);
+    return (JSON.parse(text) as { choices: { text: string }[] }).choices[0]?.text ?? "";
+  };
+  return { process: engine, complete };
+}
+
+function diskBytes(directory: string): number {
+  const files = readdirSync(directory, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile());
+  const sizes = files.flatMap(
+    ({ parentPath, name }) => lstatSync(join(parentPath, name), { throwIfNoEntry: false }) ?? [],
+  );
+  return [...new Map(sizes.map(({ ino, size }) => [ino, size])).values()].reduce((sum, size) => sum + size, 0);
+}
