@@ -1,7 +1,7 @@
 /**
  * Runs the examples of the README and the quickstart page. Each `$` line of a page's console blocks runs in order, in one
- * shell, and must exit with 0. vLLM needs a GPU, so a script stands in for it and reads the model as vLLM does: with the
- * Hub client, from a directory, or with the Run:ai streamer.
+ * shell, and must exit with 0. The example model is random bytes, so a script stands in for vLLM and reads it as vLLM
+ * does: with the Hub client, from a directory, or with the Run:ai streamer. testing/engines/ runs real engines.
  */
 
 import assert from "node:assert/strict";

@@ -41,7 +41,7 @@ export function addRun(commands: Commands): void {
     .option(
       "--with <model>",
       "Another model that the engine reads, e.g. an adapter or a draft model (repeatable)",
-      (word: string, before: readonly string[] = []) => [...before, word],
+      (word: string, before: readonly string[] | undefined) => [...(before ?? []), word],
     )
     .option("--no-artifacts", "Do not restore or save compile caches")
     .option("--engine <name>", "Engine and version for compile caches (default: the installed vLLM or SGLang)")
