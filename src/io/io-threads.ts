@@ -55,6 +55,8 @@ export type ThreadReport =
 
 /** How long a stopping thread may take, for example on a hanging disk, before it is terminated. */
 const stopTimeoutMs = 5000;
+/** A thread's garbage is small and short-lived. By default V8 would let it take several times this. */
+const youngGenerationMb = 6;
 
 export class IoThreads {
   /** Runs every operation on the calling thread. */
@@ -166,7 +168,8 @@ export class IoThread {
     this.started = started.promise;
     // The entry file has the same extension as this one: .ts, or .js when built.
     const suffix = import.meta.url.slice(import.meta.url.lastIndexOf("."));
-    this.#worker = new Worker(new URL(`./io-thread${suffix}`, import.meta.url), { name: "io" });
+    const resourceLimits = { maxYoungGenerationSizeMb: youngGenerationMb };
+    this.#worker = new Worker(new URL(`./io-thread${suffix}`, import.meta.url), { name: "io", resourceLimits });
     let cause: unknown;
     this.#worker.on("message", (report: ThreadReport) => {
       if (report.kind !== "ready") return this.#handle(report);

@@ -64,10 +64,10 @@ test("I/O threads that die, again and again, take some requests with them, and n
 }, async () => {
   // Runs in each thread before the thread's own code.
   const mortal = `import { parentPort } from "node:worker_threads";
-    let left = 8;
+    let left = 2;
     const post = parentPort?.postMessage;
     if (parentPort) parentPort.postMessage = (report, ...rest) => {
-      if (report.kind === "update" && left-- === 0) process.nextTick(() => { throw new Error("planted"); });
+      if (report.update?.kind === "head" && left-- === 0) setTimeout(() => { throw new Error("planted"); }, 30);
       post.call(parentPort, report, ...rest);
     };`;
   await withThreads(

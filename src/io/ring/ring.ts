@@ -23,6 +23,8 @@ export type RingRef = {
   readonly state: SharedArrayBuffer;
 };
 
+export type Follower = { finish(block: number, isFromRing: boolean): void; leave(): void };
+
 /** The counters of a ring. Blocks are numbered from the start of the run; `written <= verified`. */
 const counters = {
   /** Bytes that have arrived, verified or not. */
@@ -42,8 +44,9 @@ export const checksumBytes = 8;
 const followersMax = 8;
 const changesAt = 5;
 const followerChangesAt = 6;
-/** Per follower: 1 + the block that it is sending, or 0 if the entry is free. */
+/** Per follower: 1 + the block that it is sending, `dropped`, or 0 if the entry is free. */
 const followersAt = 7;
+const dropped = -1;
 /** Per slot: 1 + the block in it or 0, and the number of followers that are reading it. */
 const slotsAt = followersAt + followersMax;
 
@@ -149,30 +152,45 @@ export class Ring {
     }
   }
 
-  /** Registers a follower. It calls the result with each block that it begins, and with undefined when it leaves. */
-  follow(first: number): (block: number | undefined) => void {
+  /** Registers a follower that the writer may wait for. */
+  follow(first: number): Follower {
+    const state = this.#state;
     for (let at = followersAt; at < slotsAt; at++) {
-      if (Atomics.compareExchange(this.#state, at, 0, first + 1) !== 0) continue;
-      return (block) => {
-        Atomics.store(this.#state, at, block === undefined ? 0 : block + 1);
+      if (Atomics.compareExchange(state, at, 0, first + 1) !== 0) continue;
+      const set = (entry: number): void => {
+        Atomics.store(state, at, entry);
         this.#signal(followerChangesAt);
       };
+      return {
+        finish: (block, isFromRing) => set(isFromRing || Atomics.load(state, at) > 0 ? block + 2 : dropped),
+        leave: () => set(0),
+      };
     }
-    return () => {};
+    return { finish: () => {}, leave: () => {} };
   }
 
   /** Whether a follower has yet to finish this block. */
   isNeeded(block: number): boolean {
-    for (let at = followersAt; at < slotsAt; at++) {
-      const entry = Atomics.load(this.#state, at);
-      if (entry > 0 && entry - 1 <= block) return true;
-    }
-    return false;
+    return this.#followersOf(block).length > 0;
+  }
+
+  /** The followers that have yet to finish this block no longer count, until they have caught up. */
+  dropFollowers(block: number): void {
+    for (const { at, entry } of this.#followersOf(block)) Atomics.compareExchange(this.#state, at, entry, dropped);
   }
 
   /** Like `until`, but for the progress of followers. */
   untilFollowers(isReady: () => boolean): Promise<void> {
     return this.#until(followerChangesAt, isReady);
+  }
+
+  #followersOf(block: number): readonly { readonly at: number; readonly entry: number }[] {
+    const found = [];
+    for (let at = followersAt; at < slotsAt; at++) {
+      const entry = Atomics.load(this.#state, at);
+      if (entry > 0 && entry - 1 <= block) found.push({ at, entry });
+    }
+    return found;
   }
 
   #slotAt(block: number): number {

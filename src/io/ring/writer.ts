@@ -2,8 +2,8 @@
  * Fills a ring: hashes bytes while they are in the CPU cache, and writes each verified block whose slot is needed again
  * to the file. Unverified bytes never reach the file. A new writer continues where the previous one stopped.
  *
- * Before it reuses a slot, the writer waits for followers that still need it, for `holdMs` per run in all. After that,
- * late followers read from the file.
+ * Before it reuses a slot, the writer waits for followers that still need it, for a bounded time. That keeps
+ * followers of about its own speed in step. A slower one is dropped, and reads from the file until it has caught up.
  */
 
 import { present } from "../../base/assert.ts";
@@ -24,6 +24,7 @@ export type WriteOrder = {
   readonly target: { readonly file: FileRef<"write">; readonly position: number } | undefined;
   /** Also computes this CRC of each block. */
   readonly crc: CrcAlgorithm | undefined;
+  /** The time that the writer may wait for followers at first. It earns more while it receives. */
   readonly holdMs: number;
 };
 
@@ -37,6 +38,11 @@ type BlockHashes = {
   hashedBytes: number;
 };
 
+/** Hold time earned per millisecond of receiving: followers can slow a run by a third at most. */
+const holdShare = 0.5;
+/** The longest wait, in `holdMs`. It must stay well below the time after which other followers give up. */
+const holdFactorMax = 5;
+
 export class RingWriter {
   readonly ring: Ring;
   failure: WriteFailure | undefined;
@@ -46,7 +52,9 @@ export class RingWriter {
   /** Settles when the writes so far have, and never rejects. */
   #writes: Promise<void> = Promise.resolve();
   #allocated: Promise<void> | undefined;
+  /** What was left at `#heldAtMs`. */
   #holdLeftMs: number;
+  #heldAtMs = performance.now();
 
   constructor(order: WriteOrder, onWritten: () => void) {
     this.ring = new Ring(order.ring);
@@ -149,7 +157,7 @@ export class RingWriter {
       ring.set("waiting", 1);
       await ring.until(isWritten);
     }
-    if (this.failure === undefined && this.#holdLeftMs > 0 && ring.isNeeded(block)) {
+    if (this.failure === undefined && ring.isNeeded(block)) {
       ring.set("waiting", 2);
       await this.#hold(block);
     }
@@ -160,13 +168,18 @@ export class RingWriter {
   async #hold(block: number): Promise<void> {
     const { ring } = this;
     const beganMs = performance.now();
+    const earnedMs = holdShare * (beganMs - this.#heldAtMs);
+    const leftMs = Math.min(holdFactorMax * this.#order.holdMs, this.#holdLeftMs + earnedMs);
+    let isOver = false;
     const timer = setTimeout(() => {
-      this.#holdLeftMs = 0;
+      ring.dropFollowers(block);
+      isOver = true;
       ring.wake();
-    }, this.#holdLeftMs);
-    await ring.untilFollowers(() => this.#holdLeftMs <= 0 || !ring.isNeeded(block));
+    }, leftMs);
+    await ring.untilFollowers(() => isOver || !ring.isNeeded(block));
     clearTimeout(timer);
-    this.#holdLeftMs -= performance.now() - beganMs;
+    this.#heldAtMs = performance.now();
+    this.#holdLeftMs = Math.max(0, leftMs - (this.#heldAtMs - beganMs));
   }
 }
 

@@ -1,7 +1,7 @@
 /** A run streams through a bounded ring while followers of any speed send from it. */
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { mock, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
 import { xxh64 } from "../hash/hash.ts";
@@ -101,7 +101,10 @@ test("a stalled follower holds the ring only for a bounded time, and then gets t
   const stall = Promise.withResolvers<void>();
   const sent = bench.follow(() => stall.promise);
   await turns(5);
+  const drops = mock.method(Ring.prototype, "dropFollowers");
   await bench.receive(() => 300);
+  assert.equal(drops.mock.callCount(), 1, "it is waited for only once");
+  drops.mock.restore();
   stall.resolve();
   assert.deepEqual(await sent, bench.framed);
   assert.equal(bench.fileReadBytes, 14 * blockBytes - 300);

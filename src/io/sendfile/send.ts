@@ -202,7 +202,7 @@ class Send {
   async #follow({ ring: ref, block: first, offset, endBlock, hasTails, source }: RingBody): Promise<void> {
     const ring = new Ring(ref);
     this.#ring = ring;
-    const moveTo = ring.follow(first);
+    const follower = ring.follow(first);
     const until = async (isReady: () => boolean): Promise<boolean> => {
       if (!isReady()) await ring.until(() => isReady() || ring.get("closed") === 1 || this.#signal.aborted);
       this.#signal.throwIfAborted();
@@ -227,13 +227,13 @@ class Send {
             throw new HeadpondError("corrupt", "a block that was just written cannot be read");
           }
         }
-        moveTo(block + 1);
+        follower.finish(block, at === length);
         if (!hasTails) continue;
         if (!(await until(() => ring.get("verified") > block))) return;
         await this.#sendTail(Uint8Array.from(ring.checksumOf(block)));
       }
     } finally {
-      moveTo(undefined);
+      follower.leave();
     }
   }
 

@@ -73,13 +73,13 @@ export class ClaimView {
     return this.#runBlocks > 1 && this.#own.has(block + 1);
   }
 
-  /** The blocks in their order, those together that come one after the other. */
-  *runs(blocks: Iterable<number>): Generator<readonly number[]> {
+  /** Groups consecutive blocks of one claimant, up to the length of the newest claims, or `lengthMin` if that is more. */
+  *runs(blocks: Iterable<number>, lengthMin = 1): Generator<readonly number[]> {
     let run: number[] = [];
     for (const block of blocks) {
       const last = run.at(-1);
       const goesOn = last === undefined || (block === last + 1 && this.claimant(block) === this.claimant(last));
-      if (!goesOn || run.length >= this.#runBlocks) {
+      if (!goesOn || run.length >= Math.max(lengthMin, this.#runBlocks)) {
         yield run;
         run = [];
       }

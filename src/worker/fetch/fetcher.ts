@@ -498,7 +498,11 @@ export class Fetcher {
     const fetchAlone = (): void => {
       for (const { resolve } of missing.values()) resolve({ passOver });
     };
-    if (file.directory.state !== "healthy" || (!isOwn && claimant === undefined)) return fetchAlone();
+    if (file.directory.state !== "healthy" || (!isOwn && session === undefined)) return fetchAlone();
+    if (session !== undefined && claimant === undefined) {
+      // A neighbour often hears of this worker's claim first.
+      return session.claimant(block, dependencies.signal).then(() => this.#fetchInRuns(run, passOver), fetchAlone);
+    }
     if (isOwn) {
       const error = await fetchOwnRun([...missing.keys()], { ...dependencies, session }, onBlock);
       if (error !== undefined) return [...missing.values()].forEach(({ reject }) => reject(error));

@@ -27,7 +27,7 @@ export type FillLimits = {
   readonly diskWritesMax: number;
   /** Buffers in the ring of a load's run. It gets one if more than half of the permanent buffers are in use. */
   readonly ringBlocks: number;
-  /** How long a run waits for late followers in all, before they must read from the file. */
+  /** How long a run may wait for late followers at its start, before they must read from the file. */
   readonly holdMs: number;
 };
 

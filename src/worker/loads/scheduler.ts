@@ -216,7 +216,8 @@ class MountQueue<F extends ScheduledFile> {
       const { view } = entry.session;
       const news = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
       entry.claimsSeen = view.claimed.length;
-      for (const blocks of view.runs(news)) pending.push(blocks as readonly BlockIndex[]);
+      // A late worker finds long claims when new ones have become short.
+      for (const blocks of view.runs(news, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
       return;
     }
     const even = Math.floor((position.before + entry.missing + position.after) / limits.runsMin);
