@@ -290,6 +290,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
       { ...coldOfEight, systems: ["direct"], given: { ...eight, fileBytes: 8 * MiB }, isExtra: true },
       { ...justStarted, given: { ...cold8, fileBytes: 100 * MiB }, isExtra: true },
       { ...fastLinks, isExtra: true },
+      { ...fleetOfReaders, isExtra: true },
       { ...fastJustStarted, isExtra: true },
       { ...ownerKilled, given: { ...ownerKilled.given, fileBytes: 100 * MiB }, isExtra: true },
       { ...readers, given: { ...readers.given, fileBytes: 16 * MiB }, isExtra: true },

@@ -1,30 +1,44 @@
 /**
- * Simulates loading a 750 GB model onto 1,000 machines with 100 Gbit/s links, using the workers' real claims code.
- * Blocks are enlarged to avoid 179 million transfers, and a hop takes one step. One case is limited by the links, and
- * one by the worker's main thread, at the cost that `load-unshaped` measures. Also simulates eight machines with real
- * block sizes and an object store with 90 MB/s per connection, and compares the simulator with real processes.
+ * Simulates loading a model of 5 GB shards onto 1,000 machines with 100 Gbit/s links, using the workers' real scheduler
+ * and claims code, with the CPU cost of runs, bytes and reports. A simulated block stands for a run of 64 MiB, and a hop
+ * takes one step. Also simulates eight machines with real block sizes and an object store with 90 MB/s per connection,
+ * and compares the simulator with real processes.
  */
 
 import { MiB } from "../src/base/units.ts";
 import { boundMs, eightWorkers } from "../src/testing/fleet/fleet-cases.ts";
 import { type FleetCase, type FleetOutcome, FleetSimulator } from "../src/testing/fleet/fleet-simulator.ts";
 import { whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
+import { scaledLimits } from "../src/worker/scaled-limits.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { describeCase, type ShapedCase } from "./lib/shaped-case.ts";
 import { runShaped } from "./lib/shaped-process.ts";
 
 const gigabytesPerSecond = 1e9;
-/** A worker's CPU time per GB, from `load-unshaped`: main thread, and all threads. */
-const cost = { main: 0.22, all: 1.5 };
+const runBytes = 64 * MiB;
+/** A worker's CPU seconds per GB, from `load-unshaped`: the main thread in the scale model, and all threads. */
+const cost = { main: 0.05, all: 1.06 };
+/** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
+const reportMs = 0.2;
+/** The cores that each worker may use. */
+const cores = 16;
 const fast = {
   seed: 1,
   linkBytesPerSecond: 12.5 * gigabytesPerSecond,
   originBytesPerSecond: 12.5 * gigabytesPerSecond,
+  fileBytes: 5e9,
+  peerReadsMax: scaledLimits({ threads: cores / 2, disks: 1, originConcurrency: "auto", peerConcurrency: "auto" })
+    .fetcher.peerReadsMax,
+  cpu: {
+    runMs: (1000 * cost.main * runBytes) / 1e9,
+    reportMs,
+    bytesPerSecond: (cores / cost.all) * gigabytesPerSecond,
+  },
 } as const;
 
 export const fleetSim: Benchmark = {
   name: "fleet-sim",
-  description: "simulated load of a 750 GB model over 100 Gbit/s links, with the real scheduling code",
+  description: "simulated load of a sharded model over 100 Gbit/s links, with the real scheduling code",
   run,
 };
 
@@ -33,7 +47,6 @@ async function run(context: BenchmarkContext): Promise<void> {
   // A quick run gives what this is about, the fleet; the rest takes minutes, and is there for the asking.
   const isWhole = only === undefined && size !== "quick";
   if (only === undefined || /_[0-9]+$/.test(only)) await fleet(context);
-  if (isWhole || only === "bytes_per_s_by_processors") await fleetByProcessors(context);
   if (isWhole || only === "object_store_bytes_per_s") await objectStore(context);
   if (isWhole || only === "model_error") await modelError(context);
 }
@@ -42,8 +55,9 @@ function fleetOf({ size }: BenchmarkContext): FleetCase {
   return {
     ...fast,
     workers: bySize(size, { full: 1000, quick: 1000, smoke: 20 }),
-    fileBytes: bySize(size, { full: 750e9, quick: 150e9, smoke: 75e9 }),
-    blockBytes: 2 ** 30,
+    files: bySize(size, { full: 28, quick: 10, smoke: 6 }),
+    blockBytes: runBytes,
+    limits: { runBlocksMax: 1 },
     stepMs: 5,
     roundTripMs: 2,
     startWithinMs: 200,
@@ -53,15 +67,25 @@ function fleetOf({ size }: BenchmarkContext): FleetCase {
 async function fleet(context: BenchmarkContext): Promise<void> {
   const { emit } = context;
   const given = fleetOf(context);
-  const { workers } = given;
-  const { originBytes, reports, reportBytes, slowestMs } = await simulate(context, given);
-  const conditions = `simulated: ${workers} workers of 100 Gbit/s, origin 100 Gbit/s, ${given.fileBytes / 1e9} GB in blocks of 1 GiB, ${given.stepMs} ms a hop, seed ${given.seed}`;
+  const { workers, files = 1 } = given;
+  const { originBytes, reports, reportBytes, slowestMs, fileDoneMs } = await simulate(context, given);
+  const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB of which ${cost.main} on the main thread, ${given.stepMs} ms a hop, seed ${given.seed}`;
   const seconds = slowestMs / 1000;
+  const bytes = files * given.fileBytes;
+  const half = files >> 1;
+  const laterSeconds = (slowestMs - (fileDoneMs[half - 1] ?? 0)) / 1000;
   const figures = [
-    { metric: `aggregate_bytes_per_s_${workers}`, value: (workers * given.fileBytes) / seconds, unit: "B/s" },
+    { metric: `aggregate_bytes_per_s_${workers}`, value: (workers * bytes) / seconds, unit: "B/s" },
+    // The second half of the shards: without the time that the first bytes need to reach the last worker.
+    {
+      metric: `steady_bytes_per_s_${workers}`,
+      value: (workers * (files - half) * given.fileBytes) / laterSeconds,
+      unit: "B/s",
+    },
+    { metric: `first_shard_s_${workers}`, value: (fileDoneMs[0] ?? 0) / 1000, unit: "s" },
     { metric: `bound_ratio_${workers}`, value: slowestMs / boundMs(given), unit: "1" },
-    { metric: `origin_amplification_${workers}`, value: originBytes / given.fileBytes, unit: "1" },
-    // Counted at the worker that coordinates the file; the masters see only the start and end of a load.
+    { metric: `origin_amplification_${workers}`, value: originBytes / bytes, unit: "1" },
+    // Counted at the workers that coordinate the files; the masters see only the start and end of a load.
     { metric: `coordinator_reports_per_s_${workers}`, value: reports / seconds, unit: "1/s" },
     { metric: `coordinator_bytes_per_s_${workers}`, value: reportBytes / seconds, unit: "B/s" },
   ];
@@ -70,32 +94,16 @@ async function fleet(context: BenchmarkContext): Promise<void> {
   }
 }
 
-/** What comes in is decided about by one thread of each worker, however many processors there are. */
-async function fleetByProcessors(context: BenchmarkContext): Promise<void> {
-  const given = fleetOf(context);
-  const rate = Math.min(given.linkBytesPerSecond, gigabytesPerSecond / cost.main);
-  const { slowestMs } = await simulate(context, { ...given, linkBytesPerSecond: rate, originBytesPerSecond: rate });
-  const perWorker = given.fileBytes / (slowestMs / 1000);
-  const cores = Math.ceil((perWorker / gigabytesPerSecond) * cost.all);
-  context.emit({
-    system: "headpond",
-    metric: "bytes_per_s_by_processors",
-    value: round(given.workers * perWorker),
-    unit: "B/s",
-    runs: 1,
-    conditions: `simulated: as before, with ${cost.main} s of one thread for a GB, ${cost.all} s of all; ${cores} cores a machine`,
-  });
-}
-
 /** What a worker gets where the store, not the link, bounds each connection: by as many as it takes. */
 async function objectStore(context: BenchmarkContext): Promise<void> {
+  const files = bySize(context.size, { full: 28, quick: 7, smoke: 1 });
   const connection = { bytesPerSecond: 90e6, firstByteMs: 40 };
   const given: FleetCase = {
     ...fast,
     originBytesPerSecond: 100 * gigabytesPerSecond,
     originConnection: connection,
     workers: 8,
-    fileBytes: bySize(context.size, { full: 140e9, quick: 32e9, smoke: 4e9 }),
+    files,
     blockBytes: 4 * MiB,
     stepMs: 2,
     roundTripMs: 1,
@@ -105,10 +113,10 @@ async function objectStore(context: BenchmarkContext): Promise<void> {
   context.emit({
     system: "headpond",
     metric: "object_store_bytes_per_s",
-    value: round(given.fileBytes / (slowestMs / 1000)),
+    value: round((files * given.fileBytes) / (slowestMs / 1000)),
     unit: "B/s",
     runs: 1,
-    conditions: `simulated: what each of 8 workers of 100 Gbit/s gets of ${given.fileBytes / 1e9} GB from a store that gives 90 MB/s on a connection after 40 ms`,
+    conditions: `simulated: what each of 8 workers of 100 Gbit/s gets of ${files} shards of 5 GB from a store that gives 90 MB/s on a connection after 40 ms`,
   });
 }
 

@@ -155,13 +155,16 @@ export const settings = {
     [],
     "Host names or addresses of this machine's additional network interfaces (NICs). Transfers use all of them in parallel.",
   ),
-  "worker.originConcurrency": integer(
-    32,
+  "worker.originConcurrency": integerOrAuto(
     1,
     1024,
-    "Maximum concurrent block reads from each under store. Workers that load a file together start with fewer, and add more while throughput rises.",
+    "Maximum concurrent reads from each under store. Workers that load a file together start with fewer, and add more while throughput rises. `auto`: 8 per I/O thread, from 32 to 64. Above 64, also raise the mount's `requestsMax`.",
   ),
-  "worker.peerConcurrency": integer(32, 1, 1024, "Maximum concurrent block reads from other workers."),
+  "worker.peerConcurrency": integerOrAuto(
+    1,
+    1024,
+    "Maximum concurrent reads from other workers. `auto`: 12 per I/O thread, from 32 to 192.",
+  ),
   "worker.loads": choice(
     "claims",
     ["claims", "owners"],

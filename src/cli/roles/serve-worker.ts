@@ -25,6 +25,7 @@ import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
+import { scaledLimits } from "../../worker/scaled-limits.ts";
 import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
 import { hubSettingsOf } from "../core/hub-path.ts";
@@ -36,8 +37,6 @@ import { modelCatalogue } from "./shown-models.ts";
 import { openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
-/** One block read per I/O thread, up to this limit, since the thread pool has other users. */
-const diskReadsMax = 8;
 
 type RunningGateway = { readonly name: string; readonly port: number; close(): Promise<void> };
 
@@ -265,26 +264,19 @@ function writeBehindBytes(): number {
 }
 
 /** Converts the concurrency and buffer settings to worker limits. */
-function limitsOf(
-  config: Config,
-  { threads }: WorkerThreads,
-): Pick<WorkerLimits, "fetcher" | "claims" | "warmBlocksMax" | "surgeBlocksMax"> {
-  const fetcher = {
-    ...workerLimits.fetcher,
-    originReadsMax: config["worker.originConcurrency"],
-    peerReadsMax: config["worker.peerConcurrency"],
-    diskReadsMax: Math.max(workerLimits.fetcher.diskReadsMax, Math.min(threads.countMax, diskReadsMax)),
-  };
+function limitsOf(config: Config, { threads }: WorkerThreads): Partial<WorkerLimits> {
+  const scaled = scaledLimits({
+    threads: threads.countMax,
+    disks: config["worker.dirs"].length,
+    originConcurrency: config["worker.originConcurrency"],
+    peerConcurrency: config["worker.peerConcurrency"],
+  });
+  const { fetcher } = scaled;
   const blockBytes = workerLimits.cache.blockSizeBytesMax;
   const warmBlocksMax = Math.floor(config["worker.fillBuffers"] / blockBytes) - readsKept(fetcher);
-  const { service } = workerLimits.claims;
-  const claims = {
-    ...workerLimits.claims,
-    isOn: config["worker.loads"] === "claims",
-    service: { ...service, table: { ...service.table, readsPerWorkerMax: fetcher.originReadsMax } },
-  };
+  const claims = { ...scaled.claims, isOn: config["worker.loads"] === "claims" };
   const surgeBlocksMax = Math.floor((config["worker.writeBehind"] ?? writeBehindBytes()) / blockBytes);
-  if (warmBlocksMax >= 0) return { fetcher, claims, warmBlocksMax, surgeBlocksMax };
+  if (warmBlocksMax >= 0) return { ...scaled, claims, warmBlocksMax, surgeBlocksMax };
   throw new HeadpondError(
     "invalid",
     `worker.fillBuffers: ${formatBytes(config["worker.fillBuffers"])} are too little for worker.originConcurrency and ` +
