@@ -38,7 +38,7 @@ function setUp() {
   const open: Run[] = [];
   const scheduler = new Scheduler<TestFile>({
     clock,
-    limits: { ...claimLimits, ...schedulerLimits, claimsMax: 1, runsAheadMax: 3, runsMin: 2, runBlocksMax: 4 },
+    limits: { ...claimLimits, ...schedulerLimits, readsPerWorkerMax: 1, directRunsMax: 3, runsMin: 2, runBlocksMax: 4 },
     claims: { areFor: () => false, begin: () => assert.fail(), end: () => assert.fail() },
     fetcher: {
       bringsInAll: true,

@@ -21,8 +21,10 @@ import { ProgressWatchdog } from "../progress-watchdog.ts";
 import type { Priority } from "../slots.ts";
 
 export type SchedulerLimits = {
-  /** Runs of one mount requested at once, or three times the claim window if that is more. The fetcher limits transfers. */
+  /** Claimed runs of one mount requested at once, or three times the window if that is more. Most only wait for a peer. */
   readonly runsAheadMax: number;
+  /** The same without claims, or the origin concurrency if that is more. Requested runs outlive a cancelled load. */
+  readonly directRunsMax: number;
   /** Without claims, runs are shortened until the queued files make at least this many. */
   readonly runsMin: number;
   /** How long before a file's turn the worker joins its claim table. */
@@ -37,6 +39,7 @@ export type SchedulerLimits = {
 
 export const schedulerLimits: SchedulerLimits = {
   runsAheadMax: 64,
+  directRunsMax: 24,
   runsMin: 48,
   joinAheadMs: 1000,
   stallMs: 3000,
@@ -193,8 +196,7 @@ class MountQueue<F extends ScheduledFile> {
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
       else if (!entry.planned.isFull) this.#plan(entry, before <= near);
-      const runsMax =
-        (isOutsideRing(entry.session) ? 1.5 * claims : Math.max(limits.runsAheadMax, 3 * claims)) - runsBefore;
+      const runsMax = this.#runsMax(entry, claims) - runsBefore;
       while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, entry.pending.shift() ?? []);
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
@@ -202,6 +204,13 @@ class MountQueue<F extends ScheduledFile> {
       runsBefore += entry.running;
     }
   };
+
+  #runsMax({ session }: Entry<F>, claims: number): number {
+    const { directRunsMax, readsPerWorkerMax, runsAheadMax } = this.#deps.limits;
+    if (session?.isClosed !== false) return Math.max(directRunsMax, readsPerWorkerMax);
+    // Outside the ring many blocks are ready. Fetching all at once would deliver none early, here or to followers.
+    return isFeeding(session.view.plan, session.view.self) ? Math.max(runsAheadMax, 3 * claims) : 1.5 * claims;
+  }
 
   /** Adds the runs that have become known to `pending`. */
   #plan(entry: Entry<F>, isNear: boolean): void {
@@ -294,11 +303,6 @@ class MountQueue<F extends ScheduledFile> {
       if (isDue || (position.before === 0 && claims * run !== view.pacer.claims * view.pacer.run)) session?.hurry();
     }
   }
-}
-
-/** Such a worker finds many blocks ready. Fetching all at once would deliver none early, to it or to its followers. */
-function isOutsideRing(session: ClaimSession | undefined): boolean {
-  return session?.isClosed === false && !isFeeding(session.view.plan, session.view.self);
 }
 
 function compareRequests(a: FileRequest, b: FileRequest): number {
