@@ -22,7 +22,7 @@ function question(by: WorkerId, known: Partial<ClaimReply>, more: Partial<ClaimR
   };
 }
 
-test("news wakes all who wait for it but the one who is answered at once, whose question goes on waiting", async () => {
+function openService() {
   const members = {
     ...{ self, version: 1, unchangedForMs: 60_000, place: () => undefined },
     peers: () => [a],
@@ -34,6 +34,11 @@ test("news wakes all who wait for it but the one who is answered at once, whose 
   const service = new ClaimService({ clock, members, limits, incarnation: "1", signs: {} as Liveness });
   const { signal } = new AbortController();
   const ask = (asked: ClaimRequest): Promise<ClaimReply> => service.report(file, asked, signal);
+  return { clock, service, ask };
+}
+
+test("news wakes all who wait for it but the one who is answered at once, whose question goes on waiting", async () => {
+  const { clock, service, ask } = openService();
   await ask(question(a, {}, {}));
   const known = await ask(question(b, {}, {}));
   const answered: WorkerId[] = [];
@@ -53,5 +58,18 @@ test("news wakes all who wait for it but the one who is answered at once, whose 
   assert.deepEqual(answered, [b]);
   await clock.advance(300);
   assert.equal((await waits[0])?.version, news.version);
+  await service.close();
+});
+
+test("a file that was freed right after its load gets a new table, and a late worker joins the old one", async () => {
+  const { service, ask } = openService();
+  const finished = { sequence: 2, done: true, have: Buffer.alloc(5, 0xff).toString("base64") };
+  const first = await ask(question(a, {}, {}));
+  await ask(question(a, first, finished));
+  assert.equal((await ask(question(b, {}, {}))).table, first.table);
+  await ask(question(b, first, finished));
+  const again = await ask(question(a, {}, { session: "second" }));
+  assert.notEqual(again.table, first.table);
+  assert.equal((await ask(question(b, {}, { session: "second" }))).table, again.table);
   await service.close();
 });

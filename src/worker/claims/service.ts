@@ -96,6 +96,7 @@ export class ClaimService {
    */
   async report(file: FileDescriptor, asked: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     await this.#checkPlace(file.id, asked);
+    if (this.#beginsAnew(file.id, asked)) this.#tables.delete(file.id);
     const entry = asked.asks === true ? this.#tables.get(file.id) : this.#entry(file);
     if (entry === undefined || (asked.asks === true && entry.table.participantCount === 0))
       throw new HeadpondError("not-found", `${file.id} is not being loaded`);
@@ -165,6 +166,19 @@ export class ClaimService {
         details: { coordinator: worker },
       });
     }
+  }
+
+  /**
+   * Whether a finished load's file was freed and is being loaded again. The old table would name holders that no longer
+   * have the blocks, and then hand the blocks out one by one.
+   */
+  #beginsAnew(id: FileVersionId, asked: ClaimRequest): boolean {
+    const entry = this.#tables.get(id);
+    if (entry === undefined || asked.asks === true || asked.table !== "") return false;
+    const participants = [...entry.table.participants()];
+    const known = participants.find(({ worker }) => worker === asked.by);
+    if (known === undefined || known.session === asked.session || participants.some(({ done }) => !done)) return false;
+    return reportOf(asked, entry.name, entry.table.blockCount).have.count === 0;
   }
 
   #entry(file: FileDescriptor): Entry {
