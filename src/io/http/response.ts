@@ -40,7 +40,7 @@ export type SendOptions = {
 };
 
 /** How long an I/O thread may delay its report of sent bytes. */
-const progressMs = 200;
+const progressMs = 500;
 /** Buffers in flight per response: one being read, one queued and one being written. More gain nothing. */
 const buffersPerPump = 3;
 const nothing = Buffer.alloc(0);

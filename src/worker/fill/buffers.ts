@@ -19,7 +19,7 @@ export type Loan = { readonly bytes: Uint8Array; giveBack(): void };
 const smallCountMax = 256;
 
 /** Blocks of loads stay warm only for peers that are slightly late, so a load leaves most buffers untouched. */
-const warmOfLoadsMax = 4;
+const warmOfLoadsMax = 2;
 
 type Warm = Map<string, { readonly fill: Fill; readonly buffer: Buffer }>;
 

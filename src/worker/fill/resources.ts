@@ -25,7 +25,7 @@ export type FillLimits = {
   readonly diskReadsKept: number;
   /** Blocks that the main thread gives the disk at once. Each run also writes from its ring. */
   readonly diskWritesMax: number;
-  /** Buffers in the ring of a load's run. It gets one if more than half of the permanent buffers are in use. */
+  /** Buffers in the ring of a load's run. It gets one if more than a third of the permanent buffers are in use. */
   readonly ringBlocks: number;
   /** How long a run may wait for late followers at its start, before they must read from the file. */
   readonly holdMs: number;
@@ -132,7 +132,7 @@ export class FillResources {
 
   /** A buffer for a further slot of a ring, if one can be spared. */
   tryTakeBuffer(isForReader: boolean): Buffer | undefined {
-    this.#buffer = this.capacity.buffers.tryTake(isForReader ? 1 : 0.5);
+    this.#buffer = this.capacity.buffers.tryTake(isForReader ? 1 : 1 / 3);
     if (this.#buffer !== undefined) this.fill.begin(this.#buffer);
     return this.#buffer;
   }

@@ -42,7 +42,7 @@ export type RunPart = {
 };
 
 /** How long an I/O thread may delay its progress report. */
-const progressMs = 100;
+const progressMs = 250;
 
 export class Run {
   readonly file: CachedFile;
