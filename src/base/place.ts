@@ -2,6 +2,7 @@
 
 import { HeadpondError } from "./errors.ts";
 import type { Brand } from "./ids.ts";
+import { type Labels, type LabelTerm, matchesLabels, parseLabelTerm } from "./labels.ts";
 
 /** `cloud/region/zone/host`, e.g. `gcp/us-central1/a/gpu-17`. */
 export type Place = Brand<string, "Place">;
@@ -31,12 +32,13 @@ export function nearness(a: Place, b: Place): number {
   return shared;
 }
 
-/** Target workers: `all`, a count, `cloud=gcp,zone=a` (components to match), or `worker=w1|w2` (ids). */
+/** Target workers: `all`, a count, `cloud=gcp,label:gpu=H100` (components and labels to match), or `worker=w1|w2` (ids). */
 export type PlaceSelector =
   | { readonly kind: "all" }
   | { readonly kind: "count"; readonly count: number }
   | { readonly kind: "workers"; readonly ids: readonly string[] }
-  | { readonly kind: "match"; readonly parts: Readonly<Partial<Record<PlacePart, string>>> };
+  | {
+ readonly kind: "match"; readonly parts: Readonly<Partial<Record<PlacePart, string>>>; readonly labels: readonly LabelTerm[] };
 
 export type PlacePart = "cloud" | "region" | "zone" | "host";
 export const placeParts: readonly PlacePart[] = ["cloud", "region", "zone", "host"];
@@ -47,22 +49,29 @@ export function parsePlaceSelector(text: string): PlaceSelector {
   const named = /^worker=([^,=|]+(?:\|[^,=|]+)*)$/.exec(text)?.[1];
   if (named !== undefined) return { kind: "workers", ids: [...new Set(named.split("|"))] };
   const parts: Partial<Record<PlacePart, string>> = {};
+  const labels: LabelTerm[] = [];
   for (const term of text.split(",")) {
+    const label = parseLabelTerm(term);
+    if (label !== undefined) {
+      labels.push(label);
+      continue;
+    }
     const [name, value, ...rest] = term.split("=");
     const part = placeParts.find((candidate) => candidate === name);
     if (part === undefined || value === undefined || value === "" || rest.length > 0) {
       throw new HeadpondError(
         "invalid",
-        `${JSON.stringify(text)} selects no places: write all, a number, cloud=gcp, region=us-central1, several with commas, or worker=w1|w2`,
+        `${JSON.stringify(text)} selects no places: write all, a number, cloud=gcp, region=us-central1, label:KEY=VALUE, several with commas, or worker=w1|w2`,
       );
     }
     parts[part] = value;
   }
-  return { kind: "match", parts };
+  return { kind: "match", parts, labels };
 }
 
-export function matchesPlace(place: Place, selector: PlaceSelector): boolean {
+export function matchesPlace(place: Place, selector: PlaceSelector, labels?: Labels): boolean {
   if (selector.kind !== "match") return true;
+  if (!matchesLabels(labels, selector.labels)) return false;
   return placeParts.every((part) => {
     const wanted = selector.parts[part];
     return wanted === undefined || isPartOf(place, part, wanted);

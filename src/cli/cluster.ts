@@ -32,6 +32,7 @@ export function addCluster({ program, signal }: Commands): void {
   addRemove(cluster, signal);
   addTransfer(cluster, signal);
   addDrain(cluster, signal);
+  addForget(cluster, signal);
   addConfirmUpgrade(cluster, signal);
 }
 
@@ -291,6 +292,19 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
       const waits = flags["cancel"] !== true && flags["detach"] !== true;
       const status = waits ? await untilDrained(context, begun) : begun;
       context.output.result(status, () => showDrain(context, status));
+    });
+}
+
+function addForget(cluster: Command, signal: AbortSignal): void {
+  leaf(cluster, "forget", "Stop reporting a removed worker as lost", "headpond cluster forget gpu-17", {
+    details: "A worker that is still running is forgotten if it stops within ten minutes. It can rejoin at any time.",
+  })
+    .argument("<worker>", "Worker id, as shown by `headpond status`")
+    .run<[string]>(signal, async (context, _flags, worker) => {
+      if (!(await context.client().forgetWorker(worker, { signal }))) {
+        throw new HeadpondError("not-found", `there is no worker ${worker}: see headpond status`);
+      }
+      context.output.message({ forgotten: worker }, `forgot worker ${worker}`);
     });
 }
 

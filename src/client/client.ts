@@ -645,6 +645,18 @@ export class HeadpondClient implements AsyncDisposable {
   }
 
   /**
+   * Declares a worker gone for good. Once it stops responding, it is removed instead of being reported as lost. Returns
+   * false if there is no such worker.
+   *
+   * @example
+   * await client.forgetWorker("worker-3");
+   */
+  async forgetWorker(worker: string, options: CallOptions = {}): Promise<boolean> {
+    const request = { worker: worker as WorkerId };
+    return (await this.#masters.call(methods.forgetWorker, request, { ...options, retryUnknown: true })).wasKnown;
+  }
+
+  /**
    * Lists the workers that are draining or drained.
    *
    * @example

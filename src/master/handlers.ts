@@ -21,6 +21,7 @@ import type { BackupService } from "./services/backup.ts";
 import { renewCertificate } from "./services/certificates.ts";
 import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
+import type { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { moveStep } from "./services/journal-move.ts";
 import type { LeaseService } from "./services/leases.ts";
 import type { MemberService } from "./services/members.ts";
@@ -48,6 +49,7 @@ export type Services = {
   readonly hooks: HookService;
   readonly jobs: Jobs;
   readonly replication: ReplicationManager;
+  readonly forgotten: ForgottenWorkers;
   readonly models: Models;
   readonly leases: LeaseService;
   readonly aliases: AliasService;
@@ -159,6 +161,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     drain: settled((request) =>
       request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),
+    forgetWorker: leader(async ({ worker }) => ({ wasKnown: await services.forgotten.add(worker) })),
     drains: settled(() => ({ drains: replication.statuses() })),
     models: settled(async (request) => {
       const path = request.path === undefined ? rootPath : parsePath(request.path);

@@ -215,6 +215,7 @@ export class TestMaster {
 }
 
 export type FakeWorkerOptions = {
+  readonly labels?: Readonly<Record<string, string>>;
   readonly id: string;
   readonly place?: string;
   readonly capacityBytes?: number;
@@ -244,6 +245,8 @@ export class FakeWorker {
   readonly #test: TestMaster;
   readonly #options: FakeWorkerOptions;
   incarnation: string;
+  /** Sent when it attaches. */
+  labels: Readonly<Record<string, string>>;
   #sequence = 0;
   #stream = new AbortController();
   #client: RpcClient;
@@ -253,6 +256,7 @@ export class FakeWorker {
     this.#test = test;
     this.#options = options;
     this.id = options.id as WorkerId;
+    this.labels = options.labels ?? {};
     this.incarnation = `incarnation-${options.id}-1`;
     this.#client = test.connect(partToken);
   }
@@ -281,6 +285,7 @@ export class FakeWorker {
           version: this.#options.version ?? "test",
           takesChanges: this.#options.takesChanges === true,
           keeps: this.#options.keeps === true,
+          labels: this.labels,
         },
         { signal: this.#stream.signal },
       )

@@ -20,12 +20,13 @@ import { type MasterContext } from "./options.ts";
 import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { makeAutomation } from "./policies/make-automation.ts";
-import { governing } from "./policies/policy-store.ts";
+import { governing, ownedRules } from "./policies/policy-store.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { makeServices } from "./services/make-services.ts";
 import { makeState } from "./state/make-state.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
+import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 
 export type MasterParts = ReturnType<typeof makeMaster>;
 
@@ -45,7 +46,10 @@ export function makeMaster(context: MasterContext) {
       const loaded = selections.snapshot();
       const rules = automation.policies.rules();
       if (!rules.some(({ policy }) => policy.selection !== undefined)) return loaded;
-      return (model) => [governing(model, rules)?.rule.policy.selection ?? [], loaded(model)].flat();
+      return (model) => [
+        ...[governing(model, rules)?.rule, ...ownedRules(model, rules)].flatMap((rule) => rule?.policy.selection ?? []),
+        ...loaded(model),
+      ];
     },
   });
   const { files, revisions } = models;
@@ -105,6 +109,7 @@ export function makeMaster(context: MasterContext) {
     demand: automation,
     spreadOf: (path) => governing(path, automation.policies.rules())?.rule.spread,
   });
+  const forgotten = new ForgottenWorkers({ documents: () => namespace.documents, proposer }, registry);
   registry.listen({
     onLive: (worker) => {
       orders.pushListSoon();
@@ -117,6 +122,7 @@ export function makeMaster(context: MasterContext) {
       replication.manager.workerLost();
     },
     onRezoned: () => orders.pushListSoon(),
+    isForgotten: (worker) => forgotten.has(worker),
   });
   sync.onMoved(() => replication.manager.resendPins());
   const self = { software: version, role: "master" as const, name: id, clusterId };
@@ -151,6 +157,7 @@ export function makeMaster(context: MasterContext) {
     jobs,
     aliases,
     selections,
+    forgotten,
     automation,
     hooks,
   };

@@ -34,6 +34,9 @@ const selectionsLevel = 7;
 /** From this level on masters record which Hub repositories are public, and can change a mount's options in place. */
 export const hubRecordsLevel = 7;
 
+/** From this level on, policies may have owners and select workers by label, and workers can be forgotten. */
+const ownersLevel = 7;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -65,6 +68,7 @@ export function featureLevelOf(command: Command): number {
     if (command.repositoryDepth !== undefined || command.root !== undefined) return contentsLevel;
   }
   if (hasSelection(command)) return selectionsLevel;
+  if (needsOwnersLevel(command)) return ownersLevel;
   if (command.kind === "set-setting" && command.key.startsWith("hub/")) return hubRecordsLevel;
   if (command.kind === "set-setting" && command.value !== null && newerSettings.test(command.key)) return egressLevel;
   return levelsOfKinds[command.kind] ?? featureLevelMin;
@@ -76,6 +80,14 @@ function hasSelection(command: Command): boolean {
   if (command.kind === "put-job") return command.document.includes(field);
   if (command.kind !== "set-setting" || command.value === null) return false;
   return command.key.startsWith("selection/") || (command.key.startsWith("policy/") && command.value.includes(field));
+}
+
+/** An older leader would let an owner's policy displace the others, and could not parse a label term. */
+function needsOwnersLevel(command: Command): boolean {
+  if (command.kind !== "set-setting" || command.value === null) return false;
+  if (command.key.startsWith("forgotten-worker/")) return true;
+  if (!command.key.startsWith("policy/")) return false;
+  return command.value.includes('"owner":"') || /"to":"(?:[^"\\]|\\.)*?label(?:\s|\\\w+)*:/i.test(command.value);
 }
 
 /** Throws `unsupported`: a state or a log of this level needs other software. To go on would make masters differ. */

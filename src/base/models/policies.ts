@@ -1,6 +1,7 @@
 /**
  * Schemas for policies, which load, retain and free the models that match a pattern. If several patterns match a model,
- * only the most specific applies (path-pattern.ts). Ties go to the policy whose name sorts first.
+ * only the most specific applies (path-pattern.ts). Ties go to the policy whose name sorts first. Policies with an
+ * `owner` do not compete: each applies in addition to all others.
  */
 
 import type { Static } from "typebox";
@@ -42,6 +43,11 @@ export const firstPolicyFields = {
 export const laterPolicyFields = {
   /** The files of each version to load and retain. Default: all. */
   selection: Type.Optional(FileSelection),
+  /**
+   * The team or tool that the policy belongs to. Such a policy applies in addition to all others that match a model: a
+   * version is loaded onto the targets of each, and retained while any of them retains it. It cannot have a `marker`.
+   */
+  owner: Type.Optional(Type.String({ minLength: 1, maxLength: 512, pattern: "^[!-~]+$" })),
 };
 
 export const Policy = Type.Object({ ...firstPolicyFields, ...laterPolicyFields });
@@ -76,7 +82,7 @@ export type PolicyStatus = Static<typeof PolicyStatus>;
 export const VersionState = oneOf("waiting", "loading", "ready", "kept", "replaced");
 export type VersionState = Static<typeof VersionState>;
 
-/** One version of a model, as policies and aliases see it. */
+/** One version of a model, as one policy or an alias sees it. */
 export const VersionStatus = Type.Object({
   /** The path common to all versions of the model. */
   model: PathSchema,
@@ -96,6 +102,8 @@ export const VersionStatus = Type.Object({
   reason: Type.Optional(Type.String()),
   /** The alias that would point to this version but for `reason`. */
   blocks: Type.Optional(Type.String()),
+  /** The kind of `reason`, if it holds up a rollout, e.g. `room` or `load`. `progress` resolves by itself. Since 0.3.0. */
+  cause: Type.Optional(Type.String()),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 

@@ -32,7 +32,7 @@ export function addEstimate({ program, signal }: Commands): void {
     },
   )
     .argument("<model>", modelHelp)
-    .option("--to <places>", "Workers to consider: all (default), a location such as region=us-east-1, or worker=ID")
+    .option("--to <places>", "Workers to consider: all (default), region=us-east-1, label:KEY=VALUE, or worker=ID")
     .option("--replicas <n>", "Also choose the n workers on which the model can be READY soonest")
     .option("--all", `List every worker, not only the first ${workersShownMax}`);
   withSelectionFlags(command, "all").run(signal, async (context, flags, word: string) => {

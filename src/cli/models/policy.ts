@@ -42,7 +42,7 @@ export function addPolicy({ program, signal }: Commands): void {
   )
     .argument("<name>", "Name of the policy")
     .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
-    .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws or region:2 (two per region)")
+    .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws, label:KEY=VALUE or region:2 (two per region)")
     .option("--replicas <n>", "Load onto this many of the workers that --to selects");
   withSelectionFlags(set, "all")
     .option("--keep <n>", "Number of versions to keep cached (default: 1)")
@@ -53,6 +53,7 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--priority <p>", "Priority of its loads, from 0 (lowest) to 9")
     .option("--alias <name>", "Move this alias to each new version once it is ready on all its workers")
     .option("--marker <file>", "Treat a version as published only when it contains this file")
+    .option("--owner <name>", "Apply in addition to the other policies of a model, on behalf of this owner")
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
@@ -83,6 +84,9 @@ export function addPolicy({ program, signal }: Commands): void {
       const stored = await client.policies.set(name, policy, { signal });
       if (policy.selection !== undefined && stored.selection === undefined) {
         context.output.note("the policy loads all files: selections need release 0.3.0 on the masters");
+      }
+      if (policy.owner !== undefined && stored.owner === undefined) {
+        context.output.note("the policy competes with the others: owners need release 0.3.0 on the masters");
       }
       context.output.result(stored, () => {
         showPlan(context, plan);
@@ -129,6 +133,7 @@ async function policyOf(
     ...(flags["alias"] === undefined ? {} : { alias: String(flags["alias"]).replace(/^@/, "") }),
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
     ...selectionOfFlags(flags),
+    ...(flags["owner"] === undefined ? {} : { owner: String(flags["owner"]) }),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
 }
@@ -136,7 +141,7 @@ async function policyOf(
 /** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */
 export function warningOfNobody(
   to: string,
-  workers: readonly Pick<WorkerStatus, "id" | "place">[],
+  workers: readonly Pick<WorkerStatus, "id" | "place" | "labels">[],
 ): string | undefined {
   if (areasOf(parseSpread(to), workers).length > 0) return undefined;
   const regions = [...new Set(workers.map(({ place }) => egressDomain(place)))].toSorted();
@@ -167,8 +172,9 @@ function showPolicies(context: Context, policies: readonly PolicyStatus[]): void
   for (const { name, problems } of policies) for (const problem of problems) output.line(`${name}: ${problem}`);
 }
 
-function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker, selection }: Policy): string {
+function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker, selection, owner }: Policy): string {
   const also = [
+    ...(owner === undefined ? [] : [`owned by ${owner}`]),
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),

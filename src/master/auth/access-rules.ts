@@ -249,6 +249,7 @@ export const rules: Rules = {
   retryJob: onJob("load"),
   drain: administrator,
   prepareBench: { ...administrator, ticketed: (_reply, ticket) => ({ ticket: ticket({ bench: true }) }) },
+  forgetWorker: administrator,
   drains: {
     ...member,
     view: () => ({

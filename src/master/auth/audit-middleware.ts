@@ -72,6 +72,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   cancelJob: "change",
   retryJob: "change",
   drain: "change",
+  forgetWorker: "change",
   drains: "quiet",
   prepareBench: "change",
   models: "quiet",

@@ -103,6 +103,7 @@ const requests: { readonly [K in keyof typeof methods]?: { readonly takes: Name;
   remove: { takes: "writer", request: { path: "/m/open/new", recursive: true } },
   mount: { takes: "root", request: { path: "/m2", uri: "memory://test" } },
   unmount: { takes: "root", request: { path: "/m2" } },
+  forgetWorker: { takes: "root", request: { worker: "worker-0" } },
   drain: { takes: "root", request: { worker: "worker-1", cancel: true } },
   journalVerify: { takes: "root", request: {} },
   journalBackup: { takes: "root", request: {} },

@@ -111,6 +111,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   unmount: false,
   checkChain: false,
   drain: false,
+  forgetWorker: false,
   setAlias: false,
   removeAlias: false,
   policies: false,

@@ -269,3 +269,19 @@ test("a webhook finds a repository under its former name and in another case", a
     return (await Promise.all(refs)).every(({ etag }) => etag === commit);
   });
 });
+
+test("a commit that another owner has had published is not rolled out by a policy that follows main", async (context) => {
+  const { hub, client, cluster } = await start(context);
+  const old = hub.addCommit("acme/n", { "config.json": "{}", "model.safetensors": "old".padEnd(100) });
+  hub.addTag("acme/n", "old", old);
+  const main = hub.addCommit("acme/n", { "config.json": "{}", "model-00001-of-00002.safetensors": "half".padEnd(100) });
+  const { path } = await client.resolveModel("acme/n@old");
+  await client.resolveModel("acme/n");
+  await client.policies.set("tag", { match: [path], to: "all", owner: "a" });
+  await client.policies.set("main", { match: ["/hub/models--acme--n"], to: "all", alias: "prod" });
+  const states = async (policy: string) =>
+    (await client.policies.versions()).flatMap((each) => (each.policy === policy ? [[each.commit, each.state]] : []));
+  await cluster.until("the tag is ready", async () => (await states("tag"))[0]?.[1] === "ready");
+  assert.deepEqual(Object.fromEntries(await states("main")), { [old]: "waiting", [main]: "waiting" });
+  assert.deepEqual(await client.aliases.list(), []);
+});

@@ -13,6 +13,7 @@ import { defaultTable, ownNetwork, type PriceLocation, Prices } from "../../base
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { Labels } from "../../base/labels.ts";
 import type { Path } from "../../base/path.ts";
 import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -23,6 +24,7 @@ import { LoadPrice, type LoadPrices, type PricedLoad } from "./load-price.ts";
 export type PlannedWorker = {
   readonly id: WorkerId;
   readonly place: Place;
+  readonly labels?: Labels;
   readonly capacityBytes: number;
   /** Cached bytes that cannot be evicted (pinned or being read). */
   readonly keptBytes?: number;
@@ -223,7 +225,7 @@ export class LoadPlanner {
       return [];
     }
     if (selector.kind === "match") {
-      const matching = live.filter(({ place }) => matchesPlace(place, selector));
+      const matching = live.filter(({ place, labels }) => matchesPlace(place, selector, labels));
       this.#isElsewhere = matching.length === 0;
       if (this.#isElsewhere) problems.push(`none of the ${live.length} live workers is in ${this.#to}`);
       return matching;

@@ -11,6 +11,7 @@ import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
+import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { selectedInTree, sizeOf } from "../models/subsets.ts";
@@ -74,13 +75,16 @@ export class JobPlanner {
     this.#filesMax = filesMax;
   }
 
-  /** The candidate workers and their capacity. */
-  plannedWorkers(): PlannedWorker[] {
+  /** The candidate workers and their capacity. A leaving worker is one only if `to` names it, e.g. for a pod's volume. */
+  #plannedWorkers(to: string): PlannedWorker[] {
     const { registry, promisedBytes } = this.#deps;
-    return registry.live().map(({ id, address, capacityBytes, keptBytes, fileBytesMax }) => {
+    const selector = parsePlaceSelector(to);
+    const named = selector.kind === "workers" ? registry.leaving().filter(({ id }) => selector.ids.includes(id)) : [];
+    return [...registry.live(), ...named].map(({ id, address, labels, capacityBytes, keptBytes, fileBytesMax }) => {
       return {
         id,
         place: address.place,
+        labels,
         capacityBytes,
         keptBytes,
         ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
@@ -195,7 +199,7 @@ export class JobPlanner {
     const selected = selection === undefined ? all : this.#select(path, all, selection);
     const files = distinct(selected);
     const savings = selection === undefined ? this.#autoEstimate(path, all) : { skipped: skippedOf(all, files) };
-    const live = this.plannedWorkers();
+    const live = this.#plannedWorkers(to);
     const { blockMap, slices } = this.#deps;
     const budget = this.#deps.originBudgetOf?.(path);
     const rates = { ...this.#deps.rates, ...(budget === undefined ? {} : { originBudgetBytesPerSecond: budget }) };

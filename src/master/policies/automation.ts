@@ -10,11 +10,10 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
-import { type Area, areasOf } from "../../base/models/placement.ts";
+import { type Area, areasOf, type PlacedWorker } from "../../base/models/placement.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
-import type { Place } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
@@ -57,7 +56,7 @@ export type AutomationDependencies = RetentionDependencies & {
   /** The reason why a budget keeps loads of a path waiting, if one does. */
   readonly budgetWait: (path: Path) => string | undefined;
   readonly revisions: Pick<Revisions, "renew">;
-  readonly registry: Pick<WorkerRegistry, "live" | "listVersion">;
+  readonly registry: Pick<WorkerRegistry, "live" | "get" | "listVersion">;
   readonly blockMap: Pick<BlockMap, "isComplete" | "onChange">;
   readonly slices: Pick<TimeSlices, "forEach" | "pause">;
   readonly proposer: Pick<Proposer, "nowMs">;
@@ -66,6 +65,8 @@ export type AutomationDependencies = RetentionDependencies & {
 
 /** Files of an alias's next version, and where they must be before the alias switches. */
 type AliasTarget = {
+  /** The name of its demands. */
+  readonly name: string;
   readonly files: readonly FileDescriptor[];
   readonly selection: FileSelection | undefined;
   readonly areas: readonly Area[];
@@ -185,7 +186,9 @@ export class Automation implements PolicyDemands {
     const { publishing, budgetWait } = this.#deps;
     if (version.readyMs !== undefined) {
       const reason = alias === undefined ? undefined : this.#switchErrors.get(alias);
-      return reason === undefined ? undefined : { cause: "alias", reason };
+      if (reason !== undefined) return { cause: "alias", reason };
+      // An owner also needs to know why a worker that joined later lacks the version.
+      if (version.ownedPolicy === undefined) return undefined;
     }
     const { failure } = publishing.progressOf(version);
     if (version.publishedMs === undefined && failure !== undefined) {
@@ -244,7 +247,10 @@ export class Automation implements PolicyDemands {
 
   onLoadEnded(name: string, { state, reason, failed }: JobStatus): void {
     if (state === "succeeded" || state === "cancelled") return;
-    const [first] = failed;
+    const remaining = failed.filter(({ worker }) => this.#deps.registry.get(worker as WorkerId) !== undefined);
+    // It failed only on workers that were removed on purpose.
+    if (failed.length > 0 && remaining.length === 0) return;
+    const [first] = remaining;
     const why = first === undefined ? (reason ?? state) : `${first.path} on ${first.worker}: ${first.message}`;
     this.#fail(name, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
   }
@@ -283,6 +289,7 @@ export class Automation implements PolicyDemands {
           selection: policy.selection,
           priority,
           isNew: version === newest && readyMs === undefined,
+          isEverywhere: spread.count === undefined,
         };
         demands.push(...areas.map(({ workers: within, copies }): PolicyDemand => ({ ...shared, within, copies })));
       }
@@ -365,6 +372,8 @@ export class Automation implements PolicyDemands {
       signal,
     );
     costMs += clock.monotonicMs() - beganMs;
+    const unmet = new Set(open.map(({ name }) => name));
+    for (const name of this.#problems.keys()) if (!unmet.has(name)) this.#problems.delete(name);
     const names = new Set(demands.map(({ name }) => name));
     // A version that has just reached its targets must still be marked READY.
     const isDone = open.length === 0 && !demands.some(({ isNew }) => isNew) && !isGoing && !this.#isWaiting;
@@ -414,7 +423,9 @@ export class Automation implements PolicyDemands {
    * Journals publications, READY states and alias switches. Returns whether a version became READY or an alias moved.
    */
   async #advance(decisions: readonly Decision[], signal: AbortSignal): Promise<boolean> {
-    const { publishing, versions, ready, slices } = this.#deps;
+    const { publishing, slices } = this.#deps;
+    const becameReady = new Set<Version>();
+    const isReady = (version: Version): boolean => version.readyMs !== undefined || becameReady.has(version);
     let hasAdvanced = false;
     this.#isWaiting = false;
     const ofModels = Map.groupBy(decisions, ({ series }) => series);
@@ -432,7 +443,7 @@ export class Automation implements PolicyDemands {
         publishing.confirm(candidate, series, this.#term.signal);
       }
       if (newest === undefined || governing === undefined) continue;
-      const { path, commit, publishedMs, readyMs } = newest;
+      const { publishedMs, readyMs } = newest;
       if (publishedMs === undefined) {
         this.#isWaiting = true;
         publishing.confirm(newest, series, this.#term.signal);
@@ -442,20 +453,35 @@ export class Automation implements PolicyDemands {
       if (readyMs === undefined) {
         const areas = spread === undefined ? undefined : areasOf(spread, this.#workers());
         if (areas !== undefined && !this.#isAt(newest, areas)) continue;
-        if (areas !== undefined) await ready.announce({ path, commit, files: wantedFiles(newest) });
-        await versions.ready(series, path, commit);
+        await this.#markReady(newest, governing.rule);
+        becameReady.add(newest);
         hasAdvanced = true;
-        this.#counts.ready++;
-        this.#problems.delete(nameOf(newest));
       }
       const alias = policy.alias === undefined ? undefined : (`${series}@${policy.alias}` as Path);
       // Another policy may assign the same alias to other versions of the model.
-      if (alias !== undefined && newestFor(alias, ofModels.get(series)) === newest) {
+      const leading = alias === undefined ? [] : leadingFor(alias, ofModels.get(series));
+      if (alias !== undefined && leading.includes(newest) && leading.every(isReady)) {
         hasAdvanced = (await this.#follow(alias, newest, policy.name)) || hasAdvanced;
       }
       signal.throwIfAborted();
     }
     return (await this.#switchAwaited(decisions, ofModels)) || hasAdvanced;
+  }
+
+  async #markReady(version: Version, { policy, spread }: Rule): Promise<void> {
+    const { versions, ready, policies } = this.#deps;
+    const { series, path, commit } = version;
+    if (policy.owner === undefined) {
+      if (spread !== undefined) await ready.announce({ path, commit, files: wantedFiles(version) });
+      await versions.ready(series, path, commit);
+    } else {
+      // The retained versions, and one for a rollback.
+      const marksMax = (policy.keep ?? 1) + 1;
+      const exists = (name: string): boolean => policies.get(name) !== undefined;
+      await versions.readyFor(version, { policy: policy.name, marksMax, exists });
+    }
+    this.#counts.ready++;
+    this.#problems.delete(nameOf(version));
   }
 
   /** Only a directory's last few commits are stored, and reads during an upload can record one per file. */
@@ -535,7 +561,7 @@ export class Automation implements PolicyDemands {
     return this.#deps.aliases.all().flatMap(({ path, next }) => {
       const version = next === undefined ? undefined : versionAt(decisions, next, splitAlias(path).series);
       if (version?.isCurrent !== true) return [];
-      const shared = { name: nameOf(version), path: version.path, priority: priorityDefault, isNew: true };
+      const shared = { path: version.path, priority: priorityDefault, isNew: true };
       return this.#targetsOfAlias(path, version, decisions).flatMap(({ areas, ...wanted }) =>
         areas.map(({ workers: within, copies }) => ({ ...shared, ...wanted, within, copies })),
       );
@@ -543,18 +569,29 @@ export class Automation implements PolicyDemands {
   }
 
   /**
-   * Where an alias's next version must be READY: at its policy's placement, else on the workers that have the current
-   * version, each with the selections that it has of that one.
+   * Where an alias's next version must be READY: at the placements of its governing policy and of the owners that assign
+   * the alias, else on the workers that have the current version, each with the selections that it has of that one.
    */
-  #targetsOfAlias(alias: Path, next: Version, decisions: readonly Decision[]): AliasTarget[] {
-    const { series } = splitAlias(alias);
+  #targetsOfAlias(alias: Path, target: ModelVersion, all: readonly Decision[]): AliasTarget[] {
+    const { series, name } = splitAlias(alias);
+    const owners = all.flatMap((decision): AliasTarget[] => {
+      const { policy, spread } = decision.governing?.rule ?? {};
+      if (policy?.owner === undefined || policy.alias !== name || spread === undefined) return [];
+      const own = decision.series === series ? versionAt([decision], target, series) : undefined;
+      if (own === undefined) return [];
+      const areas = areasOf(spread, this.#workers());
+      return [{ name: nameOf(own), files: wantedFiles(own), selection: policy.selection, areas }];
+    });
+    const decisions = all.filter(({ governing }) => governing?.rule.policy.owner === undefined);
+    const next = versionAt(decisions, target, series);
+    if (next === undefined) return owners;
     const now = this.#deps.aliases.get(alias)?.target;
     const present = now === undefined ? undefined : versionAt(decisions, now, series);
     const { selection } = decisions.find(({ versions }) => versions.includes(next))?.governing?.rule.policy ?? {};
-    const usual = { files: wantedFiles(next), selection };
+    const usual = { name: nameOf(next), files: wantedFiles(next), selection };
     const spread = decisions.find((decision) => decision.series === present?.series)?.governing?.rule.spread;
-    if (spread !== undefined) return [{ ...usual, areas: areasOf(spread, this.#workers()) }];
-    if (present === undefined) return [];
+    if (spread !== undefined) return [{ ...usual, areas: areasOf(spread, this.#workers()) }, ...owners];
+    if (present === undefined || owners.length > 0) return owners;
     const on = (workers: readonly WorkerId[], wanted: Omit<AliasTarget, "areas">): AliasTarget[] =>
       workers.length === 0
         ? []
@@ -564,7 +601,7 @@ export class Automation implements PolicyDemands {
       const [before, after] = [subsetOf(present, each), subsetOf(next, each)];
       if (before instanceof HeadpondError) return [];
       const workers = this.readyOn(before).filter((id) => !whole.includes(id));
-      return on(workers, after instanceof HeadpondError ? usual : { files: after.files, selection: each });
+      return on(workers, after instanceof HeadpondError ? usual : { ...usual, files: after.files, selection: each });
     });
     return [...on(whole, usual), ...selected];
   }
@@ -586,8 +623,8 @@ export class Automation implements PolicyDemands {
     return this.#deps.blockMap.isComplete(worker, inodeId, contentVersion);
   }
 
-  #workers(): { readonly id: WorkerId; readonly place: Place }[] {
-    return this.#deps.registry.live().map(({ id, address }) => ({ id, place: address.place }));
+  #workers(): PlacedWorker[] {
+    return this.#deps.registry.live().map(({ id, address, labels }) => ({ id, place: address.place, labels }));
   }
 
   /** Notifies once per cause. */
@@ -598,25 +635,30 @@ export class Automation implements PolicyDemands {
     // The load is retried every minute, with a slightly different error each time.
     if (isKnown) return;
     this.#counts.failed++;
-    const space = name.indexOf(" ");
-    const path = name.slice(space + 1) as Path;
-    this.#deps.notices.tell({ kind: "failed", path, commit: name.slice(0, space), reason });
+    const [commit = ""] = name.split(/[: ]/, 1);
+    this.#deps.notices.tell({ kind: "failed", path: name.slice(name.indexOf(" ") + 1) as Path, commit, reason });
   }
 }
 
-/** The versions that a policy has yet to accept or to bring to all of its targets. */
+/** The versions that a policy has yet to accept or to bring to all of its targets. Owners' loads are announced like any. */
 function rollingOut({ versions, newest, governing }: Decision): Version[] {
-  if (governing === undefined) return [];
+  if (governing === undefined || governing.rule.policy.owner !== undefined) return [];
   const first = newest === undefined ? 0 : versions.indexOf(newest);
   return versions.slice(first).filter(({ readyMs, ignored }) => readyMs === undefined && ignored === undefined);
 }
 
 /** The newest version among those whose policy assigns this alias, or among all if no policy does. */
 function newestFor(alias: Path, ofModel: readonly Decision[] = []): Version | undefined {
+  return leadingFor(alias, ofModel).at(-1);
+}
+
+/** That version, as each of these policies sees it. */
+function leadingFor(alias: Path, ofModel: readonly Decision[] = []): Version[] {
   const { name } = splitAlias(alias);
   const giving = ofModel.filter(({ governing }) => governing?.rule.policy.alias === name);
   const candidates = (giving.length > 0 ? giving : ofModel).flatMap(({ newest }) => newest ?? []);
-  return candidates.sort(compareVersions).at(-1);
+  const last = candidates.sort(compareVersions).at(-1);
+  return candidates.filter(({ path, commit }) => path === last?.path && commit === last.commit);
 }
 
 function versionAt(decisions: readonly Decision[], target: ModelVersion, series: Path): Version | undefined {
@@ -634,6 +676,6 @@ function keyOf({ name, within, copies, selection = {} }: PolicyDemand): string {
 }
 
 /** The name of a version's demands. Stored in job documents as `wish`. */
-export function nameOf({ path, commit }: Pick<Version, "path" | "commit">): string {
-  return `${commit} ${path}`;
+export function nameOf({ path, commit, ownedPolicy }: Pick<Version, "path" | "commit" | "ownedPolicy">): string {
+  return ownedPolicy === undefined ? `${commit} ${path}` : `${commit}:${ownedPolicy} ${path}`;
 }

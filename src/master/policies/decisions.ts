@@ -11,6 +11,8 @@ export type Version = {
   readonly files: readonly FileDescriptor[];
   /** The files that its policy selects. Absent: all. */
   readonly selected?: readonly FileDescriptor[];
+  /** The name of its policy, if that has an owner. Each such policy has its own `readyMs` and its own demands. */
+  readonly ownedPolicy?: string;
   /** False if its path was overwritten and the version exists only in caches. */
   readonly isCurrent: boolean;
   readonly publishedMs?: number | undefined;

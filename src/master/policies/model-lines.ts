@@ -30,10 +30,10 @@ import type { EventLog } from "../state/events.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { Line, Version } from "./decisions.ts";
-import { type Governing, governing, type Rule } from "./policy-store.ts";
+import { type Governing, governing, ownedRules, type Rule } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import { arrangeVersions, compareVersions } from "./version-order.ts";
-import type { PublishedVersion, VersionStore } from "./version-store.ts";
+import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
 
 /** The current contents of one path. */
 export type Model = {
@@ -63,8 +63,8 @@ type Seen = {
   readonly context: Context;
   readonly entries: readonly PublishedVersion[];
   readonly series: Path;
-  readonly found: Governing | undefined;
-  readonly versions: readonly Version[];
+  /** The versions as the governing policy sees them, and then as each policy with an owner does. */
+  readonly views: readonly { readonly found: Governing | undefined; readonly versions: readonly Version[] }[];
 };
 
 /** The number of commits stored per directory, minus the current one. */
@@ -121,20 +121,18 @@ export class ModelLines {
     const versioned = new Set(models.flatMap(({ path }) => (isVersionName(baseName(path)) ? [parentPath(path)] : [])));
     const visit = (model: Model): void => {
       const isStray = this.#isStray(model, versioned, rules);
-      const {
-        series,
-        found,
-        versions: all,
-      } = isStray ? this.#stray(context, model) : this.#seenIn(context, model, waits);
-      if (found === undefined && !all.some((version) => version.isAliased)) return;
-      const key = `${found?.rule.policy.name ?? ""} ${series}`;
-      const known = lines.get(key);
-      if (known !== undefined) {
-        known.versions.push(...all);
-        return;
+      const { series, views } = isStray ? this.#stray(context, model) : this.#seenIn(context, model, waits);
+      for (const { found, versions: all } of views) {
+        if (found === undefined && !all.some((version) => version.isAliased)) continue;
+        const key = `${found?.rule.policy.name ?? ""} ${series}`;
+        const known = lines.get(key);
+        if (known !== undefined) {
+          known.versions.push(...all);
+          continue;
+        }
+        const versions = [...all];
+        lines.set(key, { line: { series, governing: found, versions }, versions });
       }
-      const versions = [...all];
-      lines.set(key, { line: { series, governing: found, versions }, versions });
     };
     await this.#deps.slices.forEach(models, visit, signal);
     const arranged: Line[] = [];
@@ -146,7 +144,7 @@ export class ModelLines {
     const { series, governing: found } = line;
     const versions = found === undefined ? line.versions : this.#followingMain(line, found);
     if (found === undefined) return { ...line, versions: versions.toSorted(compareVersions) };
-    if (versions.length === 1 && versions[0]?.publishedMs !== undefined) return line;
+    if (versions.length === 1 && versions[0]?.publishedMs !== undefined) return { ...line, versions };
     const { aliases } = this.#deps;
     const { alias, marker } = found.rule.policy;
     const leading = alias === undefined ? aliases.of(series)[0] : aliases.get(`${series}@${alias}` as Path);
@@ -156,7 +154,7 @@ export class ModelLines {
 
   /**
    * In a mount of the whole Hub, a policy follows `main`. Any client can make a tag or a pull request appear beside it,
-   * and that must not be rolled out unless the policy names the commit.
+   * and another owner can have it published. It must not be rolled out unless the policy names the commit.
    */
   #followingMain({ series, versions }: Line, { rule }: Governing): readonly Version[] {
     const { leadership, namespace } = this.#deps;
@@ -165,7 +163,7 @@ export class ModelLines {
     const main = namespace.find(`${series}/refs/main` as Path)?.etag;
     return versions.map((version): Version => {
       if (version.commit === main) return { ...version, isMain: true };
-      if (version.publishedMs !== undefined || rule.patterns.some(({ base }) => base === version.path)) return version;
+      if (version.readyMs !== undefined || rule.patterns.some(({ base }) => base === version.path)) return version;
       return { ...version, ignored: "off-main", waits: "the policy follows main, which is another commit" };
     });
   }
@@ -184,14 +182,16 @@ export class ModelLines {
     return !rules.some(({ patterns }) => patterns.some(({ base }) => base === path));
   }
 
-  #stray({ rules, leading }: Context, { path, commit, files }: Model): Pick<Seen, "series" | "found" | "versions"> {
+  #stray({ rules, leading }: Context, { path, commit, files }: Model): Pick<Seen, "series" | "views"> {
     const series = parentPath(path) ?? path;
     const waits =
       files[0]?.path === path
         ? "policies ignore weights that are not in a version directory: move the model into one, such as v2"
         : `policies ignore it, because ${baseName(path)} is not a version name such as v2, step-400 or 2026-12-22`;
     const shared = { series, path, commit, files, isCurrent: true, isAliased: leading.has(path) };
-    return { series, found: governing(path, rules), versions: [{ ...shared, ignored: "stray", waits }] };
+    const versions = [{ ...shared, ignored: "stray", waits } as const];
+    const applying = [governing(path, rules), ...ownedRules(path, rules).map((rule) => ({ rule, rivals: [] }))];
+    return { series, views: applying.map((found) => ({ found, versions })) };
   }
 
   /** Returns the same object while policies and aliases are unchanged. */
@@ -224,10 +224,16 @@ export class ModelLines {
     const entries = this.#deps.versions.of(series);
     if (last?.context === context && last.entries === entries) return last;
     const found = governing(model.path, context.rules);
-    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, series, found?.rule)).map(
-      (version) => withSelection(version, found?.rule.policy.selection),
-    );
-    const seen = { context, entries, series, found, versions };
+    // A version is published once for all policies, so the governing policy's marker applies to the owners too.
+    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, series, found?.rule));
+    const views = [
+      { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection)) },
+      ...ownedRules(model.path, context.rules).map((rule) => ({
+        found: { rule, rivals: [] },
+        versions: versions.map((version) => forOwner(version, rule, entries)),
+      })),
+    ];
+    const seen = { context, entries, series, views };
     const [only, ...others] = versions;
     if (others.length === 0 && only?.publishedMs !== undefined) this.#seen.set(model, seen);
     return seen;
@@ -384,6 +390,12 @@ export class ModelLines {
       .filter(({ repositoryDepth = 0 }) => repositoryDepth === 0)
       .map(({ path }) => path);
   }
+}
+
+function forOwner(version: Version, { policy }: Rule, entries: readonly PublishedVersion[]): Version {
+  const entry = entries.find(({ path, commit }) => path === version.path && commit === version.commit);
+  const readyMs = readyMsFor(entry, policy.name);
+  return withSelection({ ...version, ownedPolicy: policy.name, readyMs }, policy.selection);
 }
 
 /** A version without the selected weights waits, like one whose upload is incomplete. */

@@ -69,7 +69,7 @@ function problemOfNewest(newest: Version, to: string | undefined, facts: Rollout
     return { cause: "progress", reason: `it is READY on ${done} of ${sum(({ copies }) => copies)} target workers` };
   }
   if (alias === undefined) return problem;
-  if (isSameVersion(alias.target, newest, newest.series)) return undefined;
+  if (isSameVersion(alias.target, newest, newest.series)) return problem?.cause === "alias" ? undefined : problem;
   if (alias.next !== undefined) {
     return { cause: "held", reason: `${alias.next.by} has chosen another version, which is being loaded` };
   }

@@ -20,7 +20,7 @@ import type { ReplicationManager } from "../replication/replication-manager.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Automation, nameOf } from "./automation.ts";
 import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
-import { governing } from "./policy-store.ts";
+import { governing, ownedRules } from "./policy-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -153,16 +153,22 @@ export class PolicyService {
     const rules = automation.policies.rules();
     const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
     const decisions = await automation.decide(rules, signal);
+    const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
+    const governed = new Set(decisions.flatMap((each) => (each.governing === undefined ? [] : each.versions.map(keyOf))));
     const versions = decisions.flatMap((decision) => {
       const obstacles = automation.obstaclesOf(decision);
       return decision.versions
         .filter((version) => isWithin(version.path, path) || isWithin(version.series, path))
+        .filter((version) => decision.governing !== undefined || !governed.has(keyOf(version)))
         .map((version): VersionStatus => {
           const { series, commit, files, isCurrent, publishedMs, readyMs, waits } = version;
           const obstacle = obstacles.find((each) => each.version === version);
           const reason =
             obstacle?.reason ?? waits ?? (version.isRollback === true ? "the next rollback returns to it" : undefined);
           const { name: policy, alias } = decision.governing?.rule.policy ?? {};
+          const names = (named.get(version.path) ?? [])
+            .filter((each) => isSameVersion(each.target, version, series))
+            .map((each) => splitAlias(each.path).name);
           return {
             model: series,
             path: version.path,
@@ -173,25 +179,24 @@ export class PolicyService {
             ...(publishedMs === undefined ? {} : { publishedMs }),
             ...(readyMs === undefined ? {} : { readyMs }),
             readyOn: automation.readyOn(version),
-            aliases: (named.get(version.path) ?? [])
-              .filter((alias) => isSameVersion(alias.target, version, series))
-              .map((alias) => splitAlias(alias.path).name),
+            aliases: names,
             ...(policy === undefined ? {} : { policy }),
             ...(reason === undefined ? {} : { reason }),
-            ...(obstacle === undefined || alias === undefined ? {} : { blocks: alias }),
+            ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
+            ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
           };
         });
     });
     return { versions };
   }
 
-  /** Adds each model's aliases and governing policy. */
+  /** Adds each model's aliases and its governing policy, or else the first one with an owner. */
   labelled(models: readonly ModelStatus[]): ModelStatus[] {
     const { aliases, automation } = this.#deps;
     const rules = automation.policies.rules();
     const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
     return models.map((model) => {
-      const policy = governing(model.path, rules)?.rule.policy.name;
+      const policy = (governing(model.path, rules)?.rule ?? ownedRules(model.path, rules)[0])?.policy.name;
       const names = (named.get(model.path) ?? [])
         .map(({ path, target }) => ({ ...splitAlias(path), target }))
         .filter(({ series, target }) => isSameVersion(target, { path: model.path, commit: model.version }, series))

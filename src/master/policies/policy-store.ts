@@ -1,4 +1,4 @@
-/** Stores policies, and selects the one that governs a model. */
+/** Stores policies, and selects those that apply to a model. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
@@ -68,11 +68,16 @@ export class PolicyStore {
     const { patterns } = this.ruleOf(draft);
     // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
+    if (policy.owner !== undefined) {
+      if (policy.marker === undefined) return draft;
+      const remedy = "a version is published once for all owners, so set the marker in a policy without an owner";
+      throw new HeadpondError("invalid", `policy ${name} has an owner and a marker: ${remedy}`);
+    }
     for (const other of this.rules()) {
-      if (other.policy.name === name) continue;
+      if (other.policy.name === name || other.policy.owner !== undefined) continue;
       const same = patterns.find(({ text }) => other.patterns.some((pattern) => pattern.text === text));
       if (same === undefined) continue;
-      const message = `policy ${other.policy.name} has the pattern ${same.text} already: change that one, or write another pattern`;
+      const message = `policy ${other.policy.name} has the pattern ${same.text} already: change that one, write another pattern, or give this one an owner`;
       throw new HeadpondError("already-exists", message);
     }
     return draft;
@@ -102,11 +107,17 @@ export class PolicyStore {
   }
 }
 
-/** The rule that governs a path, if any. */
+/** The rules with an owner that match a path. They apply in addition to the governing one. */
+export function ownedRules(path: Path, rules: readonly Rule[]): Rule[] {
+  return rules.filter(({ policy, patterns }) => policy.owner !== undefined && patterns.some((each) => each.matches(path)));
+}
+
+/** The most specific rule without an owner that matches a path, if any. */
 export function governing(path: Path, rules: readonly Rule[]): Governing | undefined {
   let best: { readonly rule: Rule; readonly pattern: PathPattern } | undefined;
   let rivals: string[] = [];
   for (const rule of rules) {
+    if (rule.policy.owner !== undefined) continue;
     const matching = rule.patterns.filter((pattern) => pattern.matches(path)).sort((a, b) => a.compare(b));
     const [pattern] = matching;
     if (pattern === undefined) continue;

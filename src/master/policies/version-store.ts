@@ -10,8 +10,10 @@ export type PublishedVersion = {
   readonly path: Path;
   readonly commit: string;
   readonly publishedMs: number;
-  /** When it reached all of its policy's targets. */
+  /** When it reached all targets of its governing policy. */
   readonly readyMs?: number;
+  /** The same for each policy with an owner. */
+  readonly readyFor?: readonly { readonly policy: string; readonly timeMs: number }[];
 };
 
 type Series = {
@@ -31,6 +33,10 @@ const searchMs = 60_000;
 const versionsMax = 200;
 const requiredMax = 100;
 const none: readonly PublishedVersion[] = [];
+
+export function readyMsFor(version: PublishedVersion | undefined, policy: string): number | undefined {
+  return version?.readyFor?.find((mark) => mark.policy === policy)?.timeMs;
+}
 
 export class VersionStore {
   readonly #stored: StoredDocuments<Series>;
@@ -84,6 +90,28 @@ export class VersionStore {
           : version,
       ),
     );
+  }
+
+  /**
+   * `ready` for a policy with an owner. To bound the document, it drops the marks of policies that no longer exist, and
+   * those of this policy beyond its last `marksMax` versions.
+   */
+  async readyFor(
+    { series, path, commit }: { readonly series: Path; readonly path: Path; readonly commit: string },
+    { policy, marksMax, exists }: { readonly policy: string; readonly marksMax: number; readonly exists: (policy: string) => boolean },
+  ): Promise<void> {
+    await this.#change(series, (versions) => {
+      const target = versions.find((version) => version.path === path && version.commit === commit);
+      if (target === undefined || readyMsFor(target, policy) !== undefined) return versions;
+      const marked = versions.filter((version) => readyMsFor(version, policy) !== undefined);
+      const outdated = new Set(marked.slice(0, Math.max(0, marked.length + 1 - marksMax)));
+      return versions.map((version) => {
+        const { readyFor: before = [], ...rest } = version;
+        const readyFor = before.filter((mark) => (mark.policy === policy ? !outdated.has(version) : exists(mark.policy)));
+        if (version === target) readyFor.push({ policy, timeMs: this.#stored.nowMs });
+        return readyFor.length === 0 ? rest : { ...rest, readyFor };
+      });
+    });
   }
 
   async #forgetGone(): Promise<void> {

@@ -2,6 +2,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { nearness, type Place } from "../../base/place.ts";
@@ -17,14 +18,19 @@ export type CopyCluster = {
 };
 
 /** One task per unmet demand. Earlier demands get the available space first. */
-export function planCopies(demands: readonly Demand[], { workers: all, isWhole, isComing }: CopyCluster): CopyTask[] {
+export function planCopies(demands: readonly Demand[], cluster: CopyCluster): CopyTask[] {
+  const { workers: all, isWhole } = cluster;
+  /** Per file: the workers that get it for an earlier demand, so that overlapping demands share one load. */
+  const planned = new Map<FileDescriptor["id"], Set<WorkerId>>();
+  const isPlanned = (id: WorkerId, file: FileDescriptor): boolean => planned.get(file.id)?.has(id) === true;
+  const isComing = (id: WorkerId, file: FileDescriptor): boolean => isPlanned(id, file) || cluster.isComing(id, file);
   const tasks: CopyTask[] = [];
   const roomBytes = new Map(all.map((worker) => [worker.id, worker.roomBytes]));
   for (const demand of demands) {
     const { files, copies, near, within } = demand;
     const workers = within === undefined ? all : all.filter(({ id }) => within.has(id));
     const heldBytes = new Map(
-      workers.map(({ id }) => [id, files.reduce((sum, file) => sum + (isWhole(id, file) ? file.sizeBytes : 0), 0)]),
+      workers.map(({ id }) => [id, files.reduce((sum, file) => sum + (isWhole(id, file) || isPlanned(id, file) ? file.sizeBytes : 0), 0)]),
     );
     const bytes = files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     const held = (id: WorkerId): number => heldBytes.get(id) ?? 0;
@@ -51,6 +57,10 @@ export function planCopies(demands: readonly Demand[], { workers: all, isWhole, 
     const path = isSingle && first !== undefined ? first.path : demand.path;
     const key = `${path} ${absent.length} ${first?.id}`;
     tasks.push({ demand, path, key, bytes, workers: fit.map(({ id }) => id), lacking: missing - fit.length });
+    for (const file of absent) {
+      const receivers = getOrCreate(planned, file.id, () => new Set<WorkerId>());
+      for (const { id } of fit) receivers.add(id);
+    }
   }
   return tasks;
 }

@@ -30,8 +30,13 @@ export function fileDemand(file: FileDescriptor, copies: number, priority: numbe
   return { path: file.path, files: [file], copies, priority, near };
 }
 
-/** `isNew`: not READY yet, so it is loaded at once. Lost copies wait for their worker to return first. */
-export type PolicyDemand = Demand & Required<Pick<Demand, "name" | "within">> & { readonly isNew: boolean };
+/** After the loss of a worker, a demand waits for it to return, unless one of these flags is set. */
+export type PolicyDemand = Demand & Required<Pick<Demand, "name" | "within">> & {
+  /** The version is not READY yet. */
+  readonly isNew: boolean;
+  /** Every matching worker needs a copy, whichever others return. */
+  readonly isEverywhere?: boolean;
+};
 
 export type PolicyPass = {
   /** The names of all current demands. Loads for other names are cancelled. */
@@ -60,7 +65,7 @@ export interface PolicyDemands {
 export type CopyTask = {
   readonly demand: Demand;
   readonly path: Path;
-  /** Key for retry delays. It changes when other content is missing at the same path. */
+  /** Key for retry delays on each worker. It changes when other content is missing at the same path. */
   readonly key: string;
   readonly bytes: number;
   readonly workers: readonly WorkerId[];

@@ -60,7 +60,7 @@ const restPerCost = 20;
 const sliceVersions = 2000;
 /** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
-const retriesRememberedMax = 10_000;
+const retriesRememberedMax = 100_000;
 
 export type ReplicationManagerDependencies = {
   readonly drains: Drains;
@@ -111,11 +111,11 @@ export class ReplicationManager {
   /** Time that this pass spent waiting for under stores and the journal. It does not count as cost. */
   #waitedMs = 0;
   #lostMs = 0;
-  /** Running loads, with the retry key of the task and the name of the demand. */
-  readonly #jobs = new Map<JobId, { readonly key: string; readonly name: string | undefined }>();
+  /** Running loads, with the retry keys of the task and the name of the demand. */
+  readonly #jobs = new Map<JobId, { readonly keys: readonly string[]; readonly name: string | undefined }>();
   /** Paths whose lack of space is already logged. */
   readonly #loggedShortages = new Set<Path>();
-  /** Monotonic time of the earliest retry, by task key. */
+  /** Monotonic time of the earliest retry, by worker and task key. A load on other workers does not delay a new one. */
   readonly #retryMs = new Map<string, number>();
 
   constructor(dependencies: ReplicationManagerDependencies) {
@@ -272,11 +272,12 @@ export class ReplicationManager {
   }
 
   async #reconcile(signal: AbortSignal): Promise<void> {
-    const { clock, copiers, drains, hubRoot } = this.#deps;
+    const { clock, copiers, drains, registry, hubRoot } = this.#deps;
     copiers.forgetLate();
     await this.#reapLoads();
     const isHealTime = clock.monotonicMs() - this.#lostMs >= this.#limits.healAfterMs;
-    const kept = await this.#deps.kept.scan(isHealTime, drains.workers.size > 0, signal);
+    const isDraining = drains.workers.size > 0 || registry.leaving().length > 0;
+    const kept = await this.#deps.kept.scan(isHealTime, isDraining, signal);
     const draining = await this.#drainDemands(kept, signal);
     await this.#refreshTargets(signal);
     // Each group is planned after the previous one's loads have started, so that it counts their copies and space.
@@ -304,12 +305,15 @@ export class ReplicationManager {
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
       await jobs.cancel(id);
     }
-    const tasks = this.plan(open.filter(({ isNew }) => isNew || isHealTime));
+    const tasks = this.plan(open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime));
     policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
     await this.#startLoads(tasks);
   }
 
-  /** Files that are complete only on draining workers, and `workers://` files with too few replicas elsewhere. */
+  /**
+   * Files that are complete only on draining workers, and `workers://` files with too few replicas elsewhere. Of a
+   * worker that is merely leaving, only the latter are copied: the rest can be fetched again.
+   */
   async #drainDemands(kept: readonly UnderReplicated[], signal: AbortSignal): Promise<Demand[]> {
     const { drains, registry, blockMap, files, slices, jobs } = this.#deps;
     // Skip workers that have not reported their caches or are offline.
@@ -324,9 +328,8 @@ export class ReplicationManager {
     const demands: Demand[] = [];
     const isLacking = new Set<FileVersionId>();
     for (const { file, demand, leaving } of kept) {
-      const counts = leaving.flatMap((id) => seen.get(id) ?? []);
-      if (counts.length === 0) continue;
-      for (const count of counts) {
+      if (leaving.length === 0) continue;
+      for (const count of leaving.flatMap((id) => seen.get(id) ?? [])) {
         count.files++;
         count.bytes += file.sizeBytes;
       }
@@ -342,8 +345,8 @@ export class ReplicationManager {
         let stays = false;
         blockMap.forEachHolder(inodeId, contentVersion, (id, { complete }) => {
           if (!complete) return;
-          if (!draining.has(id)) stays = true;
-          else holders.push(id);
+          if (draining.has(id)) holders.push(id);
+          else if (registry.get(id)?.state !== "draining") stays = true;
         });
         if (stays || holders.length === 0) continue;
         const file = files.current(inodeId, contentVersion);
@@ -435,19 +438,21 @@ export class ReplicationManager {
         logger.warn("no worker has space for more copies", { path, bytes, lacking });
       }
     }
-    for (const { path, key, workers, bytes, demand } of tasks) {
+    for (const { path, key, workers: chosen, bytes, demand } of tasks) {
       const { priority, name, selection } = demand;
       if (this.#jobs.size >= this.#limits.loadsMax) return;
-      if (workers.length === 0 || (this.#retryMs.get(key) ?? 0) > clock.monotonicMs()) continue;
+      const beganMs = clock.monotonicMs();
+      const workers = chosen.filter((id) => (this.#retryMs.get(`${id} ${key}`) ?? 0) <= beganMs);
+      if (workers.length === 0) continue;
+      const keys = workers.map((id) => `${id} ${key}`);
       // Cleared when the load succeeds.
       if (this.#retryMs.size < retriesRememberedMax) {
-        this.#retryMs.set(key, clock.monotonicMs() + this.#limits.retryAfterMs);
+        for (const each of keys) this.#retryMs.set(each, beganMs + this.#limits.retryAfterMs);
       }
-      const beganMs = clock.monotonicMs();
       try {
         const to = `worker=${workers.join("|")}`;
         const { job } = await jobs.load({ path, to, priority, wish: name, ...(selection && { selection }) });
-        this.#jobs.set(job.id, { key, name });
+        this.#jobs.set(job.id, { keys, name });
         logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
       } catch (error) {
         if (isHeadpondError(error, "not-leader")) throw error;
@@ -460,7 +465,7 @@ export class ReplicationManager {
 
   async #reapLoads(): Promise<void> {
     const { clock, jobs, logger, wishes: policies } = this.#deps;
-    for (const [id, { key, name }] of this.#jobs) {
+    for (const [id, { keys, name }] of this.#jobs) {
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);
@@ -471,7 +476,7 @@ export class ReplicationManager {
       if (state === "running" || state === "planning") continue;
       this.#jobs.delete(id);
       if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
-      if (state === "succeeded") this.#retryMs.delete(key);
+      if (state === "succeeded") for (const key of keys) this.#retryMs.delete(key);
     }
     const nowMs = clock.monotonicMs();
     for (const [key, untilMs] of this.#retryMs) if (untilMs <= nowMs) this.#retryMs.delete(key);

@@ -68,6 +68,15 @@ describe("files that are nowhere but on workers", () => {
         : undefined;
     });
 
+  it("a leaving worker hands over its replicas at once", async () => {
+    await begin(1, 600_000);
+    const [w1] = [await attach("w1"), await attach("w2")];
+    const file = await write("/runs/a", [w1]);
+    w1.labels = { "headpond.dev/leaving": "true" };
+    await w1.reattach();
+    await eventually("w2 has it", () => workers[1]?.held.has(file.id));
+  });
+
   it("are kept by workers with room, on other machines first, and on none of an older release", async () => {
     await begin(3);
     const writer = await attach("w1");

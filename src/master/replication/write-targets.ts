@@ -159,7 +159,7 @@ export class WriteTargets {
   #areasFor({ path, replicas }: Pick<FileStatus, "path" | "replicas">): Pick<Area, "workers" | "copies">[] {
     // Policies apply to models, whose only large files are the weights.
     const spread = isWeightsName(baseName(path)) ? this.#deps.spreadOf(path) : undefined;
-    const places = this.#deps.registry.live().map(({ id, address }) => ({ id, place: address.place }));
+    const places = this.#deps.registry.live().map(({ id, address, labels }) => ({ id, place: address.place, labels }));
     return [
       ...(replicas === undefined ? [] : [{ workers: new Set(places.map(({ id }) => id)), copies: replicas.min }]),
       ...(spread === undefined ? [] : areasOf(spread, places)),

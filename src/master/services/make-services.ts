@@ -42,6 +42,7 @@ import { type ReplicationParts } from "../replication/make-replication.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { Activity } from "./activity.ts";
+import type { ForgottenWorkers } from "./forgotten-workers.ts";
 import { aliased, pinnedReads } from "./alias-middleware.ts";
 import { BackupService } from "./backup.ts";
 import { DataService } from "./data.ts";
@@ -74,6 +75,7 @@ export type Components = {
   readonly jobs: Jobs;
   readonly aliases: AliasStore;
   readonly selections: SelectionStore;
+  readonly forgotten: ForgottenWorkers;
   readonly automation: Automation;
   readonly hooks: Hooks;
 };
@@ -239,6 +241,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     sessions: new SessionService({ leadership, timeoutMs }),
     jobs,
     replication,
+    forgotten: parts.forgotten,
     models,
     leases: new LeaseService({ registry, access, clock }),
     aliases: new AliasService({

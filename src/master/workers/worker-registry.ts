@@ -4,7 +4,8 @@
  * so two workers with the same version agree on the owner of each block.
  *
  * A worker is lost after its stream has been broken or silent for a while, by the monotonic clock. Its cache contents
- * are then forgotten until it returns and reports again. Synchronous: callers own the timers and streams.
+ * are then forgotten until it returns and reports again. A worker whose loss was announced is removed instead of being
+ * listed as lost. Synchronous: callers own the timers and streams.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -22,7 +23,7 @@ import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { checkLabels, type Labels } from "../../base/labels.ts";
+import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -152,6 +153,8 @@ export type RegistryEvents = {
   readonly onLost: (worker: RegisteredWorker) => void;
   /** A price change has split a region into zones, or joined them. The list has changed. */
   readonly onRezoned?: () => void;
+  /** Whether this incarnation was declared gone for good. Called only for unresponsive workers. */
+  readonly isForgotten?: (worker: RegisteredWorker) => boolean;
 };
 
 export class WorkerRegistry {
@@ -263,6 +266,11 @@ export class WorkerRegistry {
     return [...this.#workers.values()].filter(({ state }) => isServing(state));
   }
 
+  /** Workers that are draining only because they have `leavingLabel`. */
+  leaving(): RegisteredWorker[] {
+    return [...this.#workers.values()].filter(({ id, state }) => state === "draining" && !this.#draining.has(id));
+  }
+
   /** Sets the draining workers, attached or not. They serve reads but get no new data. */
   setDraining(ids: ReadonlySet<WorkerId>): void {
     this.#draining = ids;
@@ -288,6 +296,7 @@ export class WorkerRegistry {
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
       known.takesZones = attach.takesZones === true;
+      const isRelabelled = JSON.stringify(known.labels) !== JSON.stringify(labels);
       known.labels = labels;
       known.isReporting = true;
       const { nextSequence } = known;
@@ -298,7 +307,8 @@ export class WorkerRegistry {
       known.address = attach.address;
       known.uploads = unreportedUploads(attach);
       if (sameIncarnation) {
-        if (moved && isServing(known.state)) this.#changeList();
+        // Placements are cached by the list version.
+        if ((moved || isRelabelled) && isServing(known.state)) this.#changeList();
         // An earlier `report-all` may have been lost with the stream.
         if (known.nextSequence === undefined) sink.push({ kind: "report-all" });
         return known;
@@ -430,19 +440,32 @@ export class WorkerRegistry {
     for (const worker of this.#workers.values()) {
       const silentMs = now - worker.seenMonotonicMs;
       if (worker.state === "lost") {
-        if (silentMs > this.#limits.lostKeptMs) this.#workers.delete(worker.id);
+        if (silentMs > this.#limits.lostKeptMs || this.#isForgotten(worker)) this.#workers.delete(worker.id);
         continue;
       }
       const timeoutMs = worker.sink === undefined ? this.#limits.lossTimeoutMs : this.#limits.silenceTimeoutMs;
-      if (silentMs <= timeoutMs) continue;
-      this.#logger.warn("worker is lost", { worker: worker.id, silentMs: Math.round(silentMs) });
+      const isExpected = silentMs > Math.min(timeoutMs, this.#missedBeatsMs()) && this.#isForgotten(worker);
+      if (silentMs <= timeoutMs && !isExpected) continue;
+      const hasLeft = isExpected || isLeaving(worker);
+      if (hasLeft) this.#logger.info("worker has left", { worker: worker.id });
+      else this.#logger.warn("worker is lost", { worker: worker.id, silentMs: Math.round(silentMs) });
       worker.sink?.end(new HeadpondError("timeout", `worker ${worker.id} was silent for ${Math.round(silentMs)} ms`));
       worker.sink = undefined;
       worker.nextSequence = undefined;
       this.#blockMap.removeWorker(worker.id);
       this.#setState(worker, "lost");
+      if (hasLeft) this.#workers.delete(worker.id);
       this.#events.onLost(worker);
     }
+  }
+
+  #isForgotten(worker: RegisteredWorker): boolean {
+    return this.#events.isForgotten?.(worker) === true;
+  }
+
+  /** A silence that is not just the pause between two heartbeats. */
+  #missedBeatsMs(): number {
+    return Math.max(this.#limits.lossTimeoutMs, 2 * this.beatMs("standby"));
   }
 
   statuses(): WorkerStatus[] {
@@ -479,8 +502,7 @@ export class WorkerRegistry {
   #refuseDuplicate(known: RegisteredWorker, attach: Attach): void {
     if (known.incarnation === attach.incarnation || known.sink === undefined || known.state === "lost") return;
     if (known.address.data === attach.address.data && known.address.place === attach.address.place) return;
-    const silentMsMax = Math.max(this.#limits.lossTimeoutMs, 2 * this.beatMs("standby"));
-    if (this.#clock.monotonicMs() - known.seenMonotonicMs > silentMsMax) return;
+    if (this.#clock.monotonicMs() - known.seenMonotonicMs > this.#missedBeatsMs()) return;
     throw new HeadpondError(
       "already-exists",
       `worker id ${known.id} is in use by a live worker at ${known.address.data}: give the one at ${attach.address.data} ` +
@@ -494,7 +516,7 @@ export class WorkerRegistry {
   }
 
   #setState(worker: RegisteredWorker, wanted: WorkerState): void {
-    const state = wanted === "live" && this.#draining.has(worker.id) ? "draining" : wanted;
+    const state = wanted === "live" && (this.#draining.has(worker.id) || isLeaving(worker)) ? "draining" : wanted;
     if (worker.state === state) return;
     const counted = isServing(worker.state);
     worker.state = state;
@@ -511,6 +533,10 @@ export class WorkerRegistry {
 
 export function isServing(state: WorkerState | undefined): boolean {
   return state === "live" || state === "draining";
+}
+
+function isLeaving({ labels }: RegisteredWorker): boolean {
+  return Object.hasOwn(labels, leavingLabel);
 }
 
 /** Until its next heartbeat, a worker with an S3 gateway may have uploads, so it cannot count as drained. */
