@@ -38,7 +38,10 @@ export type PlaceSelector =
   | { readonly kind: "count"; readonly count: number }
   | { readonly kind: "workers"; readonly ids: readonly string[] }
   | {
- readonly kind: "match"; readonly parts: Readonly<Partial<Record<PlacePart, string>>>; readonly labels: readonly LabelTerm[] };
+      readonly kind: "match";
+      readonly parts: Readonly<Partial<Record<PlacePart, string>>>;
+      readonly labels: readonly LabelTerm[];
+    };
 
 export type PlacePart = "cloud" | "region" | "zone" | "host";
 export const placeParts: readonly PlacePart[] = ["cloud", "region", "zone", "host"];

@@ -59,9 +59,14 @@ test("worker.labels reads valid labels from a variable, and names an invalid one
 });
 
 test("a cordon, a termination notice or a deletion marks the worker as leaving, and no Node label does", () => {
-  const isMarked = (node: Parameters<typeof labelsOfNode>[0]): boolean => "headpond.dev/leaving" in labelsOfNode(node, {});
+  const isMarked = (node: Parameters<typeof labelsOfNode>[0]): boolean =>
+    "headpond.dev/leaving" in labelsOfNode(node, {});
   const tainted = (key: string) => ({ spec: { taints: [{ key, effect: "NoSchedule" }] } });
-  const leaving = [{ spec: { unschedulable: true } }, tainted("karpenter.sh/disrupted"), { metadata: { deletionTimestamp: new Date() } }];
+  const leaving = [
+    { spec: { unschedulable: true } },
+    tainted("karpenter.sh/disrupted"),
+    { metadata: { deletionTimestamp: new Date() } },
+  ];
   assert.deepEqual(leaving.map(isMarked), [true, true, true]);
   const staying = [tainted("nvidia.com/gpu"), { metadata: { labels: { "headpond.dev/leaving": "true" } } }];
   assert.deepEqual(staying.map(isMarked), [false, false]);

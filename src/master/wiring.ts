@@ -23,10 +23,10 @@ import { makeAutomation } from "./policies/make-automation.ts";
 import { governing, ownedRules } from "./policies/policy-store.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
 import { makeReplication } from "./replication/make-replication.ts";
+import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
 import { makeState } from "./state/make-state.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
-import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 
 export type MasterParts = ReturnType<typeof makeMaster>;
 

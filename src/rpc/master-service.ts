@@ -680,7 +680,11 @@ export const masterService = service("headpond.master", 1, {
   /** Drains a worker, or returns it to service (`cancel`). Calling it again reports progress. */
   drain: unary("drain", Type.Object({ worker: WorkerIdSchema, cancel: Type.Optional(Type.Boolean()) }), DrainStatus),
   /** Declares a worker gone for good: once it stops responding, it is removed instead of being listed as lost. */
-  forgetWorker: unary("forgetWorker", Type.Object({ worker: WorkerIdSchema }), Type.Object({ wasKnown: Type.Boolean() })),
+  forgetWorker: unary(
+    "forgetWorker",
+    Type.Object({ worker: WorkerIdSchema }),
+    Type.Object({ wasKnown: Type.Boolean() }),
+  ),
   drains: unary("drains", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
   models: unary(
     "models",

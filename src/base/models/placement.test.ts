@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import fc from "fast-check";
 import type { HeadpondError } from "../errors.ts";
 import type { WorkerId } from "../ids.ts";
-import fc from "fast-check";
 import { formatLabelTerm, type Labels, type LabelTerm } from "../labels.ts";
 import { matchesPlace, type Place, parsePlaceSelector } from "../place.ts";
 import { areasOf, parseSpread } from "./placement.ts";
@@ -64,6 +64,7 @@ test("a label term survives formatting and parsing", () => {
   const key = fc.stringMatching(/^([a-z]{1,9}\.[a-z]{2}\/)?[A-Za-z]([\w.-]{0,9}[a-z])?$/);
   const values = fc.array(fc.stringMatching(/^([A-Z0-9]([\w.-]{0,9}[a-z])?)?$/), { minLength: 1 });
   const term = fc.record({ key, values, isNegated: fc.boolean() }, { requiredKeys: ["key", "isNegated"] });
-  const survives = (each: LabelTerm): void => assert.deepEqual(parseSpread(formatLabelTerm(each)).labels, [{ ...each }]);
+  const survives = (each: LabelTerm): void =>
+    assert.deepEqual(parseSpread(formatLabelTerm(each)).labels, [{ ...each }]);
   fc.assert(fc.property(term, survives), { seed: 36, numRuns: 50 });
 });

@@ -63,10 +63,7 @@ export function parseSpread(text: string): Spread {
 }
 
 /** Groups the matching workers into areas. Empty if no worker matches. A small area uses all of its workers. */
-export function areasOf(
-  { wanted, labels: terms, each, count }: Spread,
-  workers: Iterable<PlacedWorker>,
-): Area[] {
+export function areasOf({ wanted, labels: terms, each, count }: Spread, workers: Iterable<PlacedWorker>): Area[] {
   const areas = new Map<string, Set<WorkerId>>();
   for (const { id, place, labels } of workers) {
     const values = place.split("/");

@@ -51,7 +51,10 @@ export function addLoad({ program, signal }: Commands): void {
     },
   )
     .argument("<path>", modelHelp)
-    .option("--to <places>", "Target workers: all (default), a count, a location such as zone=a, label:KEY=VALUE, or worker=ID");
+    .option(
+      "--to <places>",
+      "Target workers: all (default), a count, a location such as zone=a, label:KEY=VALUE, or worker=ID",
+    );
   withSelectionFlags(command, "all")
     .option("--plan", "Print the plan without loading")
     .option("--priority <p>", "Priority from 0 (lowest) to 9", "5")

@@ -42,7 +42,10 @@ export function addPolicy({ program, signal }: Commands): void {
   )
     .argument("<name>", "Name of the policy")
     .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
-    .option("--to <places>", "Workers for the newest version: all, 3, cloud=aws, label:KEY=VALUE or region:2 (two per region)")
+    .option(
+      "--to <places>",
+      "Workers for the newest version: all, 3, cloud=aws, label:KEY=VALUE or region:2 (two per region)",
+    )
     .option("--replicas <n>", "Load onto this many of the workers that --to selects");
   withSelectionFlags(set, "all")
     .option("--keep <n>", "Number of versions to keep cached (default: 1)")

@@ -154,7 +154,9 @@ export class PolicyService {
     const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
     const decisions = await automation.decide(rules, signal);
     const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
-    const governed = new Set(decisions.flatMap((each) => (each.governing === undefined ? [] : each.versions.map(keyOf))));
+    const governed = new Set(
+      decisions.flatMap((each) => (each.governing === undefined ? [] : each.versions.map(keyOf))),
+    );
     const versions = decisions.flatMap((decision) => {
       const obstacles = automation.obstaclesOf(decision);
       return decision.versions

@@ -109,7 +109,9 @@ export class PolicyStore {
 
 /** The rules with an owner that match a path. They apply in addition to the governing one. */
 export function ownedRules(path: Path, rules: readonly Rule[]): Rule[] {
-  return rules.filter(({ policy, patterns }) => policy.owner !== undefined && patterns.some((each) => each.matches(path)));
+  return rules.filter(
+    ({ policy, patterns }) => policy.owner !== undefined && patterns.some((each) => each.matches(path)),
+  );
 }
 
 /** The most specific rule without an owner that matches a path, if any. */

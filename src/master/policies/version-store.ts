@@ -98,7 +98,11 @@ export class VersionStore {
    */
   async readyFor(
     { series, path, commit }: { readonly series: Path; readonly path: Path; readonly commit: string },
-    { policy, marksMax, exists }: { readonly policy: string; readonly marksMax: number; readonly exists: (policy: string) => boolean },
+    {
+      policy,
+      marksMax,
+      exists,
+    }: { readonly policy: string; readonly marksMax: number; readonly exists: (policy: string) => boolean },
   ): Promise<void> {
     await this.#change(series, (versions) => {
       const target = versions.find((version) => version.path === path && version.commit === commit);
@@ -107,7 +111,9 @@ export class VersionStore {
       const outdated = new Set(marked.slice(0, Math.max(0, marked.length + 1 - marksMax)));
       return versions.map((version) => {
         const { readyFor: before = [], ...rest } = version;
-        const readyFor = before.filter((mark) => (mark.policy === policy ? !outdated.has(version) : exists(mark.policy)));
+        const readyFor = before.filter((mark) =>
+          mark.policy === policy ? !outdated.has(version) : exists(mark.policy),
+        );
         if (version === target) readyFor.push({ policy, timeMs: this.#stored.nowMs });
         return readyFor.length === 0 ? rest : { ...rest, readyFor };
       });

@@ -30,7 +30,10 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
     const { files, copies, near, within } = demand;
     const workers = within === undefined ? all : all.filter(({ id }) => within.has(id));
     const heldBytes = new Map(
-      workers.map(({ id }) => [id, files.reduce((sum, file) => sum + (isWhole(id, file) || isPlanned(id, file) ? file.sizeBytes : 0), 0)]),
+      workers.map(({ id }) => [
+        id,
+        files.reduce((sum, file) => sum + (isWhole(id, file) || isPlanned(id, file) ? file.sizeBytes : 0), 0),
+      ]),
     );
     const bytes = files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     const held = (id: WorkerId): number => heldBytes.get(id) ?? 0;

@@ -31,12 +31,13 @@ export function fileDemand(file: FileDescriptor, copies: number, priority: numbe
 }
 
 /** After the loss of a worker, a demand waits for it to return, unless one of these flags is set. */
-export type PolicyDemand = Demand & Required<Pick<Demand, "name" | "within">> & {
-  /** The version is not READY yet. */
-  readonly isNew: boolean;
-  /** Every matching worker needs a copy, whichever others return. */
-  readonly isEverywhere?: boolean;
-};
+export type PolicyDemand = Demand &
+  Required<Pick<Demand, "name" | "within">> & {
+    /** The version is not READY yet. */
+    readonly isNew: boolean;
+    /** Every matching worker needs a copy, whichever others return. */
+    readonly isEverywhere?: boolean;
+  };
 
 export type PolicyPass = {
   /** The names of all current demands. Loads for other names are cancelled. */

@@ -1,0 +1,99 @@
+{{- if .Values.controller.enabled -}}
+{{- $name := printf "%s-controller" (include "headpond.name" .) -}}
+{{- $globalName := printf "%s-controller" (include "headpond.globalName" .) -}}
+{{- $component := list . "controller" -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $globalName }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+rules:
+  - { apiGroups: [headpond.dev], resources: [cachedmodels], verbs: [list, watch] }
+  - { apiGroups: [headpond.dev], resources: [cachedmodels/status], verbs: [patch] }
+  # For the models' labels and the startup taint.
+  - { apiGroups: [""], resources: [nodes], verbs: [list, watch, patch] }
+  - { apiGroups: [storage.k8s.io], resources: [csinodes], verbs: [get] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $globalName }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $globalName }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+{{- range $role, $verbs := dict "view" "get, list, watch" "edit" "create, update, patch, delete, deletecollection" }}
+---
+# Extends the built-in role of this name, and those that include it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "headpond.globalName" $ }}-cachedmodels-{{ $role }}
+  labels:
+    {{- include "headpond.labels" $component | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-{{ $role }}: "true"
+rules:
+  - { apiGroups: [headpond.dev], resources: [cachedmodels], verbs: [{{ $verbs }}] }
+{{- end }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" $component | nindent 4 }}
+spec:
+  # The masters do the loading, so one controller without leader election is enough.
+  replicas: 1
+  selector:
+    matchLabels: {{- include "headpond.selector" $component | nindent 6 }}
+  template:
+    metadata: {{- include "headpond.podMetadata" (list . "controller" "master") | nindent 6 }}
+    spec:
+      serviceAccountName: {{ $name }}
+      priorityClassName: {{ .Values.masters.priorityClassName | quote }}
+      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- include "headpond.systemNodes" . | nindent 6 }}
+      affinity:
+        nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
+      containers:
+        - name: controller
+          {{- $image := merge (dict "tag" .Values.masters.imageTag) .Values.image }}
+          {{- include "headpond.image" (dict "Chart" .Chart "Values" (dict "image" $image)) | nindent 10 }}
+          args:
+            - kubernetes
+            - controller
+            - --json
+            - --http=[::]:7086
+            - --startup-timeout={{ .Values.controller.startupTimeout }}
+            {{- if .Values.csi.enabled }}
+            - --csi-driver=csi.headpond.dev
+            {{- end }}
+          env: {{- include "headpond.env" . | nindent 12 }}
+          ports:
+            - { name: http, containerPort: 7086 }
+          startupProbe:
+            httpGet: { path: /healthz, port: http }
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /healthz, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.controller.resources }}
+          {{- include "headpond.containerSecurity" . | nindent 10 }}
+          volumeMounts: {{- include "headpond.volumeMounts" . | nindent 12 }}
+      volumes: {{- include "headpond.volumes" (list . "master") | nindent 8 }}
+{{- end }}

@@ -1,0 +1,28 @@
+/** `kubernetes controller`: reconciles `CachedModel` resources and Nodes. */
+
+import { parseAddress } from "../../base/address.ts";
+import { parseDurationMs } from "../../base/units.ts";
+import { type Commands, leaf } from "../core/command.ts";
+import { kubernetesGroup } from "./group.ts";
+
+export function addKubernetesController({ program, signal }: Commands): void {
+  leaf(kubernetesGroup(program), "controller", "Run the controller", "headpond kubernetes controller", {
+    details:
+      "Turns CachedModel resources into policies and reports their status, labels the nodes that have a model, removes startup taints, and tells the masters about deleted nodes. It needs an administrator's certificate. Loads continue while it is stopped.",
+  })
+    .option(
+      "--startup-timeout <duration>",
+      "Remove a node's startup taint after this long, even if it is not ready",
+      "10m",
+    )
+    .option("--csi-driver <name>", "Keep a node's startup taint until this CSI driver is registered there")
+    .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
+    .run(signal, async (context, flags) => {
+      const options = {
+        startupTimeoutMs: parseDurationMs(String(flags["startupTimeout"])),
+        csiDriver: flags["csiDriver"] as string | undefined,
+        http: parseAddress(String(flags["http"])),
+      };
+      await (await import("./run-controller.ts")).runController(context, options);
+    });
+}

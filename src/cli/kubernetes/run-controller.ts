@@ -1,0 +1,50 @@
+/** Assembles the controller, and runs it until the command is stopped. */
+
+import { type Address, formatAddress } from "../../base/address.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { connect } from "../../client/connect.ts";
+import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
+import { connectToKubernetes } from "../../kubernetes/api.ts";
+import { ApiObjects } from "../../kubernetes/controller/api-objects.ts";
+import { Controller } from "../../kubernetes/controller/controller.ts";
+import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
+import type { Context } from "../core/context.ts";
+import { makeMetrics, makeRuntime } from "../roles/serve.ts";
+
+type Options = { readonly startupTimeoutMs: number; readonly csiDriver: string | undefined; readonly http: Address };
+
+export async function runController(context: Context, { startupTimeoutMs, csiDriver, http }: Options): Promise<void> {
+  const api = connectToKubernetes();
+  const runtime = makeRuntime(context.loadConfig().config);
+  const { clock, logger, network, partToken } = runtime;
+  const { signal, timeoutMs } = context;
+  const registry = makeMetrics(runtime);
+  await using client = connect({
+    ...{ masters: context.masters(), clientName: "Kubernetes controller", clock, network, logger, timeoutMs },
+    ...(partToken === undefined ? {} : { token: partToken }),
+    // Creating a resource must not end an upgrade's rollback.
+    raiseFeatureLevel: false,
+  });
+  const objects = new ApiObjects({
+    ...{ api, clock, logger, csiDriver },
+    onChange: (): void => controller.wake(),
+    onNodeDeleted: (name): void => controller.nodeDeleted(name),
+  });
+  const metrics = new ControllerMetrics(registry);
+  const controller = new Controller({ objects, client, startupTimeoutMs, metrics, clock, logger, signal });
+  const handler: HttpHandler = async ({ path }, response) => {
+    if (path === "/metrics") return response.text(200, await registry.text(), { "content-type": registry.contentType });
+    if (path === "/healthz") return response.text(200, "ok\n");
+    if (path !== "/readyz") throw new HeadpondError("not-found", `${path.slice(0, 200)}: there is nothing here`);
+    if (objects.cachedModels !== undefined && objects.nodes !== undefined) return response.text(200, "ok\n");
+    return response.text(503, "waiting for the Kubernetes API: see the log\n");
+  };
+  const server = new HttpServer({ clock, logger, handler });
+  try {
+    const endpoints = { http: `http://${formatAddress(await server.listen(http))}` };
+    context.output.message({ event: "ready", endpoints }, `ready: ${endpoints.http}; Ctrl-C stops`);
+    await controller.run();
+  } finally {
+    await Promise.all([objects.close(), server.close(0)]);
+  }
+}

@@ -1,0 +1,265 @@
+/** The controller against a real master with fake workers, and Kubernetes objects in memory. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import type { V1Node } from "@kubernetes/client-node";
+import { formatAddress } from "../../base/address.ts";
+import type { Right } from "../../base/auth/access.ts";
+import { checkLabels } from "../../base/labels.ts";
+import { policyNamePattern } from "../../base/models/policies.ts";
+import type { Path } from "../../base/path.ts";
+import { connect } from "../../client/connect.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { Metrics } from "../../io/metrics.ts";
+import {
+  eventually,
+  FakeWorker,
+  type FakeWorkerOptions,
+  partToken,
+  TestMaster,
+} from "../../master/master.test-support.ts";
+import { type CachedModel, type CachedModelSpec, nodeLabelOf, policyNameOf, policyOf } from "./cached-model.ts";
+import { type ControlledObjects, Controller } from "./controller.ts";
+import { ControllerMetrics } from "./metrics.ts";
+import { nameOf, startupTaint } from "./nodes.ts";
+
+const team = "group:pod:system:serviceaccounts:team";
+const limits = {
+  settleMs: 10,
+  jobs: { tickMs: 10 },
+  replication: { intervalMs: 10, healAfterMs: 20 },
+  publishing: { quietMs: 10, retryMs: 20 },
+  workers: { lossTimeoutMs: 100 },
+};
+
+function resourceOf(name: string, spec: Partial<CachedModelSpec> = {}, generation = 1): CachedModel {
+  return { metadata: { name, namespace: "team", uid: name, generation }, spec: { model: "/m/chat", ...spec } };
+}
+
+class MemoryObjects implements ControlledObjects {
+  cachedModels: CachedModel[] | undefined = [];
+  nodes: V1Node[] = [];
+  writes = 0;
+  isDriverRegistered = true;
+
+  writeStatus: ControlledObjects["writeStatus"] = async (resource, status) => {
+    this.writes++;
+    this.cachedModels = this.cachedModels?.map((each) => (each === resource ? { ...each, status } : each));
+  };
+  patchLabels: ControlledObjects["patchLabels"] = async ({ metadata = {} }, patch) => {
+    this.writes++;
+    const entries = Object.entries({ ...metadata.labels, ...patch });
+    metadata.labels = Object.fromEntries(entries.filter((entry): entry is [string, string] => entry[1] !== null));
+  };
+  removeStartupTaint: ControlledObjects["removeStartupTaint"] = async (node) => {
+    node.spec = {};
+  };
+  hasDriver = async (): Promise<boolean> => this.isDriverRegistered;
+}
+
+async function start(context: TestContext) {
+  const master = await TestMaster.start({ limits });
+  for (const name of ["chat/v1", "secret/v1"])
+    master.memory.put(`${name}/model.safetensors`, Buffer.from(name.padEnd(100)));
+  await master.mount({ sync: "20ms" });
+  const client = connect({ masters: formatAddress(master.master.rpcAddress), token: partToken });
+  const grant = (right: Right) => client.permissions.change({ grant: [{ to: team, right, path: "/m/chat" }] });
+  await client.permissions.change({
+    isOn: true,
+    addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "root") }],
+    grant: [{ to: "root", right: "admin", path: "/" }],
+  });
+  await grant("load");
+  const objects = new MemoryObjects();
+  const stopping = new AbortController();
+  const workers: FakeWorker[] = [];
+  context.after(async () => {
+    stopping.abort();
+    await Promise.all([client.close(), ...workers.map((worker) => worker.close())]);
+    await master.close();
+  });
+  const create = (startupTimeoutMs = 600_000) => {
+    const metrics = new ControllerMetrics(new Metrics());
+    const shared = { clock: master.clock, logger: silentLogger, signal: stopping.signal };
+    return new Controller({ objects, client, startupTimeoutMs, metrics, ...shared });
+  };
+  const controller = create();
+  const pass = async (): Promise<void> => assert.equal(await controller.reconcile(), undefined);
+  const until = <T>(what: string, look: () => T | Promise<T>) => eventually(what, () => pass().then(look));
+  return {
+    ...{ client, objects, controller, create, grant, pass, until },
+    addNode: async (id: string, options: Partial<FakeWorkerOptions> = {}, taint?: string) => {
+      const taints = taint === undefined ? [] : [{ key: startupTaint, value: taint, effect: "NoSchedule" }];
+      objects.nodes.push({ metadata: { name: id, uid: id, labels: {} }, spec: { taints } });
+      const worker = await FakeWorker.attach(master, { id, takesChanges: true, ...options });
+      workers.push(worker);
+      return worker;
+    },
+    /** Waits for a reason of the conditions, and returns the status. */
+    reaches: (name: string, reason: string) =>
+      eventually(`${name} is ${reason}`, async () => {
+        await pass();
+        const { status, metadata } = objects.cachedModels?.find((each) => each.metadata.name === name) ?? {};
+        const isCurrent = status?.observedGeneration === metadata?.generation;
+        return isCurrent && status?.conditions[0]?.reason === reason ? status : undefined;
+      }),
+    policies: async () => (await client.policies.list()).map(({ name }) => name).join(),
+    labelled: (name: string) =>
+      objects.nodes
+        .filter(({ metadata }) => metadata?.labels?.[`model.headpond.dev/team.${name}`] === "ready")
+        .map(nameOf),
+  };
+}
+
+function gate() {
+  const { promise, resolve: open } = Promise.withResolvers<void>();
+  return { open, onLoad: () => promise.then(() => ({ ok: true })) };
+}
+
+test("a resource is loaded onto its nodes, reports its progress, labels them, and then causes no writes", async (context) => {
+  const { objects, addNode, reaches, labelled, pass, until, policies } = await start(context);
+  const [labels, slow] = [{ gpu: "H100" }, gate()];
+  await Promise.all([addNode("a", { labels }), addNode("b", { labels, ...slow }), addNode("c")]);
+  objects.cachedModels = [resourceOf("chat", { nodeSelector: labels })];
+  await until("a is labelled", () => labelled("chat").join() === "a");
+  // A new generation is written at once.
+  objects.cachedModels = [resourceOf("chat", { nodeSelector: labels }, 2)];
+  const { nodes, progress, sizeBytes, pendingNodes, conditions } = await reaches("chat", "Loading");
+  assert.deepEqual([nodes, progress, sizeBytes, pendingNodes], ["1/2", "50%", 100, [{ name: "b", percent: 0 }]]);
+  assert.deepEqual(
+    conditions.map(({ type, status }) => `${type}=${status}`),
+    ["Ready=False", "Progressing=True", "Degraded=False"],
+  );
+  slow.open();
+  assert.equal((await reaches("chat", "Cached")).path, "/m/chat/v1");
+  assert.deepEqual(labelled("chat"), ["a", "b"]);
+  const { writes } = objects;
+  await pass();
+  assert.equal(objects.writes, writes);
+
+  objects.cachedModels = [];
+  await pass();
+  assert.deepEqual([await policies(), labelled("chat")], ["", []]);
+});
+
+test("grants are checked in every pass, and a refusal does not say whether the model exists", async (context) => {
+  const { client, objects, addNode, reaches, grant, policies } = await start(context);
+  await addNode("a");
+  objects.cachedModels = [
+    resourceOf("chat"),
+    resourceOf("alias", { alias: "prod" }),
+    ...["secret", "absent"].map((name) => resourceOf(name, { model: `/m/${name}` })),
+    resourceOf("parent", { model: "/m" }),
+  ];
+  const message = async (name: string) => (await reaches(name, "Forbidden")).conditions[0]?.message ?? "";
+  assert.equal((await message("secret")).replaceAll("secret", "absent"), await message("absent"));
+  assert.match(
+    await message("parent"),
+    /serviceaccount:team:default may not load \/m: it needs the right load on \/m /,
+  );
+  assert.match(await message("alias"), /needs the right admin/);
+  await reaches("chat", "Cached");
+  assert.equal(await policies(), "k8s.team.chat");
+  await grant("admin");
+  await reaches("alias", "Cached");
+  assert.equal((await client.aliases.list())[0]?.target.path, "/m/chat/v1");
+
+  await client.aliases.set("/m/chat@other", "/m/secret/v1");
+  objects.cachedModels.push(resourceOf("detour", { model: "/m/chat@other" }));
+  await reaches("detour", "Forbidden");
+  await grant("read");
+  await reaches("chat", "Forbidden");
+  assert.equal(await policies(), "");
+});
+
+test("a restart, an unknown list and a bad edit release nothing, and other policies are left alone", async (context) => {
+  const { client, objects, create, addNode, reaches, labelled, policies } = await start(context);
+  await addNode("a");
+  await client.policies.set("k8s.team.taken", { match: ["/m/secret"] });
+  objects.cachedModels = [resourceOf("chat"), resourceOf("taken")];
+  await reaches("taken", "Conflict");
+  await reaches("chat", "Cached");
+  const [resources, restarted] = [objects.cachedModels, create()];
+  objects.cachedModels = undefined;
+  await restarted.reconcile();
+  objects.cachedModels = resources;
+  await restarted.reconcile();
+  assert.deepEqual(labelled("chat"), ["a"]);
+  objects.cachedModels = [resourceOf("chat", { nodeSelector: { gpu: "a,3" } }, 2)];
+  await reaches("chat", "InvalidSpec");
+  assert.equal(await policies(), "k8s.team.chat,k8s.team.taken");
+});
+
+test("the status names a missing model, missing nodes, missing space and a failing node", async (context) => {
+  const { objects, addNode, reaches } = await start(context);
+  await addNode("a", { labels: { pool: "small" } });
+  const onLoad = () => Promise.resolve({ ok: false, code: "denied", message: "the store refuses" });
+  await addNode("bad", { labels: { pool: "bad" }, onLoad });
+  const pools = ["none", "small", "bad"].map((pool) => resourceOf(pool, { nodeSelector: { pool } }));
+  objects.cachedModels = [...pools, resourceOf("later", { model: "/m/chat/v9" })];
+  await reaches("later", "ModelNotFound");
+  assert.equal((await reaches("none", "NoNodes")).nodes, "0/0");
+  assert.deepEqual((await reaches("bad", "LoadFailed")).pendingNodes, [
+    { name: "bad", percent: 0, error: "the store refuses" },
+  ]);
+  await reaches("small", "Cached");
+  await addNode("tiny", { labels: { pool: "small" }, capacityBytes: 10 });
+  assert.equal((await reaches("small", "NoSpace")).nodes, "1/2");
+});
+
+test("a startup taint waits for the worker, the driver and optionally the models, until the timeout", async (context) => {
+  const { objects, create, addNode, reaches, pass, until } = await start(context);
+  const tainted = () =>
+    objects.nodes
+      .filter(({ spec }) => spec?.taints?.length)
+      .map(nameOf)
+      .join();
+  const slow = gate();
+  objects.isDriverRegistered = false;
+  objects.nodes.push({ metadata: { name: "empty" }, spec: { taints: [{ key: startupTaint, effect: "NoSchedule" }] } });
+  await addNode("worker", slow, "");
+  await addNode("models", slow, "models");
+  objects.cachedModels = [resourceOf("chat")];
+  await reaches("chat", "Loading");
+  assert.equal(tainted(), "empty,worker,models");
+  objects.isDriverRegistered = true;
+  await pass();
+  assert.equal(tainted(), "empty,models");
+  slow.open();
+  await until("the models are there", () => tainted() === "empty");
+  await create(0).reconcile();
+  assert.equal(tainted(), "");
+});
+
+test("workers of deleted and terminated Nodes are forgotten, and other lost workers are not", async (context) => {
+  const { client, objects, controller, addNode, until } = await start(context);
+  for (const id of ["crashed", "terminated", "deleted", "outside"]) await (await addNode(id)).detach();
+  const lost = async () =>
+    (await client.cluster()).workers.flatMap(({ id, state }) => (state === "lost" ? id : [])).join();
+  await until("all are lost", async () => (await lost()) === "crashed,deleted,outside,terminated");
+  const taints = [{ key: "node.cloudprovider.kubernetes.io/shutdown", effect: "NoSchedule" }];
+  objects.nodes = [{ metadata: { name: "crashed" } }, { metadata: { name: "terminated" }, spec: { taints } }];
+  controller.nodeDeleted("deleted");
+  await until("two are forgotten", async () => (await lost()) === "crashed,outside");
+});
+
+test("selectors and copies become a placement, and long names stay valid and distinct", () => {
+  const to = (spec: Partial<CachedModelSpec>) => policyOf(resourceOf("a", spec), "/m" as Path).to;
+  const nodeMatchExpressions = [
+    { key: "b", operator: "NotIn", values: ["1", "2"] },
+    { key: "c", operator: "DoesNotExist" },
+  ] as const;
+  assert.equal(
+    to({ nodeSelector: { a: "" }, nodeMatchExpressions, copies: 2, copiesPer: "zone" }),
+    "label:!c,label:a=,label:b!=1|2,zone:2",
+  );
+  assert.throws(() => to({ nodeMatchExpressions: [{ key: "a", operator: "In" }] }), /a In needs values/);
+  assert.throws(() => policyOf(resourceOf("a"), "/m/*" as Path), /wildcard/);
+  const long = ["x", "y"].map((last) => resourceOf("a".repeat(250) + last));
+  for (const resource of long) {
+    checkLabels({ [nodeLabelOf(resource)]: "ready" });
+    assert.match(policyNameOf(resource), new RegExp(policyNamePattern));
+  }
+  assert.equal(new Set([...long.map(nodeLabelOf), ...long.map(policyNameOf)]).size, 4);
+});
