@@ -146,8 +146,8 @@ export class Automation implements PolicyDemands {
     return this.#deps.policies;
   }
 
-  basesOf(rules: readonly Rule[]): Path[] {
-    return this.#deps.lines.basesOf(rules);
+  rootsOf(rules: readonly Rule[]): Path[] {
+    return this.#deps.lines.rootsOf(rules);
   }
 
   isSeries(directory: Path): boolean {
@@ -330,7 +330,7 @@ export class Automation implements PolicyDemands {
   async #evaluate(signal: AbortSignal): Promise<PolicyPass> {
     const { policies, aliases, lines, held, namespace, clock } = this.#deps;
     const rules = policies.rules();
-    this.#roots = lines.basesOf(rules);
+    this.#roots = lines.rootsOf(rules);
     if (rules.length === 0 && aliases.all().length === 0) {
       this.#decisions = [];
       this.#isWaiting = false;

@@ -106,6 +106,14 @@ export class ModelLines {
     return [...all].filter((path) => ![...all].some((other) => other !== path && isWithin(path, other)));
   }
 
+  /** The directories to poll. A Hub repository lists only `main`, so other commits that rules name are polled too. */
+  rootsOf(rules: readonly Rule[]): Path[] {
+    const commits = rules
+      .flatMap(({ patterns }) => patterns.map(({ base }) => base))
+      .filter((base) => baseName(parentPath(base) ?? base) === "snapshots");
+    return [...new Set([...this.basesOf(rules), ...commits])];
+  }
+
   /** Whether a version in a subdirectory of this one has been published or aliased. */
   isSeries(directory: Path): boolean {
     const { versions, aliases } = this.#deps;

@@ -95,7 +95,7 @@ export class PolicyService {
       rules = [...rules, policies.ruleOf(policies.draft(name, policy, this.#nameOf(context)))];
     }
     // Include versions that were published but not yet listed.
-    for (const base of automation.basesOf(rules)) {
+    for (const base of automation.rootsOf(rules)) {
       await this.#deps.files
         .follow(base, signal, { maxAgeMs: this.#deps.files.maxAgeMs(base) })
         .catch((error: unknown) => {
