@@ -48,6 +48,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["bench"], load: async () => (await import("./bench/bench.ts")).addBench },
   { names: ["doctor"], load: async () => (await import("./doctor.ts")).addDoctor },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/credentials.ts")).addKubernetesCredentials },
+  { names: ["kubernetes"], load: async () => (await import("./kubernetes/controller.ts")).addKubernetesController },
   { names: ["version"], load: async () => (await import("./version.ts")).addVersion },
   { names: ["completion"], load: async () => (await import("./completion.ts")).addCompletion },
 ];

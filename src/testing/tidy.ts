@@ -50,6 +50,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["verify", "masters", "loads", "writes", "bench", "serve"],
   ],
   gateway: ["hub", "s3"],
+  kubernetes: ["controller"],
   cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes", "bench"],
 };
 

@@ -91,6 +91,15 @@ workers:
   priorityClassName: ""
   maxUnavailable: 10%
 
+# The controller of CachedModel resources. It also removes startup taints, and tells the masters about deleted Nodes.
+# Only one release in a cluster can enable it.
+controller:
+  enabled: true
+  # A node's startup taint is removed after this long, even if the node is not ready.
+  startupTimeout: 10m
+  resources:
+    requests: { cpu: 50m, memory: 256Mi }
+
 # Added to masters and workers, e.g. for the credentials of under stores or a proxy.
 env: []
 envFrom: []

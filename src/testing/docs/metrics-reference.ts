@@ -8,6 +8,7 @@ import { Metrics } from "../../io/metrics.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
+import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
@@ -30,6 +31,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addHubMetrics(metrics, inert()),
     addBudgetMetrics(metrics, inert()),
   ],
+  "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
   Journal: (metrics) => [journalMetrics(metrics, inert())],
   "Shared journal and ZooKeeper": (metrics) => [
