@@ -47,6 +47,7 @@ const programs = [
   },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
+  { package: "prometheus", program: "promtool", purpose: "alert rules and dashboards", gates: ["system"] },
   { package: "faketime", program: "faketime", purpose: "wall clocks that jump", gates: ["e2e", "system", "soak"] },
   {
     package: "python3-venv",

@@ -5,6 +5,7 @@ import type { OriginRateName } from "../base/origin-lease.ts";
 import type { MasterContext } from "./options.ts";
 import type { Components } from "./services/make-services.ts";
 
+const loadBuckets = [1, 5, 15, 60, 300, 900, 3600];
 const states: readonly WorkerState[] = ["registering", "live", "draining", "lost"];
 
 export function addMasterMetrics(context: MasterContext, parts: Components): void {
@@ -24,7 +25,7 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   );
   metrics.gaugeVector(
     "headpond_master_clock_off_ms",
-    "Offset from the majority clock, for each machine whose clock is skewed",
+    "The same as `headpond_master_clock_offset_seconds`, in milliseconds",
     ["machine"],
     () => clocks.off.map(({ host, offMs }) => ({ labels: { machine: host }, value: offMs })),
   );
@@ -41,6 +42,22 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     "headpond_master_driven_intents",
     "Changes that are being made in an under store",
     () => intents.drivenCount,
+  );
+  const countLoad = metrics.counter("headpond_master_loads_total", "Loads that have ended, by their final state", [
+    "state",
+  ]);
+  const observeLoad = metrics.histogram("headpond_master_load_seconds", "Duration of successful loads", loadBuckets);
+  for (const state of ["succeeded", "partial", "failed", "cancelled"]) countLoad(0, { state });
+  jobs.onEnded(({ state, createdMs, finishedMs = createdMs }) => {
+    countLoad(1, { state });
+    if (state === "succeeded") observeLoad((finishedMs - createdMs) / 1000);
+  });
+  metrics.gauge("headpond_master_loads_stalled", "Running loads that receive no data", () => jobs.stalledCount);
+  metrics.gaugeVector(
+    "headpond_master_clock_offset_seconds",
+    "Offset from the majority clock, for each machine whose clock is skewed",
+    ["machine"],
+    () => clocks.off.map(({ host, offMs }) => ({ labels: { machine: host }, value: offMs / 1000 })),
   );
   const { readLeases } = parts.state;
   metrics.gauge(
@@ -169,6 +186,11 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     "headpond_master_clock_held_back_ms",
     "Difference between the wall clock and cluster time",
     () => leaderClock.heldBackMs,
+  );
+  metrics.gauge(
+    "headpond_master_clock_held_back_seconds",
+    "Difference between the wall clock and cluster time",
+    () => leaderClock.heldBackMs / 1000,
   );
 }
 

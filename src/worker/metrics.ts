@@ -85,6 +85,8 @@ export class WorkerMetrics {
     };
     this.filled = (source) => fills(1, { source });
     this.evicted = () => evictions();
+    for (const where of ["disk", "peer", "file"]) damaged(0, { where });
+    for (const result of ["hit", "miss"]) read(0, { result });
     this.damaged = (where) => {
       this.damagedBlocks++;
       damaged(1, { where });
@@ -200,3 +202,15 @@ function name(rest: string): string {
 
 const hitLabels = { result: "hit" };
 const missLabels = { result: "miss" };
+
+export function addWorkerInfo(metrics: Metrics, worker: string, place: string): void {
+  metrics.gaugeVector(
+    "headpond_worker_info",
+    "Always 1; the labels are this worker's id and location.",
+    ["worker", "cloud", "region", "zone"],
+    () => {
+      const [cloud = "", region = "", zone = ""] = place.split("/");
+      return [{ labels: { worker, cloud, region, zone }, value: 1 }];
+    },
+  );
+}

@@ -112,6 +112,10 @@ serviceAccountAnnotations: {}
 metrics:
   # Creates a PodMonitor for the Prometheus Operator.
   podMonitor: false
+  # Creates a PrometheusRule with the alerts in monitoring/alerts.yaml.
+  alerts: false
+  # Creates a ConfigMap with the dashboards, labelled for Grafana's sidecar.
+  dashboards: false
 
 clusterDomain: cluster.local
 

@@ -15,16 +15,19 @@ import { audited } from "../../gateway/audited.ts";
 import { FilesGateway } from "../../gateway/files.ts";
 import { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { HuggingFaceGateway } from "../../gateway/hub/hugging-face.ts";
+import { gatewayMetrics } from "../../gateway/measured.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
+import type { Metrics } from "../../io/metrics.ts";
 import { MachineMeter } from "../../io/system/machine-load.ts";
 import { spareMemoryBytes } from "../../io/system/spare-memory.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
+import { addWorkerInfo } from "../../worker/metrics.ts";
 import { scaledLimits } from "../../worker/scaled-limits.ts";
 import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
@@ -51,13 +54,18 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     const { own } = parseAuthorization(headers);
     return known.callers?.find(own === undefined ? {} : { token: own });
   };
-  const worker = await startWorker(config, runtime, { threads, host, gateways: () => addresses, callerOf }).catch(
-    async (error: unknown) => {
-      // Its threads would keep the process alive.
-      await threads.threads.close();
-      throw error;
-    },
-  );
+  const metrics = makeMetrics(runtime);
+  const worker = await startWorker(config, runtime, {
+    metrics,
+    threads,
+    host,
+    gateways: () => addresses,
+    callerOf,
+  }).catch(async (error: unknown) => {
+    // Its threads would keep the process alive.
+    await threads.threads.close();
+    throw error;
+  });
   const gateways: RunningGateway[] = [];
   const { audit, rates } = makeAudit(config, runtime, config["worker.dirs"][0]?.path ?? "");
   let client: HeadpondClient | undefined;
@@ -93,6 +101,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       worker,
       ...threads,
       audit,
+      metrics,
     })) {
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
@@ -105,6 +114,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     throw error;
   }
   const { data, http, place } = worker.address();
+  addWorkerInfo(metrics, worker.id, place);
   return {
     masters: config["worker.masters"],
     endpoints: {
@@ -125,12 +135,13 @@ async function startWorker(
   parts: {
     readonly threads: WorkerThreads;
     readonly host: string;
+    readonly metrics: Metrics;
     readonly gateways: () => Readonly<Record<string, string>>;
     readonly callerOf: WorkerOptions["callerOf"];
   },
 ): Promise<Worker> {
   const { clock, disk, room, network, logger } = runtime;
-  const metrics = makeMetrics(runtime);
+  const { metrics } = parts;
   const openUnderStore = openUnderStoreWith(runtime, metrics, {
     place: config["worker.place"],
     threads: parts.threads.threads,
@@ -199,15 +210,17 @@ async function* openGateways(
     readonly callers: GatewayCallers;
     readonly worker: Worker;
     readonly audit: AuditLog;
+    readonly metrics: Metrics;
   },
 ): AsyncGenerator<RunningGateway> {
   const { clock, logger } = runtime;
   const { client, callers, sender, threads, audit } = parts;
+  const measured = gatewayMetrics(parts.metrics, clock);
   const open = async (name: string, listen: Address, handler: HttpHandler): Promise<RunningGateway> => {
     const server = new HttpServer({
       clock,
       logger: logger.child({ gateway: name }),
-      handler: audited(name, callers.revocable(handler), audit),
+      handler: measured(name, audited(name, callers.revocable(handler), audit)),
       tls: runtime.network.tls,
       threads,
       admits: "anyone",

@@ -55,6 +55,7 @@ export class HttpResponse {
   readonly #outgoing: ServerResponse;
   readonly #limits: HttpLimits;
   readonly #clock: Clock;
+  #headMs: number | undefined;
   /** Writes that have not reached the kernel yet. */
   readonly #unflushed = new Set<(error: Error) => void>();
   /** Writes held back by `encryptedWritesMax`, in order. */
@@ -79,6 +80,11 @@ export class HttpResponse {
     return this.#outgoing.statusCode;
   }
 
+  /** Monotonic time at which `head` was called. */
+  get headMs(): number | undefined {
+    return this.#headMs;
+  }
+
   get headSent(): boolean {
     return this.#outgoing.headersSent;
   }
@@ -96,6 +102,7 @@ export class HttpResponse {
   head(status: number, headers: HttpHeaders = {}): void {
     this.set(headers);
     this.#outgoing.writeHead(status);
+    this.#headMs = this.#clock.monotonicMs();
   }
 
   /** Sends the head immediately, for a body whose first bytes will be slow. */

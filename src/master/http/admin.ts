@@ -56,13 +56,13 @@ export class Admin {
   readonly #checkers = new Map<string, Checker>();
   readonly #openApi: Readonly<Record<string, unknown>>;
   readonly #sessions: PageSessions;
-  readonly #console: WebConsole;
+  readonly #pages: WebConsole;
 
   constructor(dependencies: AdminDependencies) {
     this.#deps = dependencies;
     this.#openApi = openApiDocument(dependencies.version, getRoutes);
     this.#sessions = new PageSessions({ clock: dependencies.clock, master: dependencies.id });
-    this.#console = new WebConsole({ ...dependencies, sessions: this.#sessions });
+    this.#pages = new WebConsole({ ...dependencies, sessions: this.#sessions });
   }
 
   /** The handler of an `HttpServer`. */
@@ -77,7 +77,7 @@ export class Admin {
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
     if (request.path.startsWith(hooksPath)) return this.#deps.hooks.serve(request, response);
-    if (this.#console.serves(request)) return this.#console.serve(request, response);
+    if (this.#pages.serves(request)) return this.#pages.serve(request, response);
     if (request.path.startsWith("/api/v1/rpc/")) {
       await this.#call(request, response, request.path.slice("/api/v1/rpc/".length));
       return;

@@ -108,6 +108,7 @@ export class Jobs {
   readonly #limits: JobLimits;
   readonly #running = new Map<JobId, Running>();
   readonly #ended = new Map<JobId, JobStatus>();
+  #onEnded: (job: JobDocument) => void = () => {};
   readonly #measured = new MeasuredRates();
   readonly #unmeasured: JobDocument[] = [];
   readonly #planning = new Map<JobId, Planning>();
@@ -153,6 +154,16 @@ export class Jobs {
     const isGone = ({ inodeId, contentVersion }: FileDescriptor): boolean =>
       this.#deps.files.current(inodeId, contentVersion) === undefined;
     return files.length > 0 && files.every(isGone);
+  }
+
+  /** Sets the only listener for jobs that end while this master leads. */
+  onEnded(listener: (job: JobDocument) => void): void {
+    this.#onEnded = listener;
+  }
+
+  /** Running jobs that have received nothing in the last seconds. */
+  get stalledCount(): number {
+    return [...this.#running.keys()].filter((id) => this.status(id).rate === 0).length;
   }
 
   ended(): Iterable<JobStatus> {
@@ -417,6 +428,7 @@ export class Jobs {
     const planned = await this.#planner.make(id, seed, signals, begin);
     if (planned.ok) return planned.document;
     this.#ended.set(id, endedStatus(id, planned.document));
+    this.#onEnded(planned.document);
     await this.#forgetOldest();
     throw planned.error;
   }
@@ -602,6 +614,7 @@ export class Jobs {
     this.#release(run);
     this.#running.delete(run.id);
     this.#ended.set(run.id, endedStatus(run.id, document));
+    this.#onEnded(document);
     this.#measureLater(document);
     this.#ending.abort();
     this.#ending = new AbortController();

@@ -4,6 +4,7 @@
  */
 
 import { makeMetrics } from "../../cli/roles/serve.ts";
+import { gatewayMetrics } from "../../gateway/measured.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
@@ -18,12 +19,17 @@ import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
-import { addWorkerGauges, WorkerMetrics } from "../../worker/metrics.ts";
+import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metrics.ts";
 import { code, table } from "./markdown.ts";
 
 /** Components by section title. A metric appears in the first section that registers it. */
 const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
-  Worker: (metrics) => [new WorkerMetrics(metrics, inert()), addWorkerGauges(metrics, inert())],
+  Worker: (metrics) => [
+    new WorkerMetrics(metrics, inert()),
+    addWorkerGauges(metrics, inert()),
+    addWorkerInfo(metrics, "", ""),
+  ],
+  Gateways: (metrics) => [gatewayMetrics(metrics, inert())],
   Master: (metrics) => [
     addMasterMetrics(inert({ metrics }), inert()),
     addAccessMetrics(metrics, inert()),

@@ -13,3 +13,24 @@ spec:
   podMetricsEndpoints:
     - port: http
 {{- end }}
+{{- if .Values.metrics.alerts }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "headpond.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" (list . "metrics") | nindent 4 }}
+spec: {{- .Files.Get "monitoring/alerts.yaml" | nindent 2 }}
+{{- end }}
+{{- if .Values.metrics.dashboards }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "headpond.name" . }}-dashboards
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "headpond.labels" (list . "metrics") | nindent 4 }}
+    grafana_dashboard: "1"
+data: {{- (.Files.Glob "monitoring/dashboards/*.json").AsConfig | nindent 2 }}
+{{- end }}

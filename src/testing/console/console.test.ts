@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
 import type { ClusterStatus, JobStatus } from "../../base/cluster.ts";
-import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./console.test-support.ts";
-import { address, html } from "./html.ts";
-import { problemsOf } from "./problems.ts";
+import { address, html } from "../../master/console/html.ts";
+import { problemsOf } from "../../master/console/problems.ts";
+import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
 
 let show: Showcase;
 let admin: string;

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
 import axe from "axe-core";
 import type { Browser, Page } from "playwright-core";
-import { launchBrowser, whyNoBrowser } from "../../testing/processes/browser.ts";
-import { hostileName, type Showcase, startShowcase, tokens, viewAddresses } from "./console.test-support.ts";
+import { launchBrowser, whyNoBrowser } from "../processes/browser.ts";
+import { hostileName, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
 
 describe("the console in a browser", { skip: whyNoBrowser, timeout: 500_000 }, () => {
   let show: Showcase;

@@ -5,7 +5,7 @@ import type { Path } from "../../base/path.ts";
 import { connect } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { MemoryCluster } from "../memory/cluster.ts";
 
 const { methods } = masterService;
 

@@ -1,0 +1,321 @@
+# For each alert: series on which it fires after an hour, and healthy ones on which it does not.
+rule_files: [alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_leader', values: '0x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondNoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: No master leads, so nothing can be changed or loaded.
+              runbook: docs/operations/troubleshooting.md#there-is-no-leader
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_leader', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondNoLeader }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_ready', values: '0x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMasterNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A master is not ready. The body of its /readyz says why.
+              runbook: docs/operations/troubleshooting.md#there-is-no-leader
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_ready', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterNotReady }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_members_unreachable', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMasterUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A master is unreachable, so the cluster survives fewer failures.
+              runbook: docs/operations/troubleshooting.md#there-is-no-leader
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_members_unreachable', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterUnreachable }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_lost_files', values: '2x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondFilesLost
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Files in worker storage have no replica on a live worker.
+              runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_lost_files', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFilesLost }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}', values: '0+10x70' }
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: '0+90x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondGatewayErrors
+        exp_alerts:
+          - exp_labels: { severity: critical, gateway: s3 }
+            exp_annotations:
+              summary: More than 5 % of the requests to a gateway fail.
+              runbook: docs/operations/troubleshooting.md#a-gateway-fails-requests
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}', values: '0+1x70' }
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: '0+90x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondGatewayErrors }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_loads_stalled', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondLoadStalled
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A running load receives no data.
+              runbook: docs/operations/troubleshooting.md#a-load-is-slow
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_loads_stalled', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadStalled }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_tls_expiry_days', values: '6x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A certificate expires within a week.
+              runbook: docs/operations/troubleshooting.md#tls
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_tls_expiry_days', values: '30x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCertificateExpiring }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_loads_total{state="failed"}', values: '0x55 1x15' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondLoadFailed
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A load has failed. headpond jobs ls shows it.
+              runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_loads_total{state="failed"}', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadFailed }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondRolloutBlocked
+        exp_alerts:
+          - exp_labels: { severity: warning, cause: room }
+            exp_annotations:
+              summary: A policy cannot roll out a version. headpond policy ls says why.
+              runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutBlocked }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_workers{state="lost"}', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondWorkersLost
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Workers have stopped responding.
+              runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_workers{state="lost"}', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkersLost }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_masters_attached', values: '0x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondWorkerDetached
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A worker reaches no master.
+              runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_masters_attached', values: '3x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkerDetached }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_slow', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondWorkerSlow
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A worker is much slower than its peers.
+              runbook: docs/operations/troubleshooting.md#a-load-is-slow
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_slow', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkerSlow }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_damaged_total{where="disk"}', values: '0x55 1x15' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondCorruptData
+        exp_alerts:
+          - exp_labels: { severity: warning, where: disk }
+            exp_annotations:
+              summary: A worker found corrupt data, and fetched it again.
+              runbook: docs/operations/troubleshooting.md#a-worker-found-corrupt-data
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_worker_damaged_total{where="disk"}', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCorruptData }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_lacking_files', values: '4x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondFilesUnderReplicated
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Files in worker storage have too few replicas.
+              runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_lacking_files', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFilesUnderReplicated }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_journal_term', values: '1+1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondFrequentElections
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: The leader changes often.
+              runbook: docs/operations/troubleshooting.md#there-is-no-leader
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_journal_term', values: '7x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFrequentElections }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_open_intents', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondStoreNotResponding
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Changes are waiting for an under store.
+              runbook: docs/operations/troubleshooting.md#under-stores
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_open_intents', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondStoreNotResponding }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: '0+1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondOriginThrottling
+        exp_alerts:
+          - exp_labels: { severity: warning, mount: /models }
+            exp_annotations:
+              summary: An under store keeps throttling requests.
+              runbook: docs/operations/troubleshooting.md#a-load-is-slow
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondOriginThrottling }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '1x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondBudgetNearlySpent
+        exp_alerts:
+          - exp_labels: { severity: warning, budget: eu }
+            exp_annotations:
+              summary: An egress budget is more than 80 % spent.
+              runbook: docs/operations/troubleshooting.md#a-budget-is-spent
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBudgetNearlySpent }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '2x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondBudgetSpent
+        exp_alerts:
+          - exp_labels: { severity: warning, budget: eu }
+            exp_annotations:
+              summary: An egress budget is spent. If it is hard, loads wait.
+              runbook: docs/operations/troubleshooting.md#a-budget-is-spent
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBudgetSpent }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: '-60x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondClockWrong
+        exp_alerts:
+          - exp_labels: { severity: warning, machine: gpu-17 }
+            exp_annotations:
+              summary: A machine's clock is more than 10 s off.
+              runbook: docs/operations/troubleshooting.md#a-clock-is-wrong
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: '1x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondClockWrong }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_block_map_refused_total', values: '0+5x70' }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondBlockMapFull
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A master cannot record everything that workers cache.
+              runbook: docs/operations/troubleshooting.md#the-block-map-is-full
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_block_map_refused_total', values: '0x70' }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBlockMapFull }]

@@ -1,0 +1,145 @@
+# Prometheus alert rules for one Headpond cluster. `runbook` names a section of the manual.
+# Each rule has a test in alerts.test.yaml: promtool test rules alerts.test.yaml
+groups:
+  - name: headpond
+    rules:
+      - alert: HeadpondNoLeader
+        expr: max(headpond_master_leader) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No master leads, so nothing can be changed or loaded.
+          runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondMasterNotReady
+        expr: headpond_master_ready == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A master is not ready. The body of its /readyz says why.
+          runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondMasterUnreachable
+        expr: max(headpond_master_members_unreachable) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A master is unreachable, so the cluster survives fewer failures.
+          runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondFilesLost
+        expr: max(headpond_master_lost_files) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Files in worker storage have no replica on a live worker.
+          runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+      - alert: HeadpondGatewayErrors
+        expr: sum by (gateway) (rate(headpond_gateway_requests_total{result=~"unavailable|server_error"}[5m])) / sum by (gateway) (rate(headpond_gateway_requests_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: More than 5 % of the requests to a gateway fail.
+          runbook: docs/operations/troubleshooting.md#a-gateway-fails-requests
+      - alert: HeadpondLoadStalled
+        expr: max(headpond_master_loads_stalled) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A running load receives no data.
+          runbook: docs/operations/troubleshooting.md#a-load-is-slow
+      - alert: HeadpondCertificateExpiring
+        expr: headpond_tls_expiry_days < 7
+        labels: { severity: critical }
+        annotations:
+          summary: A certificate expires within a week.
+          runbook: docs/operations/troubleshooting.md#tls
+      - alert: HeadpondLoadFailed
+        expr: sum(increase(headpond_master_loads_total{state=~"failed|partial"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A load has failed. headpond jobs ls shows it.
+          runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
+      - alert: HeadpondRolloutBlocked
+        expr: max by (cause) (headpond_master_rollouts_blocked{cause!="held"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: A policy cannot roll out a version. headpond policy ls says why.
+          runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+      - alert: HeadpondWorkersLost
+        expr: max(headpond_master_workers{state="lost"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Workers have stopped responding.
+          runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
+      - alert: HeadpondWorkerDetached
+        expr: headpond_worker_masters_attached == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A worker reaches no master.
+          runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
+      - alert: HeadpondWorkerSlow
+        expr: headpond_worker_slow == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A worker is much slower than its peers.
+          runbook: docs/operations/troubleshooting.md#a-load-is-slow
+      - alert: HeadpondCorruptData
+        expr: increase(headpond_worker_damaged_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A worker found corrupt data, and fetched it again.
+          runbook: docs/operations/troubleshooting.md#a-worker-found-corrupt-data
+      - alert: HeadpondFilesUnderReplicated
+        expr: max(headpond_master_lacking_files) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Files in worker storage have too few replicas.
+          runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+      - alert: HeadpondFrequentElections
+        expr: max(changes(headpond_journal_term[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: The leader changes often.
+          runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondStoreNotResponding
+        expr: max(headpond_master_open_intents) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Changes are waiting for an under store.
+          runbook: docs/operations/troubleshooting.md#under-stores
+      - alert: HeadpondOriginThrottling
+        expr: sum by (mount) (increase(headpond_master_origin_throttles_total[15m])) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: An under store keeps throttling requests.
+          runbook: docs/operations/troubleshooting.md#a-load-is-slow
+      - alert: HeadpondBudgetNearlySpent
+        expr: max by (budget) (headpond_master_egress_budget_state) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: An egress budget is more than 80 % spent.
+          runbook: docs/operations/troubleshooting.md#a-budget-is-spent
+      - alert: HeadpondBudgetSpent
+        expr: max by (budget) (headpond_master_egress_budget_state) == 2
+        labels: { severity: warning }
+        annotations:
+          summary: An egress budget is spent. If it is hard, loads wait.
+          runbook: docs/operations/troubleshooting.md#a-budget-is-spent
+      - alert: HeadpondClockWrong
+        expr: max by (machine) (abs(headpond_master_clock_offset_seconds)) > 10
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A machine's clock is more than 10 s off.
+          runbook: docs/operations/troubleshooting.md#a-clock-is-wrong
+      - alert: HeadpondBlockMapFull
+        expr: increase(headpond_master_block_map_refused_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A master cannot record everything that workers cache.
+          runbook: docs/operations/troubleshooting.md#the-block-map-is-full

@@ -1,0 +1,52 @@
+/** Metrics middleware for gateways: requests by outcome, and the time until the response begins. */
+
+import { errorTable, toHeadpondError } from "../base/errors.ts";
+import type { Clock } from "../io/clock.ts";
+import type { HttpHandler } from "../io/http/server.ts";
+import type { Metrics } from "../io/metrics.ts";
+
+const operations = ["read", "write"] as const;
+const results = ["ok", "client_error", "unavailable", "server_error", "aborted"] as const;
+const firstByteBuckets = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10, 60];
+
+type Result = (typeof results)[number];
+
+/** Registers the metrics, and returns the function that wraps each gateway's handler. */
+export function gatewayMetrics(metrics: Metrics, clock: Clock): (gateway: string, handler: HttpHandler) => HttpHandler {
+  const count = metrics.counter(
+    "headpond_gateway_requests_total",
+    "Requests to a gateway. `result` is `ok`, `client_error` (4xx), `unavailable` (429, 503), `server_error` (other 5xx, or a failure in the body) or `aborted` by the client.",
+    ["gateway", "operation", "result"],
+  );
+  const observe = metrics.histogram(
+    "headpond_gateway_first_byte_seconds",
+    "Time from a request until its response headers. For a write, that includes receiving the body.",
+    firstByteBuckets,
+    ["gateway", "operation"],
+  );
+  return (gateway, handler) => {
+    // A series that appears only with its first error is missed by `increase()`.
+    for (const operation of operations) for (const result of results) count(0, { gateway, operation, result });
+    return async (request, response) => {
+      const startMs = clock.monotonicMs();
+      let result: Result = "server_error";
+      try {
+        await handler(request, response);
+        result = response.ended || !response.headSent ? resultOf(response.status) : "server_error";
+      } catch (error) {
+        if (!response.headSent) result = resultOf(errorTable[toHeadpondError(error).code].httpStatus);
+        if (toHeadpondError(error).code === "cancelled") result = "aborted";
+        throw error;
+      } finally {
+        const operation = request.method === "GET" || request.method === "HEAD" ? "read" : "write";
+        count(1, { gateway, operation, result });
+        observe(((response.headMs ?? clock.monotonicMs()) - startMs) / 1000, { gateway, operation });
+      }
+    };
+  };
+}
+
+function resultOf(status: number): Result {
+  if (status === 429 || status === 503) return "unavailable";
+  return status < 400 ? "ok" : status < 500 ? "client_error" : "server_error";
+}
