@@ -23,6 +23,7 @@ import { loadUnshaped } from "./load-unshaped.ts";
 import { metaLocal } from "./meta-local.ts";
 import { metaRaft } from "./meta-raft.ts";
 import { metaRestart } from "./meta-restart.ts";
+import { podStart } from "./pod-start.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
@@ -44,6 +45,7 @@ const benchmarks: readonly Benchmark[] = [
   readThreads,
   filesRead,
   filesOpen,
+  podStart,
   s3Read,
   s3Clients,
   chain,
@@ -80,7 +82,9 @@ async function main(): Promise<number> {
     process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--report FILE]\n");
     return 0;
   }
-  const chosen = benchmarks.filter((benchmark) => name === undefined || benchmark.name === name);
+  const chosen = benchmarks.filter((benchmark) =>
+    name === undefined ? benchmark.needsKubernetes !== true : benchmark.name === name,
+  );
   if (chosen.length === 0) {
     process.stderr.write(
       `no benchmark ${name}: there are ${benchmarks.map((benchmark) => benchmark.name).join(", ")}\n`,

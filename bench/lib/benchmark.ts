@@ -30,6 +30,8 @@ export type BenchmarkContext = {
 export type Benchmark = {
   readonly name: string;
   readonly description: string;
+  /** It starts a Kubernetes cluster, so `--smoke` runs it only if it is named. */
+  readonly needsKubernetes?: boolean;
   run(context: BenchmarkContext): Promise<void>;
 };
 

@@ -44,6 +44,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["certs"], load: async () => (await import("./security/certs.ts")).addCerts },
   { names: ["secrets"], load: async () => (await import("./security/secrets.ts")).addSecrets },
   { names: ["audit"], load: async () => (await import("./security/audit.ts")).addAudit },
+  { names: ["kubernetes"], load: async () => (await import("./kubernetes/csi.ts")).addKubernetesCsi },
   { names: ["config"], load: async () => (await import("./config.ts")).addConfig },
   { names: ["bench"], load: async () => (await import("./bench/bench.ts")).addBench },
   { names: ["doctor"], load: async () => (await import("./doctor.ts")).addDoctor },

@@ -46,6 +46,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       [{ image: {} }, /set image\.repository/],
       [{ cache: { hostpath: "/mnt" } }, /hostpath/],
       [{ masters: { replicas: 2 } }, /replicas/],
+      [{ config: { worker: { files: "off" } } }, /the CSI driver needs config\.worker\.files/],
       [{ grants: [{ serviceAccount: "vllm", right: "read", path: "/" }] }, /namespace/],
       [
         { tls: { issuerRef: { name: "a" }, existingSecrets: { master: "b", worker: "c" } } },
@@ -63,6 +64,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       masters: { replicas: 5, imageTag: "old" },
       grants: [{ to: "group:sso:ML Team", right: "admin", path: "/" }],
       config: { log: { level: "debug" }, worker: { files: "off" } },
+      csi: { enabled: false },
     });
     const [ofMaster, ofWorker] = [config("master"), config("worker")];
     assert.deepEqual(
@@ -77,6 +79,14 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       [master, worker].map((pod) => pod?.containers[0]?.image),
       ["registry.example/headpond:old", "registry.example/headpond:new"],
     );
+  });
+
+  test("add the CSI driver with the kubelet's directory, or no privileged container without it", async () => {
+    const on = await render({ csi: { kubeletDir: "/data/kubelet/" } });
+    assert.ok(on.kinds.includes("CSIDriver"));
+    assert.ok(on.worker?.containers[1]?.args?.includes("--kubelet-dir=/data/kubelet"));
+    assert.ok(on.worker?.volumes?.some(({ hostPath }) => hostPath?.path === "/data/kubelet/pods"));
+    assert.doesNotMatch(await template({ csi: { enabled: false } }), /CSIDriver|privileged: true|\/var\/lib\/kubelet/);
   });
 
   test("leave certificates to cert-manager or to the operator if asked", async () => {

@@ -50,7 +50,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["verify", "masters", "loads", "writes", "bench", "serve"],
   ],
   gateway: ["hub", "s3"],
-  kubernetes: ["controller"],
+  kubernetes: ["controller", "csi"],
   cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes", "bench"],
 };
 
@@ -64,6 +64,8 @@ const packageHomes: Readonly<Record<string, RegExp>> = {
   "hash-wasm": /^src\/io\//,
   commander: /^src\/(cli|testing\/docs)\//,
   pkijs: /^src\/io\/tls\//,
+  "@grpc/grpc-js": /^src\/kubernetes\/csi\//,
+  protobufjs: /^src\/kubernetes\/csi\//,
   jose: /^src\/io\/http\//,
 };
 

@@ -91,6 +91,17 @@ workers:
   priorityClassName: ""
   maxUnavailable: 10%
 
+# The CSI driver, which gives pods models as volumes. It is a privileged container in each worker's pod. Only one
+# release in a cluster can enable it.
+csi:
+  enabled: true
+  # The kubelet's root directory, without symbolic links. MicroK8s: /var/snap/microk8s/common/var/lib/kubelet.
+  kubeletDir: /var/lib/kubelet
+  # The node's port for health checks and metrics.
+  port: 7085
+  resources:
+    requests: { cpu: 50m, memory: 256Mi }
+
 # The controller of CachedModel resources. It also removes startup taints, and tells the masters about deleted Nodes.
 # Only one release in a cluster can enable it.
 controller:

@@ -128,6 +128,17 @@ export async function readFully(file: Pick<DiskFile, "read">, buffer: Uint8Array
   return done;
 }
 
+/** Reads a whole UTF-8 file that is known to be small. */
+export async function readTextFile(disk: Disk, path: string): Promise<string> {
+  const file = await disk.open(path, "read");
+  try {
+    const bytes = Buffer.alloc((await file.stat()).sizeBytes);
+    return bytes.toString("utf8", 0, await readFully(file, bytes, 0));
+  } finally {
+    await file.close();
+  }
+}
+
 /** Atomically and durably replaces the contents of `path`. */
 export async function replaceFile(disk: Disk, path: string, bytes: Uint8Array): Promise<void> {
   const file = await disk.open(`${path}.new`, "open-or-create");

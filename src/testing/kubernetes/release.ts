@@ -6,6 +6,7 @@
 import { randomUUID } from "node:crypto";
 import { mkdirSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import type { V1Pod } from "@kubernetes/client-node";
 import { eventually, gpuNodes, systemNode, type TestCluster } from "./cluster.ts";
 import { checkout } from "./scripts.ts";
 
@@ -118,6 +119,20 @@ export function idlePod(cluster: TestCluster, name: string, spec: object = {}, c
       ...spec,
     },
   };
+}
+
+/** An `idlePod` on a node, with a model volume at `/model`. `csi` adds to the volume's source. */
+export function podWithModel(
+  cluster: TestCluster,
+  name: string,
+  node: number,
+  volumeAttributes: Readonly<Record<string, string>>,
+  csi: object = {},
+  container: object = {},
+): V1Pod {
+  const volumes = [{ name: "model", csi: { driver: "csi.headpond.dev", volumeAttributes, ...csi } }];
+  const volumeMounts = [{ name: "model", mountPath: "/model" }];
+  return idlePod(cluster, name, { nodeName: `node-${node}`, volumes }, { volumeMounts, ...container });
 }
 
 /** The pods, warnings and latest log lines of a namespace, for an error message. */

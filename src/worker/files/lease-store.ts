@@ -12,7 +12,7 @@ import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/mo
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, isFullDisk, readFully, replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
+import { type Disk, isFullDisk, readTextFile, replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { TreeRecord } from "./model-tree.ts";
@@ -276,18 +276,10 @@ export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {
 }
 
 async function readLeaseFile(disk: Disk, path: string): Promise<LeaseFile> {
-  const file = await disk.open(path, "read");
-  try {
-    const bytes = Buffer.alloc((await file.stat()).sizeBytes);
-    await readFully(file, bytes, 0);
-    const lease = JSON.parse(bytes.toString("utf8")) as LeaseFile;
-    if (lease.format === 1 && Array.isArray(lease.tree?.files) && path.endsWith(`/${idOf(lease.keySha256)}.json`)) {
-      return lease;
-    }
-    throw new HeadpondError("corrupt", `${path} is not a lease of format 1`);
-  } finally {
-    await file.close();
-  }
+  const lease = JSON.parse(await readTextFile(disk, path)) as LeaseFile;
+  const isValid = lease.format === 1 && Array.isArray(lease.tree?.files);
+  if (isValid && path.endsWith(`/${idOf(lease.keySha256)}.json`)) return lease;
+  throw new HeadpondError("corrupt", `${path} is not a lease of format 1`);
 }
 
 function idOf(keySha256: string): string {

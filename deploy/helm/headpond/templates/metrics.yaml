@@ -12,6 +12,9 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name | quote }}
   podMetricsEndpoints:
     - port: http
+    {{- if .Values.csi.enabled }}
+    - port: csi-http
+    {{- end }}
 {{- end }}
 {{- if .Values.metrics.alerts }}
 ---

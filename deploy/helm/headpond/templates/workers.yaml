@@ -18,6 +18,10 @@ metadata:
 rules:
   # A worker takes its location and labels from its Node.
   - { apiGroups: [""], resources: [nodes], verbs: [list, watch] }
+  {{- if .Values.csi.enabled }}
+  # The CSI driver reports a volume's progress on its pod.
+  - { apiGroups: [""], resources: [events], verbs: [create, patch] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -148,7 +152,13 @@ spec:
           volumeMounts:
             {{- include "headpond.cacheMounts" . | trim | nindent 12 }}
             {{- include "headpond.volumeMounts" . | nindent 12 }}
+        {{- if .Values.csi.enabled }}
+        {{- include "headpond.csiContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
+        {{- if .Values.csi.enabled }}
+        {{- include "headpond.csiVolumes" . | nindent 8 }}
+        {{- end }}
         {{- range $i, $path := $directories }}
         - name: cache-{{ $i }}
           hostPath: { path: {{ $path | quote }}, type: DirectoryOrCreate }

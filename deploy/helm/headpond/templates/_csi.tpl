@@ -1,0 +1,55 @@
+{{/* The CSI driver, an item of the `containers` of a worker's pod. */}}
+{{- define "headpond.csiContainer" -}}
+{{- $kubelet := clean .Values.csi.kubeletDir -}}
+- name: csi
+  {{- include "headpond.image" . | nindent 2 }}
+  args:
+    - kubernetes
+    - csi
+    - --json
+    - {{ printf "--kubelet-dir=%s" $kubelet | quote }}
+    - --node=$(HEADPOND_WORKER_NODE)
+    - --http=[::]:{{ .Values.csi.port }}
+  env:
+    {{- include "headpond.workerEnv" . | trim | nindent 4 }}
+    # The worker can write to the shared home directory, so this container must not run code from there.
+    - { name: NODE_DISABLE_COMPILE_CACHE, value: "1" }
+    - { name: XDG_CACHE_HOME, value: /nonexistent }
+  envFrom: {{ toJson .Values.envFrom }}
+  ports:
+    - { name: csi-http, containerPort: {{ .Values.csi.port }} }
+  # Succeeds once the kubelet has registered the driver.
+  startupProbe:
+    httpGet: { path: /healthz, port: csi-http }
+    periodSeconds: 1
+    timeoutSeconds: 5
+    failureThreshold: 300
+  livenessProbe:
+    httpGet: { path: /healthz, port: csi-http }
+    timeoutSeconds: 5
+    failureThreshold: 6
+  resources: {{ toJson .Values.csi.resources }}
+  # Mounts propagate to the node only from a privileged container.
+  securityContext:
+    privileged: true
+    runAsNonRoot: false
+    runAsUser: 0
+    readOnlyRootFilesystem: true
+  volumeMounts:
+    - { name: kubelet-pods, mountPath: "{{ $kubelet }}/pods", mountPropagation: Bidirectional }
+    - { name: kubelet-plugin, mountPath: "{{ $kubelet }}/plugins/csi.headpond.dev" }
+    - { name: kubelet-registry, mountPath: "{{ $kubelet }}/plugins_registry" }
+    {{- include "headpond.cacheMounts" . | trim | nindent 4 }}
+    {{- include "headpond.volumeMounts" . | nindent 4 }}
+{{- end -}}
+
+{{/* Its `volumes` items. With a wrong csi.kubeletDir, the pod does not start. */}}
+{{- define "headpond.csiVolumes" -}}
+{{- $kubelet := clean .Values.csi.kubeletDir -}}
+- name: kubelet-pods
+  hostPath: { path: "{{ $kubelet }}/pods", type: Directory }
+- name: kubelet-plugin
+  hostPath: { path: "{{ $kubelet }}/plugins/csi.headpond.dev", type: DirectoryOrCreate }
+- name: kubelet-registry
+  hostPath: { path: "{{ $kubelet }}/plugins_registry", type: Directory }
+{{- end -}}

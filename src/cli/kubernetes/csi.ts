@@ -1,0 +1,30 @@
+/** `kubernetes csi`: runs the CSI driver beside a worker. */
+
+import { hostname } from "node:os";
+import { type Commands, leaf } from "../core/command.ts";
+import { startError, whenStopped } from "../roles.ts";
+import { kubernetesGroup } from "./group.ts";
+
+export function addKubernetesCsi({ program, signal }: Commands): void {
+  leaf(kubernetesGroup(program), "csi", "Run the CSI driver", "headpond kubernetes csi --config headpond.yaml", {
+    details:
+      "Mounts models into this node's pods as read-only volumes. It needs the configuration, certificate and cache directories of this node's worker, and the privilege to mount. Stopping it does not affect mounted volumes.",
+  })
+    .option("--kubelet-dir <path>", "The kubelet's root directory, at the same path as on the node", "/var/lib/kubelet")
+    .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
+    .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
+    .run(signal, async (context, flags) => {
+      const { serveCsi } = await import("./serve-csi.ts");
+      const driver = await serveCsi(context, {
+        kubeletDirectory: String(flags["kubeletDir"]).replace(/(?<!\/)\/+$/, ""),
+        nodeName: String(flags["node"] ?? hostname()),
+        http: String(flags["http"]),
+      }).catch((error: unknown) => {
+        throw startError(error);
+      });
+      const { endpoints } = driver;
+      context.output.message({ event: "ready", endpoints }, `ready: ${endpoints.csi}; Ctrl-C stops`);
+      await whenStopped(signal);
+      await driver.close();
+    });
+}

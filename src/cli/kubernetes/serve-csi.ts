@@ -1,0 +1,123 @@
+/** Assembles the CSI driver from the configuration of this node's worker. */
+
+import { formatAddress, parseAddress } from "../../base/address.ts";
+import type { Config } from "../../base/config.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { parsePath } from "../../base/path.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { type Disk, readTextFile } from "../../io/disk/disk.ts";
+import { NodeLinks } from "../../io/disk/links.ts";
+import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import { LinuxBindMounts } from "../../io/system/bind-mounts.ts";
+import { connectToKubernetes } from "../../kubernetes/api.ts";
+import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
+import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
+import { driverName } from "../../kubernetes/csi/protocol.ts";
+import { CsiServer } from "../../kubernetes/csi/server.ts";
+import { VolumeMounts } from "../../kubernetes/csi/volume-mounts.ts";
+import { VolumeStore } from "../../kubernetes/csi/volume-store.ts";
+import { Volumes } from "../../kubernetes/csi/volumes.ts";
+import { ApiPodEvents, type PodEvents } from "../../kubernetes/pod-events.ts";
+import type { CacheIdentity } from "../../worker/cache/cache-directory.ts";
+import type { Context } from "../core/context.ts";
+import { loadCommandRoleConfig } from "../roles/role-config.ts";
+import { advertisedHost, makeMetrics, makeRuntime, type Runtime } from "../roles/serve.ts";
+import { version } from "../version.ts";
+
+export type CsiOptions = { readonly kubeletDirectory: string; readonly nodeName: string; readonly http: string };
+
+export type RunningDriver = {
+  readonly endpoints: { readonly csi: string; readonly http: string };
+  close(): Promise<void>;
+};
+
+export async function serveCsi(context: Context, options: CsiOptions): Promise<RunningDriver> {
+  const config = loadCommandRoleConfig(context, "worker");
+  if (config["worker.files"] !== "ready") {
+    throw new HeadpondError("invalid", "the CSI driver mounts the worker's model files: set worker.files: ready");
+  }
+  const httpAddress = parseAddress(options.http);
+  const runtime = makeRuntime(config);
+  const { clock, disk, logger, network } = runtime;
+  const registry = makeMetrics(runtime);
+  const metrics = new CsiMetrics(registry);
+  const connectAs = (token: string | undefined): HeadpondClient =>
+    connect({
+      ...{ masters: config["worker.masters"], clientName: `CSI driver of ${options.nodeName}`, clock, network, logger },
+      ...(token === undefined ? {} : { token }),
+      timeoutMs: context.timeoutMs,
+      // A pod's first use of the Hub mounts it, which must not end an upgrade's rollback.
+      raiseFeatureLevel: false,
+    });
+  const node = connectAs(runtime.partToken);
+  const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, nodeName: options.nodeName });
+  const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
+  const http = new HttpServer({ clock, logger, handler: statusHandler(registry, metrics) });
+  const close = async (): Promise<void> => {
+    await volumes.close();
+    await Promise.all([server.close(), http.close(0), node.close()]);
+  };
+  try {
+    const listening = await http.listen(httpAddress);
+    await server.listen();
+    return { endpoints: { csi: `unix://${server.socket}`, http: `http://${formatAddress(listening)}` }, close };
+  } catch (error) {
+    await close();
+    throw error;
+  }
+}
+
+type VolumeParts = {
+  readonly node: HeadpondClient;
+  readonly connectAs: (token: string) => HeadpondClient;
+  readonly metrics: CsiMetrics;
+  readonly nodeName: string;
+};
+
+async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts): Promise<Volumes> {
+  const { clock, disk, privateDisk, logger } = runtime;
+  const { node, connectAs, metrics, nodeName } = parts;
+  const cacheDirectories = config["worker.dirs"].map(({ path }) => path);
+  const [cacheDirectory = ""] = cacheDirectories;
+  await disk.makeDirectory(cacheDirectory);
+  const store = new VolumeStore({ disk: privateDisk, directory: `${cacheDirectory}/csi`, logger });
+  const worker = (): Promise<WorkerId> => workerIdIn(disk, cacheDirectory);
+  const { host, port } = config["worker.data"];
+  return Volumes.open({
+    access: new ModelAccess({ node, connectAs, worker, hubRoot: parsePath(config["gateways.hubRoot"]), clock }),
+    leases: node.leases,
+    workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),
+    mounts: new VolumeMounts({ disk, links: new NodeLinks(), mounts: new LinuxBindMounts(), store, cacheDirectories }),
+    events: openEvents(nodeName, runtime),
+    ...{ worker, store, metrics, clock, logger },
+  });
+}
+
+/** The worker stores its id in its cache directories when it starts. */
+async function workerIdIn(disk: Disk, directory: string): Promise<WorkerId> {
+  const text = await readTextFile(disk, `${directory}/headpond-cache.json`).catch(() => "{}");
+  const { workerId } = JSON.parse(text) as CacheIdentity;
+  if (workerId !== undefined) return workerId as WorkerId;
+  throw new HeadpondError("unavailable", "the worker of this node has not started yet");
+}
+
+function openEvents(nodeName: string, { clock, logger }: Runtime): PodEvents {
+  try {
+    const { core: api } = connectToKubernetes();
+    return new ApiPodEvents({ api, source: { component: driverName, host: nodeName }, clock, logger });
+  } catch (error) {
+    logger.warn("events of pods go to this log", { reason: toHeadpondError(error).message });
+    return { record: ({ name }, { reason, message }) => logger.info("event", { pod: name, reason, text: message }) };
+  }
+}
+
+function statusHandler(registry: Metrics, metrics: CsiMetrics): HttpHandler {
+  return async ({ path }, response) => {
+    if (path === "/metrics") return response.text(200, await registry.text(), { "content-type": registry.contentType });
+    if (path !== "/healthz") throw new HeadpondError("not-found", `${path.slice(0, 200)}: there is nothing here`);
+    if (metrics.isRegistered) return response.text(200, "ok\n");
+    return response.text(503, "the kubelet has not registered the driver: check --kubelet-dir\n");
+  };
+}

@@ -1,0 +1,40 @@
+/** The CSI driver's metrics. They name no models, pods or paths. */
+
+import type { Metrics } from "../../io/metrics.ts";
+
+const waitBucketsSeconds = [0.1, 0.25, 0.5, 1, 2.5, 5, 15, 30, 60, 120, 300, 600, 1800, 3600];
+
+export class CsiMetrics {
+  /** The number of volumes in each state. */
+  counts: () => Readonly<Record<"mounted" | "waiting" | "releasing", number>> = () => ({
+    mounted: 0,
+    waiting: 0,
+    releasing: 0,
+  });
+  isRegistered = false;
+  readonly request: (method: string, code: string) => void;
+  readonly mounted: (waitedMs: number) => void;
+
+  constructor(metrics: Metrics) {
+    metrics.gaugeVector(
+      "headpond_csi_volumes",
+      "Volumes on this node: mounted, waiting for their model, or unmounted with a lease still to be released.",
+      ["state"],
+      () => Object.entries(this.counts()).map(([state, value]) => ({ labels: { state }, value })),
+    );
+    metrics.gauge("headpond_csi_registered", "1 if the kubelet has accepted the driver.", () =>
+      Number(this.isRegistered),
+    );
+    const count = metrics.counter("headpond_csi_requests_total", "The kubelet's requests, by gRPC status.", [
+      "method",
+      "code",
+    ]);
+    const observe = metrics.histogram(
+      "headpond_csi_volume_wait_seconds",
+      "Time from the first request for a volume until its model was mounted.",
+      waitBucketsSeconds,
+    );
+    this.request = (method, code) => count(1, { method, code });
+    this.mounted = (waitedMs) => observe(waitedMs / 1000);
+  }
+}

@@ -1,0 +1,230 @@
+/**
+ * The driver's requests to the cluster: it resolves a volume's model, loads it onto this node, and finds its directory.
+ * Resolving and loading use the pod's token, so the masters enforce and audit the service account's permissions.
+ */
+
+import { maySee } from "../../base/auth/access.ts";
+import type { JobStatus } from "../../base/cluster.ts";
+import { type ErrorCode, errorTable, HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { JobId, WorkerId } from "../../base/ids.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { repositoryName } from "../../base/models/model-roots.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
+import { HubMount } from "../../client/hub-mount.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Credentials, VolumeSpec } from "./volume-request.ts";
+import type { AdmittedModel, ExportedModel } from "./volume-store.ts";
+
+const modelAccessLimits = {
+  /** How long the first request for a volume waits before the masters count as unreachable. */
+  mastersMs: 8000,
+  /** How long the masters' list of models may lag behind the namespace. */
+  listingLagMs: 3000,
+  /** How long a loaded model may take to appear as a directory. */
+  exportMs: 30_000,
+  pollMs: 100,
+  progressMs: 1000,
+};
+
+type Dependencies = {
+  /** Authenticates as this node. */
+  readonly node: HeadpondClient;
+  /** Creates a client that authenticates with a pod's token. */
+  readonly connectAs: (token: string) => HeadpondClient;
+  /** Throws `unavailable` until this node's worker has started once. */
+  readonly worker: () => Promise<WorkerId>;
+  readonly hubRoot: Path;
+  readonly clock: Clock;
+};
+
+export class ModelAccess {
+  readonly #deps: Dependencies;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Resolves the model, and checks that the pod may read it, both in this cluster and at the Hub. */
+  admit(spec: VolumeSpec, credentials: Credentials, signal: AbortSignal): Promise<AdmittedModel> {
+    return this.#asPod(credentials, signal, async (pod) => {
+      const { hubToken } = credentials;
+      await this.#requireGrant(pod, spec, signal);
+      const resolved = await this.#resolve(pod, spec, hubToken, signal);
+      const path = await this.#currentPath(pod, resolved, signal);
+      await pod.authorize(path, { to: "bytes", signal, ...(hubToken === undefined ? {} : { token: hubToken }) });
+      const name = repositoryName((await this.#requireModel(spec, path, signal)).path, this.#deps.hubRoot)?.name;
+      if (name === undefined) {
+        const remedy = `only models from the Hub and those below ${this.#deps.hubRoot} (gateways.hubRoot) can be mounted`;
+        throw new HeadpondError("invalid", `${path} cannot be a volume: ${remedy}`);
+      }
+      return {
+        path,
+        // A version directory is a revision of its repository.
+        name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
+        ...(resolved.revision === undefined ? {} : { revision: resolved.revision }),
+        ...(resolved.source === "hub" ? { hubUri: `hf://${resolved.name}@${resolved.commit}` } : {}),
+      };
+    }).catch((error: unknown) => {
+      throw credentials.hubToken === undefined ? withSecretHint(error) : error;
+    });
+  }
+
+  /** Undefined unless the selected files are READY and exported on this node. */
+  async find(spec: VolumeSpec, { path }: AdmittedModel, signal: AbortSignal): Promise<ExportedModel | undefined> {
+    const worker = await this.#deps.worker();
+    const model = await this.#requireModel(spec, path, signal);
+    const { state, directory } = model.places.find((place) => place.worker === worker) ?? {};
+    return state === "READY" && directory !== undefined ? { worker, path: model.path, directory } : undefined;
+  }
+
+  /** With `as: "node"`, repeats a load that the pod was allowed to start, after its token is gone. */
+  async startLoad(
+    spec: VolumeSpec,
+    { path, hubUri }: AdmittedModel,
+    { as, ...credentials }: Credentials & { readonly as: "pod" | "node" },
+    signal: AbortSignal,
+  ): Promise<JobId> {
+    const { hubToken } = credentials;
+    const to = `worker=${await this.#deps.worker()}`;
+    const load = async (client: HeadpondClient): Promise<JobId> => {
+      // A new leader does not have the Hub token yet.
+      if (hubUri !== undefined && hubToken !== undefined) await client.resolveModel(hubUri, { hubToken, signal });
+      return (await client.load(path, { to, signal, ...selectionOf(spec) })).id;
+    };
+    return as === "node" ? load(this.#deps.node) : this.#asPod(credentials, signal, load);
+  }
+
+  /** Follows a load to its end and returns the directory. Throws the load's error. */
+  async finishLoad(
+    spec: VolumeSpec,
+    model: AdmittedModel,
+    jobId: JobId,
+    { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => void },
+  ): Promise<ExportedModel> {
+    const { node, clock } = this.#deps;
+    try {
+      for await (const job of node.watchJob(jobId, { intervalMs: modelAccessLimits.progressMs, signal })) {
+        if (job.state === "planning" || job.state === "running") onProgress(job);
+        else if (job.state !== "succeeded") throw loadError(job);
+      }
+    } catch (error) {
+      // The masters forget old jobs.
+      if (!isHeadpondError(error, "not-found") || error.details?.["jobId"] !== undefined) throw error;
+    }
+    const untilMs = clock.monotonicMs() + modelAccessLimits.exportMs;
+    while (clock.monotonicMs() < untilMs) {
+      const exported = await this.find(spec, model, signal);
+      if (exported !== undefined) return exported;
+      await clock.sleep(modelAccessLimits.pollMs, signal);
+    }
+    const id = await this.#deps.worker();
+    const worker = (await node.cluster({ signal })).workers.find((each) => each.id === id);
+    const why =
+      worker?.showsModels === true
+        ? (worker.problems.find((problem) => problem.startsWith(`${model.path}:`)) ?? "it was evicted or has changed")
+        : "the worker needs the setting worker.files: ready";
+    throw new HeadpondError(
+      "unavailable",
+      `${spec.model} was loaded, but worker ${id} has no directory for it: ${why}`,
+      {
+        details: { jobId },
+      },
+    );
+  }
+
+  /** Without a token the pod would act with the node's certificate, which is harmless only without access control. */
+  async #asPod<T>({ token }: Credentials, signal: AbortSignal, act: (pod: HeadpondClient) => Promise<T>): Promise<T> {
+    const { node, connectAs } = this.#deps;
+    if (token !== undefined) {
+      await using pod = connectAs(token);
+      return await act(pod);
+    }
+    if (!(await node.identify({}, { signal, timeoutMs: modelAccessLimits.mastersMs })).isOn) return act(node);
+    const remedy = "the CSIDriver object needs tokenRequests with the audience headpond";
+    throw new HeadpondError("unauthenticated", `the kubelet sent no service account token: ${remedy}`);
+  }
+
+  /** Refuses early and names the grant that is missing. The masters check each later request too. */
+  async #requireGrant(pod: HeadpondClient, { model }: VolumeSpec, signal: AbortSignal): Promise<void> {
+    const { isOn, caller, grants } = await pod.identify({}, { signal, timeoutMs: modelAccessLimits.mastersMs });
+    if (!isOn) return;
+    const known = await this.#deps.node.resolveModel(model, { offline: true, signal });
+    const path = known.repository ?? known.path;
+    if (maySee(caller, path, grants) || maySee(caller, parsePath(path.replace(/@[^/]*$/, "")), grants)) return;
+    const remedy = `an administrator can allow it with: headpond access grant ${caller.name} load ${path}`;
+    throw new HeadpondError("denied", `${caller.name} may not read ${model}: ${remedy}`);
+  }
+
+  /** The first use of the Hub mounts it, which a pod may not do but a node may. */
+  async #resolve(
+    pod: HeadpondClient,
+    { model }: VolumeSpec,
+    hubToken: string | undefined,
+    signal: AbortSignal,
+  ): Promise<ResolvedModel> {
+    const { node } = this.#deps;
+    const options = { signal, ...(hubToken === undefined ? {} : { hubToken }) };
+    try {
+      return await pod.resolveModel(model, options);
+    } catch (error) {
+      if (!isHeadpondError(error, "denied") || error.details?.["hubStatus"] !== undefined) throw error;
+      const { hub = hubSettingsDefault } = await node.serverInfo({ signal });
+      if (hub.endpoint === "off") throw error;
+      await new HubMount(node, hub, { signal }).mount();
+      return pod.resolveModel(model, options);
+    }
+  }
+
+  /** Makes the masters check the store for new content, and pins an alias to its present target. */
+  async #currentPath(pod: HeadpondClient, { path, source }: ResolvedModel, signal: AbortSignal): Promise<Path> {
+    try {
+      const found = await pod.revision(path, "main", { signal });
+      return path.startsWith(`${found.path}@`) ? path : found.path;
+    } catch (error) {
+      // A cached model can be mounted while its store is down.
+      if (isHeadpondError(error, "under-store") && (source === "hub" || !mayHaveAlias(path))) return path;
+      throw error;
+    }
+  }
+
+  async #requireModel(spec: VolumeSpec, path: Path, signal: AbortSignal) {
+    const { node, clock } = this.#deps;
+    const untilMs = clock.monotonicMs() + modelAccessLimits.listingLagMs;
+    for (;;) {
+      const models = await node.models({ path, limit: 2, signal, ...selectionOf(spec) });
+      const model = models.find((each) => each.path === path || path.startsWith(`${each.path}@`));
+      if (model !== undefined) return model;
+      if (models.length > 0) {
+        throw new HeadpondError("invalid", `${spec.model} contains several models or versions: name one, or an alias`);
+      }
+      if (clock.monotonicMs() >= untilMs) {
+        throw new HeadpondError(
+          "not-found",
+          `${spec.model} is not a model: it has no weight files, or is a part of one`,
+        );
+      }
+      await clock.sleep(modelAccessLimits.pollMs, signal);
+    }
+  }
+}
+
+function selectionOf({ selection }: VolumeSpec): Pick<VolumeSpec, "selection"> {
+  return selection === undefined ? {} : { selection };
+}
+
+function withSecretHint(error: unknown): unknown {
+  if (!isHeadpondError(error, "unauthenticated", "not-found") || error.details?.["hubStatus"] !== 401) return error;
+  const hint = "a volume takes its Hugging Face token from the key HF_TOKEN of the Secret in nodePublishSecretRef";
+  return new HeadpondError(error.code, `${error.message} (${hint})`, { cause: error });
+}
+
+/** `details.jobId` says that this job is over, and that a retry needs a new one. */
+function loadError({ id, state, reason, failed: [failure] }: JobStatus): HeadpondError {
+  const code = failure !== undefined && failure.code in errorTable ? (failure.code as ErrorCode) : "unavailable";
+  const why = failure === undefined ? (reason ?? state) : `${failure.path}: ${failure.message}`;
+  return new HeadpondError(state === "cancelled" ? "cancelled" : code, `the load failed (job ${id}): ${why}`, {
+    details: { jobId: id },
+  });
+}

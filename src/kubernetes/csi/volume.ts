@@ -1,0 +1,266 @@
+/**
+ * One volume of one pod. A background task admits the pod, loads the model, leases its directory and mounts it. The
+ * task outlives the kubelet's calls, which only wait for it, and it records each step, so that a restarted driver or a
+ * rebooted node continues with the same load and the same commit.
+ */
+
+import type { JobStatus } from "../../base/cluster.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { formatBytes, formatDuration } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Lease, Leases } from "../../client/leases.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { PodEvent, PodEvents } from "../pod-events.ts";
+import type { ModelAccess } from "./model-access.ts";
+import type { VolumeMounts } from "./volume-mounts.ts";
+import type { Credentials } from "./volume-request.ts";
+import type { AdmittedModel, ExportedModel, VolumeRecord, VolumeStore } from "./volume-store.ts";
+
+export const volumeLimits = {
+  /** Interval between progress events of one volume. */
+  progressEventMs: 15_000,
+  /** The first and the longest pause before a failed step is tried again. */
+  retryMinMs: 500,
+  retryMaxMs: 30_000,
+  /** Timeout of a request to this node's worker. */
+  workerTimeoutMs: 5000,
+};
+
+/** A model that was mounted for a service account. */
+export type KnownModel = { readonly model: AdmittedModel; readonly exported: ExportedModel };
+
+export type VolumeDependencies = {
+  readonly access: ModelAccess;
+  readonly leases: Leases;
+  /** The data port of this node's worker. */
+  readonly workerAddress: string;
+  readonly store: VolumeStore;
+  readonly mounts: VolumeMounts;
+  readonly events: PodEvents;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** The model of another volume with this `accessHash`, for use while no master responds. */
+  readonly known: (accessHash: string) => KnownModel | undefined;
+  readonly onMounted: (waitedMs: number) => void;
+};
+
+/** `published` settles when the kubelet can be answered. `done` never rejects. */
+type Task = { readonly published: Promise<void>; readonly done: Promise<void>; readonly stop: AbortController };
+
+export class Volume {
+  readonly #deps: VolumeDependencies;
+  readonly #startedMs: number;
+  #record: VolumeRecord;
+  #credentials: Credentials = {};
+  #task: Task | undefined;
+  /** What the task is doing or waiting for. */
+  #status = "waiting for the masters";
+  #progressEventMs = Number.NEGATIVE_INFINITY;
+  #waitingCalls = 0;
+
+  constructor(record: VolumeRecord, dependencies: VolumeDependencies) {
+    this.#record = record;
+    this.#deps = dependencies;
+    this.#startedMs = dependencies.clock.monotonicMs();
+  }
+
+  get record(): VolumeRecord {
+    return this.#record;
+  }
+
+  get isPreparing(): boolean {
+    return this.#task !== undefined;
+  }
+
+  /** Throws `timeout` with the progress if `signal` fires first. The task then goes on. */
+  async publish(credentials: Credentials, signal: AbortSignal): Promise<void> {
+    this.#credentials = credentials;
+    this.#waitingCalls++;
+    try {
+      await untilAborted(this.#start().published, signal);
+    } catch (error) {
+      if (error !== signal.reason) throw error;
+      throw new HeadpondError("timeout", `${this.#record.spec.model} is not ready yet: ${this.#status}`);
+    } finally {
+      this.#waitingCalls--;
+    }
+  }
+
+  /** After a restart, continues a volume for which the kubelet will not call again. */
+  resume(): void {
+    if (this.#record.isPublished === true) this.#start();
+  }
+
+  /** Ends the task. Mount, lease and load stay. */
+  async stop(): Promise<void> {
+    this.#task?.stop.abort(new HeadpondError("unavailable", "the volume's preparation was interrupted"));
+    await this.#task?.done;
+  }
+
+  #start(): Task {
+    if (this.#task !== undefined) return this.#task;
+    const stop = new AbortController();
+    const { promise: published, resolve, reject } = Promise.withResolvers<void>();
+    published.catch(() => {});
+    const done = this.#run(stop.signal, resolve).then(
+      () => this.#finish(resolve),
+      (error: unknown) => this.#finish(() => reject(error)),
+    );
+    this.#task = { published, done, stop };
+    return this.#task;
+  }
+
+  #finish(answer: () => void): void {
+    this.#task = undefined;
+    this.#credentials = {};
+    answer();
+  }
+
+  async #run(signal: AbortSignal, onPublished: () => void): Promise<void> {
+    const { clock, logger } = this.#deps;
+    for (let failures = 0; ; failures++) {
+      try {
+        return await this.#attempt(signal, onPublished);
+      } catch (thrown) {
+        signal.throwIfAborted();
+        const error = toHeadpondError(thrown);
+        const { spec, isPublished, target } = this.#record;
+        logger.warn("a volume is not ready", { target, model: spec.model, error });
+        // Each error that the kubelet gets doubles its pause, and after a success it does not call again.
+        const isRetried = isTemporary(error) || isPublished === true;
+        this.#status = error.message;
+        // The kubelet records the errors that it gets as events.
+        if (isRetried || this.#waitingCalls === 0) {
+          this.#event("Warning", isRetried ? "ModelDelayed" : "ModelFailed", `${spec.model}: ${error.message}`);
+        }
+        if (!isRetried) throw error;
+      }
+      await clock.sleep(Math.min(volumeLimits.retryMaxMs, volumeLimits.retryMinMs * 2 ** failures), signal);
+    }
+  }
+
+  async #attempt(signal: AbortSignal, onPublished: () => void): Promise<void> {
+    const { mounts, access, store, clock, logger } = this.#deps;
+    const { spec, target } = this.#record;
+    if (await mounts.hasModel(target)) return mounts.markPlaceholder(this.#record);
+    await store.save(this.#record);
+    if (this.#record.isPublished === true) {
+      await mounts.mountPlaceholder(this.#record);
+      onPublished();
+    }
+    if (this.#record.model === undefined) await this.#admit(signal);
+    const model = this.#record.model as AdmittedModel;
+    const exported =
+      this.#record.exported ??
+      (await access.find(spec, model, signal)) ??
+      (await this.#load(model, signal, onPublished));
+    if (this.#record.exported === undefined) await this.#update({ exported, jobId: undefined });
+    const { commit, bytes } = await this.#lease(exported, signal);
+    await mounts.mountModel(this.#record, model, commit, exported.directory);
+    await mounts.markPlaceholder(this.#record);
+    // After a reboot the pod waits for the model again, with its own token.
+    if (this.#record.isPublished === true) await this.#update({ isPublished: false });
+    const waitedMs = clock.monotonicMs() - this.#startedMs;
+    this.#deps.onMounted(waitedMs);
+    logger.info("volume mounted", { target, model: spec.model, commit });
+    const message = `Mounted ${spec.model} at commit ${commit} (${formatBytes(bytes)}) after ${formatDuration(waitedMs)}`;
+    this.#event("Normal", "ModelMounted", message);
+  }
+
+  async #admit(signal: AbortSignal): Promise<void> {
+    const { access, known, logger } = this.#deps;
+    try {
+      await this.#update({ model: await access.admit(this.#record.spec, this.#credentials, signal) });
+    } catch (error) {
+      const earlier = isHeadpondError(error, "unavailable", "timeout") ? known(this.#record.accessHash) : undefined;
+      if (earlier === undefined) throw error;
+      logger.warn("no master responds: reusing the service account's last admission", { target: this.#record.target });
+      await this.#update(earlier);
+    }
+  }
+
+  async #load(model: AdmittedModel, signal: AbortSignal, onPublished: () => void): Promise<ExportedModel> {
+    const { access, mounts } = this.#deps;
+    const { spec, isPublished } = this.#record;
+    const caller = { ...this.#credentials, as: isPublished === true ? "node" : "pod" } as const;
+    const jobId = this.#record.jobId ?? (await access.startLoad(spec, model, caller, signal));
+    await this.#update(spec.waits ? { jobId } : { jobId, isPublished: true });
+    if (!spec.waits) {
+      await mounts.mountPlaceholder(this.#record);
+      onPublished();
+    }
+    try {
+      return await access.finishLoad(spec, model, jobId, { signal, onProgress: (job) => this.#noteProgress(job) });
+    } catch (error) {
+      if (toHeadpondError(error).details?.["jobId"] !== undefined) await this.#update({ jobId: undefined });
+      throw error;
+    }
+  }
+
+  /** Asks the worker directly, which needs no master. Without a node certificate it needs a master's ticket. */
+  async #lease(exported: ExportedModel, signal: AbortSignal): Promise<Lease> {
+    const { leases, workerAddress: address } = this.#deps;
+    const { pod, target, leaseKey: key } = this.#record;
+    const holder = pod === undefined ? `volume ${target}` : `pod ${pod.namespace}/${pod.name}`;
+    const request = {
+      ...exported,
+      key,
+      holder,
+      kind: "permanent",
+      timeoutMs: volumeLimits.workerTimeoutMs,
+      signal,
+    } as const;
+    try {
+      return await leases.acquire({ ...request, address }).catch((error: unknown) => {
+        if (isHeadpondError(error, "not-found")) throw error;
+        return leases.acquire(request);
+      });
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found")) throw error;
+      // After a crash, an earlier lease may protect a damaged directory.
+      await leases.release({ worker: exported.worker, key, address }, { signal });
+      await this.#update({ exported: undefined });
+      throw new HeadpondError(
+        "unavailable",
+        "the model left this node's cache before it was mounted: loading it again",
+      );
+    }
+  }
+
+  #noteProgress(job: JobStatus): void {
+    const nowMs = this.#deps.clock.monotonicMs();
+    this.#status = describeProgress(job);
+    if (nowMs - this.#progressEventMs < volumeLimits.progressEventMs) return;
+    this.#progressEventMs = nowMs;
+    this.#event("Normal", "ModelLoading", `Loading ${this.#record.spec.model}: ${this.#status}`);
+  }
+
+  #event(type: PodEvent["type"], reason: string, message: string): void {
+    const { pod, id } = this.#record;
+    if (pod !== undefined) this.#deps.events.record(pod, { subject: id, type, reason, message });
+  }
+
+  async #update(changes: Partial<VolumeRecord>): Promise<void> {
+    this.#record = { ...this.#record, ...changes };
+    await this.#deps.store.save(this.#record);
+  }
+}
+
+/** For example `12.0 GiB of 61.0 GiB (19 %), 1.1 GiB/s, 45s left, from caches (job 7)`. */
+function describeProgress({ id, bytesDone, bytesTotal, rate, etaSeconds, originBytes, reason }: JobStatus): string {
+  const percent = bytesTotal === 0 ? 0 : Math.floor((100 * bytesDone) / bytesTotal);
+  const parts = [
+    `${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)} (${percent} %)`,
+    ...(rate > 0 ? [`${formatBytes(rate)}/s`] : []),
+    ...(etaSeconds === undefined ? [] : [`${formatDuration(Math.ceil(etaSeconds) * 1000)} left`]),
+    ...(bytesDone === 0 ? [] : [originBytes === 0 ? "from caches" : `${formatBytes(originBytes)} from the origin`]),
+    ...(reason === undefined ? [] : [reason]),
+  ];
+  return `${parts.join(", ")} (job ${id})`;
+}
+
+/** A lack of space is retryable too, but it needs an operator, so the kubelet gets it at once. */
+function isTemporary({ retryable, code }: HeadpondError): boolean {
+  return retryable && code !== "no-space";
+}

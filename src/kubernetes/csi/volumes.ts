@@ -1,0 +1,189 @@
+/**
+ * All volumes of a node, by target path. Unpublishing needs neither a master nor the worker: the lease is released
+ * afterwards, and a periodic sweep repeats that and removes the volumes of pods that are gone.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { Mutex } from "../../base/mutex.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import type { CsiMetrics } from "./metrics.ts";
+import { type KnownModel, Volume, type VolumeDependencies, volumeLimits } from "./volume.ts";
+import type { VolumeRequest } from "./volume-request.ts";
+import type { VolumeRecord } from "./volume-store.ts";
+
+const volumesLimits = {
+  /** Volumes on one node, including those whose leases are still to be released. */
+  volumesMax: 2048,
+  sweepMs: 10_000,
+  /** How long after its last volume a service account can still mount the same model while no master responds. */
+  admissionMs: 10 * 60_000,
+};
+
+type Dependencies = Omit<VolumeDependencies, "known" | "onMounted"> & {
+  readonly worker: () => Promise<WorkerId>;
+  readonly metrics: CsiMetrics;
+};
+
+export class Volumes {
+  readonly #deps: Dependencies;
+  readonly #volumes = new Map<string, Volume>();
+  /** Unmounted volumes whose leases are not released yet, by id. */
+  readonly #removed = new Map<string, VolumeRecord>();
+  /** The models of recently removed volumes, by `accessHash`. */
+  readonly #recent: BoundedMap<string, KnownModel>;
+  /** Serializes the creation and removal of volumes. */
+  readonly #changes = new Mutex();
+  readonly #closing = new AbortController();
+  #sweepSoon = new AbortController();
+  #sweeping: Promise<void> = Promise.resolve();
+
+  private constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    const expiry = { afterMs: volumesLimits.admissionMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#recent = new BoundedMap({ entriesMax: volumesLimits.volumesMax, expiry });
+  }
+
+  /** Continues with the volumes of the previous run. Their mounts are not touched. */
+  static async open(dependencies: Dependencies): Promise<Volumes> {
+    const volumes = new Volumes(dependencies);
+    for (const record of await dependencies.store.load()) {
+      if (record.isRemoved === true) volumes.#removed.set(record.id, record);
+      else if (await dependencies.mounts.isWanted(record.target)) volumes.#add(record).resume();
+      else volumes.#add(record);
+    }
+    dependencies.metrics.counts = () => volumes.#counts();
+    volumes.#sweeping = volumes.#sweepUntilClosed();
+    return volumes;
+  }
+
+  /** Idempotent. Throws `timeout` if `signal` fires first; the load then continues. */
+  async publish(request: VolumeRequest, signal: AbortSignal): Promise<void> {
+    const volume = await this.#changes.run(() => this.#volumeFor(request));
+    try {
+      await volume.publish(request.credentials, signal);
+    } catch (error) {
+      // The kubelet does not unpublish a volume that has failed. One that is mounted may have a running pod.
+      const hasFailed = !volume.isPreparing && !this.#closing.signal.aborted;
+      if (hasFailed && !(await this.#deps.mounts.isMounted(request.target)))
+        await this.unpublish(request.target, volume);
+      throw error;
+    }
+  }
+
+  /** Idempotent. With `only`, does nothing if the target has another volume by now. */
+  unpublish(target: string, only?: Volume): Promise<void> {
+    const { mounts, store, logger } = this.#deps;
+    return this.#changes.run(async () => {
+      const volume = this.#volumes.get(target);
+      if (only !== undefined && volume !== only) return;
+      await volume?.stop();
+      await mounts.remove(target, volume?.record.id);
+      if (volume === undefined) return;
+      const record = { ...volume.record, isRemoved: true };
+      this.#volumes.delete(target);
+      this.#removed.set(record.id, record);
+      const known = knownModel(record);
+      if (known !== undefined) this.#recent.set(record.accessHash, known);
+      // A failed cache disk must not keep a pod from terminating.
+      await store.save(record).catch((error: unknown) => logger.warn("could not save a volume", { target, error }));
+      logger.info("volume removed", { target });
+      this.#sweepSoon.abort();
+    });
+  }
+
+  /** Leaves all mounts and leases in place. */
+  async close(): Promise<void> {
+    this.#closing.abort();
+    await this.#sweeping;
+    await this.#changes.drained();
+    await Promise.all(Array.from(this.#volumes.values(), (volume) => volume.stop()));
+  }
+
+  async #volumeFor({ credentials, ...request }: VolumeRequest): Promise<Volume> {
+    const { target, spec, pod } = request;
+    if (this.#closing.signal.aborted) throw new HeadpondError("unavailable", "the driver is stopping");
+    const existing = this.#volumes.get(target);
+    if (existing !== undefined) {
+      if (JSON.stringify(existing.record.spec) === JSON.stringify(spec)) return existing;
+      throw new HeadpondError("already-exists", `${target} is a volume with other attributes`);
+    }
+    if (!(await this.#deps.mounts.isWanted(target))) {
+      const remedy = "set the chart's csi.kubeletDir to the kubelet's real root directory";
+      throw new HeadpondError("unsupported", `the driver does not see the directory of ${target}: ${remedy}`);
+    }
+    if (this.#volumes.size + this.#removed.size >= volumesLimits.volumesMax) {
+      throw new HeadpondError("overloaded", `this node has the maximum of ${volumesLimits.volumesMax} model volumes`);
+    }
+    const [id, leaseKey] = [crypto.randomUUID(), crypto.randomUUID()];
+    // A volume without a known service account shares no admission.
+    const account = pod?.serviceAccount ? [pod.namespace, pod.serviceAccount] : id;
+    const accessHash = digestHex("sha256", JSON.stringify([account, spec.model, spec.selection, credentials.hubToken]));
+    return this.#add({ format: 1, id, ...request, leaseKey, accessHash });
+  }
+
+  #add(record: VolumeRecord): Volume {
+    const volume = new Volume(record, {
+      ...this.#deps,
+      known: (accessHash) => this.#known(accessHash),
+      onMounted: (waitedMs) => this.#deps.metrics.mounted(waitedMs),
+    });
+    this.#volumes.set(record.target, volume);
+    return volume;
+  }
+
+  #known(accessHash: string): KnownModel | undefined {
+    const same = Array.from(this.#volumes.values(), ({ record }) => record).filter(
+      (each) => each.accessHash === accessHash,
+    );
+    return same.map(knownModel).findLast((known) => known !== undefined) ?? this.#recent.get(accessHash);
+  }
+
+  #counts(): ReturnType<CsiMetrics["counts"]> {
+    const volumes = [...this.#volumes.values()];
+    const mounted = volumes.filter(({ isPreparing, record }) => !isPreparing && record.exported !== undefined).length;
+    return { mounted, waiting: volumes.length - mounted, releasing: this.#removed.size };
+  }
+
+  async #sweepUntilClosed(): Promise<void> {
+    const { clock, logger } = this.#deps;
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      this.#sweepSoon = new AbortController();
+      for (const [target, volume] of [...this.#volumes]) {
+        await this.#removeIfUnwanted(volume).catch((error: unknown) => {
+          logger.warn("could not remove the volume of a pod that is gone", { target, error });
+        });
+      }
+      try {
+        for (const record of [...this.#removed.values()]) await this.#release(record, signal);
+      } catch (error) {
+        if (!signal.aborted) logger.warn("could not release a lease yet", { error: toHeadpondError(error).message });
+      }
+      await clock.sleep(volumesLimits.sweepMs, AbortSignal.any([signal, this.#sweepSoon.signal])).catch(() => {});
+    }
+  }
+
+  async #removeIfUnwanted(volume: Volume): Promise<void> {
+    const { target } = volume.record;
+    if (!(await this.#deps.mounts.isWanted(target))) await this.unpublish(target, volume);
+  }
+
+  async #release({ id, exported, leaseKey: key }: VolumeRecord, signal: AbortSignal): Promise<void> {
+    const { leases, worker, workerAddress: address, store } = this.#deps;
+    if (exported !== undefined) {
+      // The lease stays in the cache directory even if the worker has got another id.
+      await leases.release(
+        { worker: await worker(), key, address },
+        { signal, timeoutMs: volumeLimits.workerTimeoutMs },
+      );
+    }
+    await store.remove(id);
+    this.#removed.delete(id);
+  }
+}
+
+function knownModel({ model, exported }: VolumeRecord): KnownModel | undefined {
+  return model === undefined || exported === undefined ? undefined : { model, exported };
+}

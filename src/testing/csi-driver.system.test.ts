@@ -1,0 +1,250 @@
+/** The CSI driver beside a real worker, with this test as the kubelet. Mounts propagate from its own mount namespace. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, credentials, type MethodDefinition, status } from "@grpc/grpc-js";
+import { MiB } from "../base/units.ts";
+import { type StartedRole, startRole } from "../cli/roles/role-process.ts";
+import { nodeService } from "../kubernetes/csi/protocol.ts";
+import { type FakeHub, startFakeHub } from "./hub/fake-hub.ts";
+import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
+
+const options = { skip: whyNoMounts(), timeout: 300_000 };
+const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
+
+type PublishOptions = {
+  readonly account?: string;
+  readonly token?: string;
+  readonly hubToken?: string;
+  readonly timeoutMs?: number;
+};
+
+class Node {
+  readonly cluster: TestCluster;
+  readonly #kubelet: string;
+  readonly #environment: Readonly<Record<string, string>>;
+  driver: StartedRole | undefined;
+
+  constructor(cluster: TestCluster, kubelet: string, environment: Readonly<Record<string, string>>) {
+    this.cluster = cluster;
+    this.#kubelet = kubelet;
+    this.#environment = environment;
+  }
+
+  async restartDriver(): Promise<void> {
+    await this.driver?.process.stop("SIGKILL");
+    const config = join(this.cluster.directory, "worker-0.yaml");
+    const args = ["kubernetes", "csi", "--config", config, "--kubelet-dir", this.#kubelet, "--http", "127.0.0.1:0"];
+    const prefix = ["unshare", "--mount", "--propagation", "unchanged"];
+    this.driver = await startRole("driver", args, { prefix, environment: { ...process.env, ...this.#environment } });
+  }
+
+  targetOf(pod: string): string {
+    return join(this.#kubelet, "pods", pod, "my volume/mount");
+  }
+
+  async publish(
+    pod: string,
+    attributes: object,
+    { account = "default", token, hubToken, timeoutMs }: PublishOptions = {},
+  ) {
+    const targetPath = this.targetOf(pod);
+    mkdirSync(dirname(targetPath), { recursive: true });
+    const fromKubelet = {
+      ...{ "pod.name": pod, "pod.namespace": "team", "pod.uid": pod, "serviceAccount.name": account },
+      ...(token === undefined ? {} : { "serviceAccount.tokens": JSON.stringify({ headpond: { token } }) }),
+    };
+    const prefixed = Object.entries(fromKubelet).map(([key, value]) => [`csi.storage.k8s.io/${key}`, value]);
+    const volumeContext: unknown = { ...attributes, ...Object.fromEntries(prefixed) };
+    const secrets = hubToken === undefined ? {} : { HF_TOKEN: hubToken };
+    const request = { volumeId: "v", targetPath, volumeCapability: { mount: {} }, volumeContext, secrets };
+    await this.#call("NodePublishVolume", request, timeoutMs);
+    return targetPath;
+  }
+
+  unpublish(pod: string): Promise<void> {
+    return this.#call("NodeUnpublishVolume", { volumeId: "v", targetPath: this.targetOf(pod) });
+  }
+
+  leaseCount(): number {
+    return readdirSync(join(this.cluster.directory, "cache/leases")).length;
+  }
+
+  #call(name: string, request: object, timeoutMs = 60_000): Promise<void> {
+    const client = new Client(this.driver?.ready.endpoints["csi"] ?? "", credentials.createInsecure());
+    const { path, requestSerialize, responseDeserialize } = nodeService[name] as MethodDefinition<object, object>;
+    const call = { deadline: Date.now() + timeoutMs };
+    return new Promise<void>((resolve, reject) => {
+      client.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, call, (error) =>
+        error === null ? resolve() : reject(error),
+      );
+    }).finally(() => client.close());
+  }
+}
+
+/** The store has `acme/a`; the Hub has `acme/tiny`. */
+async function withNode(use: (node: Node, hub: FakeHub, store: string) => Promise<void>): Promise<void> {
+  const hub = await startFakeHub();
+  hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights("t"), "model.onnx": weights("o") });
+  await withSmallDisk(8, async (kubelet) => {
+    execFileSync("mount", ["--make-shared", kubelet]);
+    mkdirSync(join(kubelet, "plugins_registry"));
+    writeFileSync(join(kubelet, "secret"), "0123456789abcdef".repeat(4));
+    const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_ACCESS_TOKEN_FILE: join(kubelet, "secret") };
+    const worker = (_: number, directory: string) => ({
+      files: "ready",
+      dirs: [{ path: join(directory, "cache"), capacity: "8MiB" }],
+    });
+    const run = async (cluster: TestCluster): Promise<void> => {
+      const store = join(cluster.directory, "store");
+      await writeModel(join(store, "acme/a"), { "config.json": "{}", "model.bin": weights("1") });
+      assert.equal((await cluster.run("mount", "/models", `file://${store}`, "--option", "sync=always")).code, 0);
+      const node = new Node(cluster, kubelet, environment);
+      try {
+        await node.restartDriver();
+        await use(node, hub, store);
+      } catch (error) {
+        throw new Error(`the driver's log:\n${node.driver?.process.log.slice(-3000)}`, { cause: error });
+      } finally {
+        await node.driver?.process.stop();
+      }
+    };
+    await withCluster(1, run, { worker, environment });
+  }).finally(() => hub.close());
+}
+
+async function until(what: string, holds: () => boolean): Promise<void> {
+  for (const endMs = Date.now() + 120_000; !holds(); await sleep(50)) assert.ok(Date.now() < endMs, what);
+}
+
+function assertWeights(file: string, fill: string): void {
+  assert.ok(readFileSync(file).equals(weights(fill)), `${file} consists of ${fill}`);
+}
+
+test(
+  "a volume is read-only, and keeps its commit through a rollout, free, restarts and a reboot",
+  options,
+  async () => {
+    await withNode(async (node, _hub, store) => {
+      const { cluster } = node;
+      const target = await node.publish("old", { model: "acme/a" });
+      assert.throws(() => writeFileSync(join(target, "model.bin"), "x"), { code: "EROFS" });
+      await assert.rejects(node.publish("old", { model: "acme/b" }), { code: status.ALREADY_EXISTS });
+      await writeModel(join(store, "acme/a"), { "model.bin": weights("2") });
+      assertWeights(join(await node.publish("new", { model: "/models/acme/a" }), "model.bin"), "2");
+      assert.match((await cluster.run("leases", "ls")).stdout, /pod team\/old.*\n.*pod team\/new/);
+      await cluster.run("free", "/models/acme/a");
+      await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
+      assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
+
+      await cluster.master.process.stop("SIGKILL");
+      execFileSync("umount", [target]);
+      await node.restartDriver();
+      assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
+      // The masters have admitted this service account to this model, and no other.
+      assertWeights(join(await node.publish("replica", { model: "acme/a" }), "model.bin"), "1");
+      await assert.rejects(node.publish("stranger", { model: "acme/a" }, { account: "other", timeoutMs: 15_000 }));
+      assert.equal(existsSync(join(node.targetOf("stranger"), "model.bin")), false);
+
+      await cluster.workers[0]?.process.stop("SIGKILL");
+      for (const pod of ["old", "old", "replica", "stranger"]) await node.unpublish(pod);
+      assert.equal(existsSync(target), false);
+      // This pod is removed while the driver is down.
+      await node.driver?.process.stop("SIGKILL");
+      execFileSync("umount", [node.targetOf("new")]);
+      rmSync(dirname(node.targetOf("new")), { recursive: true });
+      assert.equal(node.leaseCount(), 3);
+      await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
+      await until("all leases are released", () => node.leaseCount() === 0);
+      await until("no state is left", () => readdirSync(join(cluster.directory, "cache/csi")).length === 0);
+    });
+  },
+);
+
+test(
+  "a load outlives the call and the driver, and a pod that does not wait gets its files later",
+  options,
+  async () => {
+    await withNode(async (node, hub) => {
+      const resume = hub.hold({ server: "cdn" });
+      const attributes = { model: "hf://acme/tiny", weights: "safetensors" };
+      const early = await node.publish("early", { ...attributes, wait: "false", layout: "hub" });
+      assert.deepEqual(readdirSync(early), []);
+      // A container keeps the mount with which it started.
+      const container = join(dirname(early), "container");
+      mkdirSync(container);
+      execFileSync("mount", ["--bind", "--make-private", early, container]);
+      const waiting = node.publish("late", attributes, { timeoutMs: 5000 });
+      await assert.rejects(waiting, { code: status.DEADLINE_EXCEEDED });
+      await until("progress is reported", () =>
+        /Loading hf:\/\/acme\/tiny: .* of 1.* MiB/.test(node.driver?.process.log ?? ""),
+      );
+
+      await node.restartDriver();
+      const again = node.publish("late", attributes);
+      assert.deepEqual(readdirSync(container), []);
+      resume();
+      assert.deepEqual(readdirSync(await again).sort(), ["config.json", "model.safetensors"]);
+      await until("the waiting container sees a file", () => readdirSync(container).length > 0);
+      const repository = join(early, "models--acme--tiny");
+      const snapshot = join(repository, "snapshots", readFileSync(join(repository, "refs/main"), "utf8"));
+      assertWeights(join(snapshot, "model.safetensors"), "t");
+      for (const directory of [repository, snapshot])
+        assert.throws(() => mkdirSync(join(directory, "x")), { code: "EROFS" });
+      assert.equal((await node.cluster.json<unknown[]>("jobs", "ls")).length, 2, "one job for each volume");
+      await node.unpublish("early");
+      assert.equal(existsSync(early), false);
+      assertWeights(join(node.targetOf("late"), "model.safetensors"), "t");
+    });
+  },
+);
+
+test(
+  "a pod gets only what its account and its Hub token allow, and each refusal names its cause",
+  options,
+  async () => {
+    await withNode(async (node, hub, store) => {
+      const { run } = node.cluster;
+      hub.addCommit("acme/gated", { "config.json": "{}", "model.safetensors": weights("g") });
+      hub.setTraits("acme/gated", { gated: "manual" });
+      await writeModel(join(store, "acme/huge"), { "model.bin": Buffer.alloc(9 * MiB) });
+      await run("access", "on");
+      const account = async (name: string, ...grant: readonly string[]): Promise<PublishOptions> => {
+        if (grant.length > 0) await run("access", "grant", name, ...grant);
+        return { account: name, token: (await run("tokens", "add", name)).stdout.trim() };
+      };
+      const [nobody, reader, loader] = [
+        await account("nobody"),
+        await account("reader", "read", "/"),
+        await account("loader", "load", "/"),
+      ];
+      const refused = (model: string, as: PublishOptions, code: status, details: RegExp) =>
+        assert.rejects(node.publish("refused", { model }, as), { code, details });
+
+      await refused("acme/a", {}, status.UNAUTHENTICATED, /no service account token/);
+      await refused("acme/a", nobody, status.PERMISSION_DENIED, /headpond access grant nobody load \/models\/acme\/a$/);
+      await refused("acme/a", reader, status.PERMISSION_DENIED, /reader may not load \/models\/acme\/a/);
+      await refused("hf://acme/none", loader, status.NOT_FOUND, /acme\/none/);
+      await refused("acme/huge", loader, status.RESOURCE_EXHAUSTED, /has 9 MiB/);
+      await refused("/models/acme", loader, status.INVALID_ARGUMENT, /several models/);
+      await node.publish("loader", { model: "acme/a" }, loader);
+      await node.publish("reader", { model: "acme/a" }, reader);
+      await refused("acme/a", nobody, status.PERMISSION_DENIED, /may not read/);
+
+      const gated = await node.publish("gated", { model: "hf://acme/gated" }, { ...loader, hubToken: hub.tokens.good });
+      assertWeights(join(gated, "model.safetensors"), "g");
+      await refused("hf://acme/gated", loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
+      await refused("hf://acme/gated", { ...loader, hubToken: hub.tokens.other }, status.PERMISSION_DENIED, /gated/);
+      assert.deepEqual([node.leaseCount(), existsSync(node.targetOf("refused"))], [3, false]);
+      assert.doesNotMatch(node.driver?.process.log ?? "", /hp_|hf_\w+token/);
+      const metrics = await (await fetch(`${node.driver?.ready.endpoints["http"]}/metrics`)).text();
+      assert.match(metrics, /headpond_csi_volumes\{state="mounted"\} 3\n/);
+      assert.match(metrics, /headpond_csi_requests_total\{method="NodePublishVolume",code="PERMISSION_DENIED"\} 4\n/);
+    });
+  },
+);
