@@ -16,14 +16,12 @@ import type { Links } from "../io/disk/links.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
 import type { IoThreads } from "../io/io-threads.ts";
-import { runInline } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
-import { hashBlock } from "../io/ring/writer.ts";
+import { hashOnThread } from "../io/ring/writer.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
-import { isShared, refOf } from "../io/system/shared-buffers.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { partHeader } from "../rpc/access-updates.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
@@ -362,7 +360,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     logger,
     members,
     buffers,
-    sum: (bytes) => (isShared(bytes) ? given.threads.run(hashBlock, refOf(bytes)) : runInline(hashBlock, bytes)),
+    sum: (bytes) => hashOnThread(given.threads, bytes),
     bandwidth: peering.bandwidth,
     crcs: { crcFor: (file) => digests.crcFor(file), onCrc: (...block) => digests.onCrc(...block) },
     peers,

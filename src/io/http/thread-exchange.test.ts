@@ -102,6 +102,17 @@ test("a block counts as verified only if its body is complete and its checksum m
   }
 });
 
+test("a body whose start was skipped on the main thread is received from the right byte", async (context) => {
+  const url = await serve(context, async (_request, response) =>
+    response.bytes(200, Buffer.concat([Buffer.alloc(1000), content])),
+  );
+  const response = await threadClient(context).request(bulk(url));
+  await response.consume(() => {}, { lengthMax: 1000 });
+  const { ring, outcome } = receive(response, "none");
+  assert.equal(await outcome, "complete");
+  assert.ok(content.equals(ring.bytesOf(0)));
+});
+
 test("bytes are reported while the peer pauses, and stay in the ring when the connection breaks", async (context) => {
   const reported = Promise.withResolvers<void>();
   const url = await serve(context, async (_request, response) => {

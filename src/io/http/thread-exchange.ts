@@ -27,6 +27,7 @@ export type ExchangeResult = { readonly trailers: Fields; readonly outcome?: Rec
 type Command = "next-piece" | ReceiveOrder;
 
 const pieceBytes = 256 * KiB;
+/** Responses whose whole body is still on an I/O thread. */
 const exchanges = new WeakMap<HttpClientResponse, ThreadExchange>();
 
 /** `receiveRun` for any response, on the thread that has it. `order` makes the order for this or for another thread. */
@@ -129,6 +130,8 @@ export class ThreadExchange {
     const command = new Promise<Command>((resolve) => (this.#command = resolve));
     if (update.kind === "piece") {
       this.#piece = update.piece;
+      // Part of the body is on this thread now, so the rest must come here too.
+      exchanges.delete(this.#response as HttpClientResponse);
       this.#deliver();
     } else if (!this.#aborter.signal.aborted) {
       this.#response = new HttpClientResponse(update, {

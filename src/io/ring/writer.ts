@@ -12,9 +12,9 @@ import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import type { CrcAlgorithm } from "../hash/crc-combine.ts";
 import { xxh64 } from "../hash/hash.ts";
 import { type StreamingDigest, streamingDigest } from "../hash/streaming-digest.ts";
-import type { Operation } from "../io-threads.ts";
+import type { IoThreads, Operation } from "../io-threads.ts";
 import { canHashInPlace, InPlaceHash } from "../system/in-place-hash.ts";
-import { type BytesRef, bytesAt } from "../system/shared-buffers.ts";
+import { type BytesRef, bytesAt, isShared, refOf } from "../system/shared-buffers.ts";
 import { systemCalls } from "../system/system-calls.ts";
 import { Ring, type RingRef } from "./ring.ts";
 
@@ -186,8 +186,10 @@ export class RingWriter {
 /** The xxh64 of bytes that do not change meanwhile. */
 export const hashBlock: Operation<BytesRef, Uint8Array> = {
   name: "hash-block",
-  run: (ref) => {
-    const bytes = bytesAt(ref);
-    return canHashInPlace(bytes) ? new InPlaceHash(bytes).digest(bytes.length) : xxh64(bytes);
-  },
+  run: (ref) => xxh64(bytesAt(ref)),
 };
+
+/** Falls back to this thread if the bytes are not in shared memory, or if the other thread dies. */
+export async function hashOnThread(threads: IoThreads, bytes: Uint8Array): Promise<Uint8Array> {
+  return isShared(bytes) ? threads.run(hashBlock, refOf(bytes)).catch(() => xxh64(bytes)) : xxh64(bytes);
+}

@@ -18,6 +18,7 @@ import { NodeClock } from "../node-clock.ts";
 import { Ring } from "../ring/ring.ts";
 import { alignedBuffer } from "../system/aligned-buffer.ts";
 import { refOf, sharedBuffer } from "../system/shared-buffers.ts";
+import { systemCalls } from "../system/system-calls.ts";
 import { FileSender } from "./file-sender.ts";
 
 const clock = new NodeClock();
@@ -140,6 +141,13 @@ test("many readers at once on two threads each get their own part, also of a fil
       }),
     );
   }
+});
+
+test("more read-aheads than the thread pool accepts at once all finish", { skip }, async (context) => {
+  const { descriptor } = await makeFile(context, 8 * MiB, true);
+  const calls = (await systemCalls()) ?? assert.fail();
+  await Promise.all(Array.from({ length: 5000 }, (_, i) => calls.willNeed(descriptor, (i % 8) * MiB, MiB)));
+  assert.ok(calls.isInMemory(descriptor, 8 * MiB - 1));
 });
 
 test("a reader that leaves ends its send, and no descriptor stays open", { skip }, async (context) => {

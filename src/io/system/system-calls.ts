@@ -102,6 +102,13 @@ async function load(): Promise<SystemCalls | undefined> {
   }
 }
 
+/** Makes a call in the thread pool. False if it fails, or if `koffi` already has as many such calls as it allows. */
+function inPool(call: { async(...values: unknown[]): unknown }, ...values: readonly number[]): Promise<boolean> {
+  return new Promise<boolean>((resolve) => {
+    call.async(...values, (_error: unknown, result: number) => resolve(result === 0));
+  }).catch(() => false);
+}
+
 function bind(koffi: typeof import("koffi").default): SystemCalls {
   const library = koffi.load(null);
   type Call = (...values: readonly unknown[]) => number;
@@ -176,9 +183,7 @@ function bind(koffi: typeof import("koffi").default): SystemCalls {
     if (address < 0) return false;
     const isDone =
       adviseMapped(address, bytes, memoryHugePage) === 0 &&
-      (await new Promise<boolean>((resolve) =>
-        adviseMapped.async(address, bytes, memoryPopulateRead, (_: unknown, result: number) => resolve(result === 0)),
-      ));
+      (await inPool(adviseMapped, address, bytes, memoryPopulateRead));
     unmap(address, bytes);
     return isDone;
   };
@@ -221,8 +226,8 @@ function bind(koffi: typeof import("koffi").default): SystemCalls {
       fadvise(file, position, lengthBytes, adviceWillNeed);
       await new Promise((resolve) => fs.read(file, Buffer.alloc(1), 0, 1, position + lengthBytes - 1, resolve));
     },
-    allocate: (file, position, lengthBytes) =>
-      new Promise((resolve) => allocate.async(file, keepSize, position, lengthBytes, () => resolve())),
+    allocate: async (file, position, lengthBytes) =>
+      void (await inPool(allocate, file, keepSize, position, lengthBytes)),
     useHugePages: (bytes) => void (hasHugePages && madvise(bytes, bytes.length, memoryHugePage)),
     discard: (bytes) => void madvise(bytes, bytes.length, memoryDontNeed),
   };

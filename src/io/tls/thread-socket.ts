@@ -157,17 +157,26 @@ export class ThreadSocket extends Duplex {
   override _writev(chunks: readonly { readonly chunk: Buffer }[], done: (error?: Error) => void): void {
     const bytes = joined(chunks.map(({ chunk }) => chunk));
     this.bytesWritten += bytes.length;
-    this.thread.run(writeToConnection, { id: this.id, bytes }).then(() => done(), done);
+    void this.#write(bytes, done);
   }
 
   override _final(done: (error?: Error) => void): void {
-    this.thread.run(writeToConnection, { id: this.id, bytes: undefined }).then(() => done(), done);
+    void this.#write(undefined, done);
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     clearTimeout(this.#idleTimer);
     this.#aborter.abort(closed);
     done(error);
+  }
+
+  async #write(bytes: Uint8Array | undefined, done: (error?: Error) => void): Promise<void> {
+    try {
+      await this.thread.run(writeToConnection, { id: this.id, bytes });
+    } catch (error) {
+      return done(error as Error);
+    }
+    return done();
   }
 }
 

@@ -65,7 +65,7 @@ export async function fetchOwnRun(
     return undefined;
   } catch (error) {
     if (attempt.signal.aborted) return undefined;
-    await Promise.all(Array.from(missing, ({ block }) => session?.failed(block)));
+    if (session !== undefined) await Promise.all(Array.from(missing, ({ block }) => session.failed(block)));
     return toHeadpondError(error);
   } finally {
     watch.stop();

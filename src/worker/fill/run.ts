@@ -38,7 +38,7 @@ export type RunPart = {
   /** The rest of the current block; the source may receive into it. */
   readonly into: Uint8Array;
   /** Takes the next chunk, which must stay valid until a returned promise resolves. */
-  append(chunk: Uint8Array): Promise<void> | undefined;
+  readonly append: (chunk: Uint8Array) => Promise<void> | undefined;
 };
 
 /** How long an I/O thread may delay its progress report. */
