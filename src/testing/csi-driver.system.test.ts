@@ -90,6 +90,7 @@ class Node {
 /** The store has `acme/a`; the Hub has `acme/tiny`. */
 async function withNode(use: (node: Node, hub: FakeHub, store: string) => Promise<void>): Promise<void> {
   const hub = await startFakeHub();
+  await using _closing = { [Symbol.asyncDispose]: () => hub.close() };
   hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights("t"), "model.onnx": weights("o") });
   await withSmallDisk(8, async (kubelet) => {
     execFileSync("mount", ["--make-shared", kubelet]);
@@ -115,7 +116,7 @@ async function withNode(use: (node: Node, hub: FakeHub, store: string) => Promis
       }
     };
     await withCluster(1, run, { worker, environment });
-  }).finally(() => hub.close());
+  });
 }
 
 async function until(what: string, holds: () => boolean): Promise<void> {
