@@ -73,7 +73,7 @@ spec:
             - --json
             - --http=[::]:7086
             - --startup-timeout={{ .Values.controller.startupTimeout }}
-            {{- if (.Values.csi).enabled }}
+            {{- if .Values.csi.enabled }}
             - --csi-driver=csi.headpond.dev
             {{- end }}
           env: {{- include "headpond.env" . | nindent 12 }}
