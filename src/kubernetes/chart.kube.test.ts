@@ -28,7 +28,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
       "-l",
       "app.kubernetes.io/name=headpond",
     );
-    return Object.fromEntries(items.map(({ metadata, data }) => [metadata?.name, data]));
+    return Object.fromEntries(items.map(({ metadata, data }) => [metadata?.name ?? "", data] as const));
   };
 
   /** Starts a pod that is configured as the manual says. */
