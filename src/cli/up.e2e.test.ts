@@ -1,7 +1,7 @@
 /** `up` with several masters in one process: founded, found again after kill -9, and grown from a single one. */
 
 import assert from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -94,5 +94,14 @@ test("what one master began grows to three, and nothing is copied by hand", { ti
     assert.equal((await up.start("--masters", "3")).length, 3);
     assert.deepEqual(await up.voters(), ["m1", "m2", "m3"]);
     assert.equal((await up.run("fs", "stat", "/kept")).code, 0);
+  });
+});
+
+test("--hub also applies to model names in commands, which the masters resolve", { timeout: 120_000 }, async () => {
+  await Up.use(async (up) => {
+    const config = join(up.directory, "config.yaml");
+    await writeFile(config, `hub:\n  endpoint: http://127.0.0.1:${await freePortBlock(1)}\n`);
+    await up.start("--config", config, "--hub", "off");
+    assert.match((await up.run("load", "hf://acme/tiny")).stderr, /hub.endpoint is off/);
   });
 });

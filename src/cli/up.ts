@@ -160,7 +160,6 @@ function workerConfig(options: UpOptions, index: number, masters: readonly Maste
     "gateways.s3": at(workerPorts.s3),
     "gateways.hf": at(workerPorts.hf),
     "gateways.files": at(workerPorts.files),
-    ...(options.hub === undefined ? {} : { "hub.endpoint": options.hub }),
   });
 }
 
@@ -227,7 +226,9 @@ function sharedConfig({ input, directory }: UpOptions): Config {
 }
 
 /** Throws `invalid` if the configuration has another value for a setting that `up` controls. */
-function configOf({ input, directory }: UpOptions, own: Partial<Record<SettingKey, unknown>>): Config {
+function configOf({ input, directory, hub }: UpOptions, node: Partial<Record<SettingKey, unknown>>): Config {
+  // Masters resolve model names and workers mirror the Hub, so both need it.
+  const own = hub === undefined ? node : { ...node, "hub.endpoint": hub };
   const load = (flags: ConfigInput["flags"]): LoadedConfig =>
     loadConfig({
       ...input,
