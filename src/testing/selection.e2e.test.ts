@@ -123,6 +123,9 @@ test("run gives an engine the selected files by name, leases them for its life, 
     } finally {
       engine.kill("SIGKILL");
     }
+    const signals = `for name in PIPE XFSZ; do sh -c "ulimit -c 0; kill -$name \\$\\$; echo $name is ignored"; done; echo end`;
+    const inherited = await runCli(["run", "acme/m@prod", ...flags, "--", "sh", "-c", signals], directory);
+    assert.equal(inherited.stdout, "end\n", inherited.stderr);
     const failed = await runCli(
       ["run", "acme/m@prod", "--with", "acme/absent", ...flags, "--", "echo", "started"],
       directory,

@@ -57,6 +57,8 @@ export async function execEngine(
   await context.clock.nextTurn();
   context.signal.throwIfAborted();
   const defined = Object.entries(environment).filter(([, value]) => value !== undefined);
+  // Node ignores these signals. An ignored signal stays ignored after exec, but a handled one gets its default action.
+  for (const signal of ["SIGPIPE", "SIGXFSZ"] as const) process.on(signal, () => undefined);
   process.execve?.(program, [...argv], Object.fromEntries(defined));
   throw new HeadpondError("unsupported", `this system cannot start ${program} in the place of another program`);
 }

@@ -1,17 +1,34 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { enginePackageOf, layoutOf, weightsOf, withModels } from "./engine-command.ts";
+import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
+import { enginePackageOf, layoutOf, selectionOf, withEnvironmentOptions, withModels } from "./engine-command.ts";
 
 const argv = (line: string): string[] => line.split(" ");
 
 test("the engine's command line decides which weights are loaded", () => {
-  const of = (line: string, word = "a/b"): string => weightsOf(argv(line), word, "a/b");
+  const of = (line: string, word = "a/b"): string => selectionOf(argv(line), word, "a/b").weights;
   assert.equal(of("vllm serve a/b --host 10.0.0.1:80 --url http://x/y:80"), "auto");
   assert.equal(of("vllm serve a/b --load_format=mistral"), "safetensors:consolidated");
-  assert.equal(of("/opt/bin/llama-server -m {model_dir}/x.gguf"), "gguf");
+  assert.equal(of("/opt/bin/llama-server -m /elsewhere/x.gguf"), "gguf");
   assert.equal(of("server --hf-repo=a/b:Q8_0"), "gguf:Q8_0");
   assert.equal(of("llama-server -hf a/b", "hf://a/b@v1:F16"), "gguf:F16");
   assert.equal(of("vllm serve hf://a/b", "hf://a/b"), "auto");
+});
+
+test("GGUF files that the command or llama.cpp's variables name are loaded instead of the default", () => {
+  const split = ["Q8_0/m-Q8_0-00001-of-00002.gguf", "Q8_0/m-Q8_0-00002-of-00002.gguf"];
+  const paths = ["m-Q4_K_M.gguf", "m-Q6_K.gguf", "m-I-Mini.gguf", "F16/model.gguf", "BF16/model.gguf", ...split];
+  const of = (line: string, environment = {}): string[] => {
+    const selection = selectionOf(withEnvironmentOptions(argv(line), environment), "a/b", "a/b");
+    return selectFiles(paths, normalizeSelection(selection) ?? {});
+  };
+  assert.deepEqual(of(`llama-server -m {model_dir}/${split[0]}`), split);
+  assert.deepEqual(of("vllm serve {model_dir}/BF16/model.gguf"), ["BF16/model.gguf"]);
+  assert.deepEqual(of("llama-server -hf a/b --hf-file m-I-Mini.gguf"), ["m-I-Mini.gguf"]);
+  assert.deepEqual(of(`llama-server -hf a/b -md {model_dir}/${split[0]}`), ["m-Q4_K_M.gguf", ...split]);
+  assert.deepEqual(of("start.sh", { LLAMA_ARG_HF_REPO: "a/b:Q6_K" }), ["m-Q6_K.gguf"]);
+  assert.deepEqual(of("llama-server", { LLAMA_ARG_HF_FILE: "m-Q6_K.gguf" }), ["m-Q6_K.gguf"]);
+  assert.deepEqual(of("llama-server -hf a/b", { LLAMA_ARG_HF_REPO: "a/b:Q6_K" }), ["m-Q4_K_M.gguf"]);
 });
 
 test("the engine and its layout are recognized in the spellings of vLLM and SGLang", () => {

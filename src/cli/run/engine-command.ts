@@ -11,6 +11,12 @@ const parallelOptions = [
   ["dp", ["-dp", "--data-parallel-size", "--dp", "--dp-size"]],
 ] as const;
 
+/** The options of llama.cpp that choose a model, by the variable that can replace each. */
+const llamaOptions = {
+  LLAMA_ARG_HF_REPO: ["--hf-repo", "-hf", "-hfr"],
+  LLAMA_ARG_HF_FILE: ["--hf-file", "-hff"],
+} as const;
+
 /** Splits off the quantization of `org/name:Q4_K_M`, which is how llama.cpp and vLLM name a GGUF file. */
 export function splitQuantization(word: string): { readonly model: string; readonly quantization?: string } {
   const [, model, quantization] = /^([^/].*\/.*):([\w.-]+)$/.exec(word) ?? [];
@@ -27,19 +33,62 @@ export function optionValue(argv: readonly string[], names: readonly string[]): 
   return value;
 }
 
-/** The `--weights` that this command reads. `name` is the model's Hub name. */
-export function weightsOf(argv: readonly string[], word: string, name: string | undefined): string {
+/** Appends the options that the engine takes from its environment. The command line has precedence. */
+export function withEnvironmentOptions(
+  argv: readonly string[],
+  environment: Readonly<Record<string, string | undefined>>,
+): string[] {
+  const options = Object.entries(llamaOptions).flatMap(([variable, names]) => {
+    const value = environment[variable];
+    return value && optionValue(argv, names) === undefined ? [names[0], value] : [];
+  });
+  return [...argv, ...options];
+}
+
+/** The files that this command reads. `name` is the model's Hub name. */
+export function selectionOf(
+  argv: readonly string[],
+  word: string,
+  name: string | undefined,
+): { readonly weights: string; readonly include: string[] } {
+  const model = mainGgufFile(argv);
+  const files = [...new Set([model ?? [], ...argv.map(ggufInModel)].flat())];
+  // A pattern for all parts of a split file. Patterns have no escapes, so `?` stands for special characters.
+  const include = files.map((file) => file.replace(/[[\]{}\\*]/g, "?").replace(/-\d{5}(?=-of-\d{5}\.)/, "-?????"));
+  // A file's name selects it as a quantization does, unless only its folder tells them apart: `Q8_0/model.gguf`.
+  const [stem, folder] = model?.slice(0, -".gguf".length).split("/").toReversed() ?? [];
+  const tag = /\d/.test(stem ?? "") ? stem : (folder ?? stem);
+  return { weights: weightsOf(argv, word, name, /^[\w.-]+$/.exec(tag ?? "")?.[0]), include };
+}
+
+/** The GGUF file that the command names as the model, as opposed to a projector, an adapter or a draft model. */
+function mainGgufFile(argv: readonly string[]): string | undefined {
+  const file = optionValue(argv, llamaOptions.LLAMA_ARG_HF_FILE);
+  if (file !== undefined) return /\.gguf$/i.test(file) ? file : undefined;
+  // `python -m` names a module, and `vllm serve` takes the model as an argument.
+  const places = [["-m"], ["--model", "--model-path"], ["serve"]];
+  return places.flatMap((names) => ggufInModel(optionValue(argv, names) ?? ""))[0];
+}
+
+/** The path in `{model_dir}/PATH.gguf`, if the argument has one. */
+function ggufInModel(arg: string): string[] {
+  const [, path = ""] = arg.split(`${directoryPlaceholder}/`);
+  return /\.gguf$/i.test(path) ? [path] : [];
+}
+
+function weightsOf(argv: readonly string[], word: string, name: string | undefined, fileTag?: string): string {
   const named = argv
     .map((each) => splitQuantization(each.replace(/^--[\w-]+=/, "")))
     .filter(({ model }) => model === name);
   const quantization = [splitQuantization(word), ...named].find(
     (each) => each.quantization !== undefined,
   )?.quantization;
-  if (quantization !== undefined) return `gguf:${quantization}`;
+  const tag = quantization ?? fileTag;
+  if (tag !== undefined) return `gguf:${tag}`;
   const format = optionValue(argv, ["--load-format"]);
   if (format === "mistral") return "safetensors:consolidated";
   const isLlamaCpp =
-    /^llama(?:-|$)/.test(basename(argv[0] ?? "")) || optionValue(argv, ["-hf", "--hf-repo"]) !== undefined;
+    /^llama(?:-|$)/.test(basename(argv[0] ?? "")) || optionValue(argv, llamaOptions.LLAMA_ARG_HF_REPO) !== undefined;
   return isLlamaCpp || format === "gguf" ? "gguf" : "auto";
 }
 

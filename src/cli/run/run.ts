@@ -16,7 +16,14 @@ import { modelHelp } from "../core/help.ts";
 import { resolveModel } from "../core/hub-path.ts";
 import { workerHere } from "../core/model-directory.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
-import { directoryPlaceholder, optionValue, splitQuantization, weightsOf, withModels } from "./engine-command.ts";
+import {
+  directoryPlaceholder,
+  optionValue,
+  selectionOf,
+  splitQuantization,
+  withEnvironmentOptions,
+  withModels,
+} from "./engine-command.ts";
 import { engineKey } from "./engine-key.ts";
 import { type CachedModel, hubCacheEnvironment, makeHubCache } from "./hub-cache.ts";
 import { addLeaseHolder, startLeaseHolder } from "./lease-holder.ts";
@@ -79,10 +86,13 @@ async function provide(
   flags: Flags,
   models: EngineModel[],
 ): Promise<EngineModel> {
-  const options = models.length === 0 ? argv : [];
+  const options = models.length === 0 ? withEnvironmentOptions(argv, process.env) : [];
   const worker = await workerHere(context);
   const resolved = await resolveModel(context, withRevision(splitQuantization(word).model, options));
-  const selection = selectionOfFlags(flags, weightsOf(options, word, resolved.name));
+  const { weights, include } = selectionOf(options, word, resolved.name);
+  const patterns = [...((flags["include"] as string[] | undefined) ?? []), ...include];
+  // An explicit `--weights` replaces what the engine's command names.
+  const selection = selectionOfFlags(flags["weights"] === undefined ? { ...flags, include: patterns } : flags, weights);
   const holder = `${basename(argv[0] ?? "")}, pid ${process.pid}`;
   const leased = await loadAndLease(context, resolved, { worker, holder, ...selection });
   const { directory, commit } = leased;
