@@ -11,9 +11,9 @@ import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kube
 
 type Rendered = V1ConfigMap & { readonly spec?: { readonly template?: { readonly spec: V1PodSpec } } };
 
-function template(values: Values): Promise<string> {
+function template(values: Values, release = "cache", namespace = "ml"): Promise<string> {
   const input = JSON.stringify({ image: { repository: "registry.example/headpond", tag: "new" }, ...values });
-  const args = ["template", "cache", chartDirectory, "--namespace", "ml", "--values", "-"];
+  const args = ["template", release, chartDirectory, "--namespace", namespace, "--values", "-"];
   return run(join(toolsDirectory, "bin/helm"), args, { input });
 }
 
@@ -46,6 +46,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       [{ image: {} }, /set image\.repository/],
       [{ cache: { hostpath: "/mnt" } }, /hostpath/],
       [{ masters: { replicas: 2 } }, /replicas/],
+      [{ podLabels: { "app.kubernetes.io/name": "x" } }, /remove app\.kubernetes\.io\/name from podLabels/],
       [{ config: { worker: { files: "off" } } }, /the CSI driver needs config\.worker\.files/],
       [{ grants: [{ serviceAccount: "vllm", right: "read", path: "/" }] }, /namespace/],
       [
@@ -55,6 +56,42 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     ] as const) {
       await assert.rejects(template(values), message);
     }
+  });
+
+  test("give valid names to the Services of any release", async () => {
+    for (const release of ["headpond-0.3", "1cache", `${"a".repeat(38)}--${"b".repeat(13)}`]) {
+      const names = parseAllDocuments(await template({}, release))
+        .filter((document) => document.get("kind") === "Service")
+        .map((document) => String(document.getIn(["metadata", "name"])));
+      assert.equal(new Set(names).size, 5);
+      for (const name of names) assert.match(name, /^[a-z][a-z0-9-]{0,61}[a-z0-9]$/);
+    }
+  });
+
+  test("quote a namespace that looks like a number", async () => {
+    const optional = {
+      metrics: { podMonitor: true, alerts: true, dashboards: true },
+      mounts: [{ path: "/models", uri: "s3://bucket" }],
+      tls: { issuerRef: { name: "ca" } },
+    };
+    for (const values of [{}, optional]) {
+      const found = (await template(values, "cache", "2024")).match(/namespace: "?2024"?/g);
+      assert.deepEqual(new Set(found), new Set(['namespace: "2024"']));
+    }
+  });
+
+  test("accept the conventions of other charts", async () => {
+    const digest = `sha256:${"0".repeat(64)}`;
+    const { config, master } = await render({
+      enabled: true,
+      image: { repository: "registry.example/headpond", tag: digest },
+      cache: { hostPath: ["/mnt/a", "/mnt/a/"], capacity: "1Ti", reserve: "10Gi" },
+      podLabels: null,
+      podAnnotations: null,
+      config: null,
+    });
+    assert.equal(master?.containers[0]?.image, `registry.example/headpond@${digest}`);
+    assert.deepEqual(config("worker")["worker.dirs"], [{ path: "/mnt/a/cache-headpond", capacityBytes: 2 ** 40 }]);
   });
 
   test("give the program settings that it accepts", async () => {

@@ -3,7 +3,7 @@
 image:
   # Required: where you pushed the image built from deploy/Containerfile.
   repository: ""
-  # Default: the chart's appVersion.
+  # A tag, or a digest (sha256:...). Default: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with registry credentials.
@@ -22,7 +22,7 @@ gpuNodeLabels:
 cache:
   # The mount point of each node's cache disk, or a list of them. The cache is in a subdirectory named after the release.
   hostPath: /var/cache
-  # Maximum size on each disk, e.g. 2TiB. Default: the free space, less the reserve.
+  # Maximum size on each disk, e.g. 2TiB or 2Ti. Default: the free space, less the reserve.
   capacity: ""
   # Space left free on each disk. The kubelet deletes images below 15 % and evicts pods below 10 %, so lower this only
   # on a disk that the kubelet does not use.
@@ -64,6 +64,7 @@ masters:
   replicas: 3
   # Overrides image.tag, to upgrade the workers before the masters.
   imageTag: ""
+  # Kubernetes refuses to change these in an upgrade. To grow a volume, edit its claim.
   storage:
     size: 50Gi
     # Default: the cluster's default StorageClass.

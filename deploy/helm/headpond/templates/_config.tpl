@@ -1,5 +1,10 @@
 {{/* The headpond.yaml of masters and of workers. `config` in the values overrides both. */}}
 
+{{/* A size for Headpond, which spells Kubernetes' 500Gi as 500GiB. */}}
+{{- define "headpond.size" -}}
+{{ regexReplaceAll "i$" . "iB" | quote }}
+{{- end -}}
+
 {{- define "headpond.commonConfig" -}}
 cluster:
   name: {{ include "headpond.name" . }}
@@ -61,12 +66,12 @@ worker:
   data: "[::]:7080"
   http: "[::]:7081"
   files: ready
-  reserve: {{ .Values.cache.reserve | quote }}
+  reserve: {{ include "headpond.size" .Values.cache.reserve }}
   dirs:
     {{- range include "headpond.cacheDirectories" . | fromJsonArray }}
     - path: {{ . | quote }}
       {{- with $.Values.cache.capacity }}
-      capacity: {{ . | quote }}
+      capacity: {{ include "headpond.size" . }}
       {{- end }}
     {{- end }}
 gateways:
@@ -75,9 +80,9 @@ gateways:
 {{- end -}}
 
 {{- define "headpond.masterConfig" -}}
-{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.masterSettings" . | fromYaml) (deepCopy .Values.config) | toYaml }}
+{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.masterSettings" . | fromYaml) (.Values.config | default dict | deepCopy) | toYaml }}
 {{- end -}}
 
 {{- define "headpond.workerConfig" -}}
-{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.workerSettings" . | fromYaml) (deepCopy .Values.config) | toYaml }}
+{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.workerSettings" . | fromYaml) (.Values.config | default dict | deepCopy) | toYaml }}
 {{- end -}}

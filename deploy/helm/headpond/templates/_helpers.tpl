@@ -1,6 +1,15 @@
-{{/* The prefix of all names. Short enough for the suffixes of a StatefulSet and a CronJob. */}}
+{{/*
+The prefix of all names. Short enough for the suffixes of a StatefulSet and a CronJob. Unlike a release's name, a
+Service's cannot contain a dot or start with a digit.
+*/}}
 {{- define "headpond.name" -}}
-{{- ternary .Release.Name (printf "%s-headpond" .Release.Name) (contains "headpond" .Release.Name) | trunc 40 | trimSuffix "-" -}}
+{{- $name := .Release.Name | replace "." "-" -}}
+{{- if regexMatch "^[0-9]" $name -}}
+{{- $name = printf "headpond-%s" $name -}}
+{{- else if not (contains "headpond" $name) -}}
+{{- $name = printf "%s-headpond" $name -}}
+{{- end -}}
+{{- $name | trunc 40 | trimAll "-" -}}
 {{- end -}}
 
 {{/* The prefix of cluster-scoped objects, which must not collide between namespaces. */}}
@@ -55,12 +64,13 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- range ternary $disks (list $disks) (kindIs "slice" $disks) -}}
 {{- $directories = append $directories (clean (printf "%s/%s" . (include "headpond.name" $))) -}}
 {{- end -}}
-{{- toJson $directories -}}
+{{- toJson (uniq $directories) -}}
 {{- end -}}
 
 {{/* A container's image. */}}
 {{- define "headpond.image" -}}
-image: "{{ required "set image.repository to where you pushed the image built from deploy/Containerfile" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+image: "{{ required "set image.repository to where you pushed the image built from deploy/Containerfile" .Values.image.repository }}{{ ternary "@" ":" (hasPrefix "sha256:" $tag) }}{{ $tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end -}}
 
@@ -92,17 +102,16 @@ securityContext:
 {{/* The labels and annotations of a pod that uses a role's settings. Takes (list $ COMPONENT ROLE). */}}
 {{- define "headpond.podMetadata" -}}
 {{- $ := first . -}}
-labels:
-  {{- include "headpond.labels" (initial .) | nindent 2 }}
-  {{- with $.Values.podLabels }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
-annotations:
-  checksum/config: {{ include (printf "headpond.%sConfig" (last .)) $ | sha256sum }}
-  kubectl.kubernetes.io/default-container: {{ index . 1 }}
-  {{- with $.Values.podAnnotations }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
+{{- $labels := $.Values.podLabels | default dict -}}
+{{- range $key, $_ := include "headpond.selector" (initial .) | fromYaml -}}
+{{- if hasKey $labels $key -}}
+{{- fail (printf "remove %s from podLabels: the chart selects its pods by this label" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- $checksum := include (printf "headpond.%sConfig" (last .)) $ | sha256sum -}}
+{{- $annotations := dict "checksum/config" $checksum "kubectl.kubernetes.io/default-container" (index . 1) -}}
+labels: {{- mergeOverwrite (include "headpond.labels" (initial .) | fromYaml) $labels | toYaml | nindent 2 }}
+annotations: {{- mergeOverwrite $annotations ($.Values.podAnnotations | default dict) | toYaml | nindent 2 }}
 {{- end -}}
 
 {{/* The volumes with a role's settings and certificate. Takes (list $ ROLE). */}}

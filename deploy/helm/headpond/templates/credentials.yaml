@@ -22,7 +22,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-{{ $role }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   secretName: {{ $secret }}
@@ -64,7 +64,7 @@ kind: RoleBinding
 metadata: {{- toYaml $metadata | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $metadata.name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $metadata.name }}, namespace: {{ $.Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $metadata.name }}, namespace: {{ $.Release.Namespace | quote }} }
 ---
 apiVersion: batch/v1
 {{- $spec := include "headpond.credentialsJob" (dict "root" $ "account" $metadata.name "args" $args) }}

@@ -1,5 +1,5 @@
 {{- if .Values.csi.enabled -}}
-{{- if ne (dig "worker" "files" "ready" .Values.config | toString) "ready" -}}
+{{- if ne (dig "worker" "files" "ready" (.Values.config | default dict) | toString) "ready" -}}
 {{- fail "the CSI driver needs config.worker.files: ready; set csi.enabled to false to run without it" -}}
 {{- end -}}
 apiVersion: storage.k8s.io/v1

@@ -4,7 +4,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
   annotations: {{ toJson .Values.serviceAccountAnnotations }}
 ---
@@ -12,7 +12,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 data:
   headpond.yaml: |
@@ -22,7 +22,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}s
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   clusterIP: None
@@ -37,7 +37,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-{{ $i }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   # Masters must reach each other before any of them is ready.
@@ -54,7 +54,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -66,7 +66,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   serviceName: {{ $name }}s

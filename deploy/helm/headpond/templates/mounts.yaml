@@ -4,7 +4,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-mounts
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" (list . "mounts") | nindent 4 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade

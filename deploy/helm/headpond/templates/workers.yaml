@@ -6,7 +6,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
   annotations: {{ toJson .Values.serviceAccountAnnotations }}
 ---
@@ -30,7 +30,7 @@ metadata:
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $globalName }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }} }
 {{- if not .Values.workers.priorityClassName }}
 ---
 apiVersion: scheduling.k8s.io/v1
@@ -46,7 +46,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 data:
   headpond.yaml: |
@@ -57,7 +57,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "headpond.name" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   internalTrafficPolicy: Local
@@ -67,7 +67,7 @@ spec:
   ports:
     - { name: hf, port: 7083 }
     - { name: files, port: 7084 }
-    {{- with dig "gateways" "s3" "" .Values.config }}
+    {{- with dig "gateways" "s3" "" (.Values.config | default dict) }}
     - { name: s3, port: {{ splitList ":" . | last }} }
     {{- end }}
 ---
@@ -75,7 +75,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "headpond.labels" $component | nindent 4 }}
 spec:
   selector:
