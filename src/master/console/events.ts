@@ -1,4 +1,4 @@
-/** What has changed: this master's events, and its audit log for administrators. */
+/** The events view: this master's events, and its audit log for administrators. */
 
 import type { ClusterEvent } from "../../base/status/summaries.ts";
 import {

@@ -1,4 +1,4 @@
-/** What is wrong with the cluster, worst first. Pure. The rules are those of `doctor` that a master can check itself. */
+/** Finds the cluster's problems, worst first. Pure. The rules are those of `doctor` that a master can check itself. */
 
 import type { ClusterStatus, JobStatus } from "../../base/cluster.ts";
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
