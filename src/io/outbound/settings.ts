@@ -1,5 +1,5 @@
 /**
- * How this process connects to servers outside the cluster: which proxies it uses and which CAs it trusts. The settings
+ * Settings for connections to servers outside the cluster: the proxies to use and the CAs to trust. The settings
  * are plain data, so they can be posted to other threads. Connections inside the cluster have none.
  */
 

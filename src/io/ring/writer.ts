@@ -111,7 +111,7 @@ export class RingWriter {
     return this.#writes;
   }
 
-  /** Brings the current block's hashes up to date, whoever received its bytes. */
+  /** Brings the current block's hashes up to date, whichever source sent its bytes. */
   #hash(): BlockHashes {
     const { ring, block } = this;
     const bytes = ring.bytesOf(block);

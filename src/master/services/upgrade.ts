@@ -27,7 +27,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       level: 7,
       release: "0.3.0",
       enables:
-        "file selections in loads and policies, policies with owners or worker labels, serving Hub models through outages and deletions, changing hub.* settings",
+        "file selections in loads and policies, policies with owners or worker labels, serving Hub models through outages and deletions, changing hub.* settings, read leases",
     },
   ];
 

@@ -97,7 +97,7 @@ function parseCredentials(text: string): Credentials {
   throw notCredentials();
 }
 
-/** Whoever may create a mount must not be able to run programs on the cluster's machines. */
+/** A user who may create a mount must not be able to run programs on the cluster's machines. */
 function withoutProgram(credentials: Credentials): Credentials {
   const source = credentials["credential_source"] as { readonly executable?: unknown } | undefined;
   if (source?.executable === undefined) return credentials;
