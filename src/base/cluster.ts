@@ -325,6 +325,8 @@ export const LoadPlan = Type.Object({
   skipped: Type.Optional(Type.Object({ files: Count, bytes: Count })),
   /** For a load without a selection: the size of one copy with `weights: "auto"`, if that is smaller. */
   autoBytes: Type.Optional(Count),
+  /** Patterns of the selection that match no file, if any. */
+  unmatched: Type.Optional(Type.Array(Type.String())),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 

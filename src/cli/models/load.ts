@@ -237,6 +237,8 @@ export function showPlan(context: Context, plan: LoadPlan): void {
   }
   if (plan.egress !== undefined) showLinks(context, plan.egress, plan.unpriced ?? []);
   for (const link of plan.unpriced ?? []) output.line(describeUnpricedLink(link));
+  for (const pattern of plan.unmatched ?? [])
+    output.line(`warning: the pattern '${pattern}' matches no file; write e.g. '*.pth' or 'original/*'`);
   for (const { message } of plan.exceeded ?? []) output.line(message);
   for (const problem of plan.problems) output.line(`cannot: ${problem}`);
 }

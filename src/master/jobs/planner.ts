@@ -14,7 +14,7 @@ import type { Path } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import { selectedInTree, sizeOf } from "../models/subsets.ts";
+import { selectedInTree, sizeOf, unmatchedPatterns } from "../models/subsets.ts";
 import type { JobFiles } from "../models/tree-files.ts";
 import { type JobDocument, type JobSeed, packVersions, unplanned, writeJobDocument } from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
@@ -25,7 +25,7 @@ import { type EstimateInputs, estimateLoad } from "./estimate.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
 
-/** Larger loads get no estimate for `weights: "auto"`, because it is computed without yielding. */
+/** Larger loads get no estimate for `weights: "auto"` and no check of their patterns, because both are computed without yielding. */
 const autoEstimateFilesMax = 10_000;
 
 export type JobPlannerDependencies = {
@@ -198,7 +198,10 @@ export class JobPlanner {
     const all = await this.#deps.files.collect(path, this.#filesMax, signal);
     const selected = selection === undefined ? all : this.#select(path, all, selection);
     const files = distinct(selected);
-    const savings = selection === undefined ? this.#autoEstimate(path, all) : { skipped: skippedOf(all, files) };
+    const savings =
+      selection === undefined
+        ? this.#autoEstimate(path, all)
+        : { skipped: skippedOf(all, files), ...this.#unmatched(path, all, selection) };
     const live = this.#plannedWorkers(to);
     const { blockMap, slices } = this.#deps;
     const budget = this.#deps.originBudgetOf?.(path);
@@ -225,6 +228,12 @@ export class JobPlanner {
 
   #select(path: Path, files: readonly FileDescriptor[], selection: FileSelection): FileDescriptor[] {
     return selectedInTree({ path, files }, this.#deps.rootsOf(files), selection);
+  }
+
+  #unmatched(path: Path, files: readonly FileDescriptor[], selection: FileSelection): Pick<LoadPlan, "unmatched"> {
+    if (files.length > autoEstimateFilesMax) return {};
+    const unmatched = unmatchedPatterns({ path, files }, this.#deps.rootsOf(files), selection);
+    return unmatched.length === 0 ? {} : { unmatched };
   }
 
   #autoEstimate(path: Path, files: readonly FileDescriptor[]): Pick<LoadPlan, "autoBytes"> {

@@ -71,6 +71,20 @@ export function selectedInTree(tree: ModelFiles, roots: ReadonlySet<Path>, selec
   );
 }
 
+/** The patterns of `--include` and `--exclude` that match no file of the tree, which are probably mistyped. */
+export function unmatchedPatterns(
+  tree: ModelFiles,
+  roots: ReadonlySet<Path>,
+  { include = [], exclude = [] }: FileSelection,
+): string[] {
+  const paths = tree.files.map(({ path }) => {
+    const root = modelOf(path, roots);
+    const base = root !== undefined && isWithin(root, tree.path) ? root : tree.path;
+    return relativePath(path, base) || baseName(path);
+  });
+  return [...include, ...exclude].filter((pattern) => selectFiles(paths, { include: [pattern] }).length === 0);
+}
+
 export function sizeOf(files: readonly FileDescriptor[]): number {
   return files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
 }
