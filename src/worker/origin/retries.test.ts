@@ -49,3 +49,20 @@ test("a read succeeds if only the block's owner cannot read the origin", async (
     assert.ok(succeeded >= 2, `${succeeded} reads succeeded`);
   });
 });
+
+test("a response that cannot be used counts as an origin failure, so that clients stop retrying", async () => {
+  await withCluster(async (cluster) => {
+    let reads = 0;
+    cluster.memory.read = async () => {
+      reads++;
+      throw new HeadpondError("unsupported", "the server ignores ranges");
+    };
+    const { file } = cluster.addFile(1000);
+    for (const worker of await cluster.addWorkers(4)) {
+      reads = 0;
+      const text = await cluster.getBytes(worker, file.id).then(() => "", String);
+      assert.match(text, /ignores ranges.*"originFailures":[1-3]/);
+      assert.ok(reads <= 3, `${reads} reads`);
+    }
+  });
+});

@@ -133,6 +133,8 @@ export async function readOrigin(
         continue;
       }
       attempts += Number(error.details?.["attempts"] ?? 1);
+      // Unmarked, a response that can never be used would be requested by every worker until the client times out.
+      if (error.code === "unsupported") throw withOriginFailures(error, 1);
       if (!error.retryable || (isStoreSilent(error) && attempts >= silentAttemptsMax)) throw error;
       // Any other code means that the store could not be opened, which says nothing about the origin.
       const isOfOrigin = error.code === "under-store" || error.code === "timeout";
