@@ -14,6 +14,7 @@ import { filesOpen } from "./files-open.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
+import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
 import { hubListing } from "./hub-listing.ts";
 import { journals } from "./journals.ts";
@@ -45,6 +46,7 @@ const benchmarks: readonly Benchmark[] = [
   readThreads,
   filesRead,
   filesOpen,
+  fuse,
   podStart,
   s3Read,
   s3Clients,

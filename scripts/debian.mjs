@@ -45,6 +45,7 @@ const programs = [
     purpose: "copies compared by what is served",
     gates: ["e2e", "system", "soak", "bench"],
   },
+  { package: "fuse3", program: "fusermount3", purpose: "FUSE mounts without root", gates: ["system", "bench"] },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
   { package: "prometheus", program: "promtool", purpose: "alert rules and dashboards", gates: ["system"] },

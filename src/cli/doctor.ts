@@ -17,6 +17,7 @@ import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { describeUnpricedMount } from "./egress/unpriced.ts";
+import { checkMounts } from "./fuse/check-mounts.ts";
 import { version } from "./version.ts";
 
 const workersNamedMax = 10;
@@ -34,7 +35,7 @@ export function addDoctor({ program, signal }: Commands): void {
     details:
       "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
   }).run(signal, async (context) => {
-    const findings = [checkNode(), checkConfig(context), ...(await checkCluster(context))];
+    const findings = [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkCluster(context))];
     context.output.list(findings, [
       { title: "CHECK", value: (row) => row.check },
       { title: "STATE", value: (row) => context.output.state(row.state) },

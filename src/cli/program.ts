@@ -27,6 +27,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["fs"], load: async () => (await import("./fs/copy.ts")).addFsCopy },
   { names: ["load", "free"], load: async () => (await import("./models/load.ts")).addLoad },
   { names: ["run", "hold-leases"], load: async () => (await import("./run/run.ts")).addRun },
+  { names: ["fuse"], load: async () => (await import("./fuse/fuse.ts")).addFuse },
   { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
   { names: ["estimate"], load: async () => (await import("./models/estimate.ts")).addEstimate },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },

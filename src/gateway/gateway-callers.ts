@@ -17,6 +17,7 @@ import {
 import type { CallerRates } from "../base/auth/caller-rates.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
@@ -268,6 +269,12 @@ export class GatewayCaller implements Rights {
   requireMember(): void {
     if (this.maySee(rootPath)) return;
     throw this.isAnonymous ? needsToken("this resource") : refused("read", rootPath, this);
+  }
+
+  /** Requires `read`, and the Hub's consent for a file from there. The path need not have this file any more. */
+  async requireBytes(path: Path, mount: MountId, hubToken: string | undefined): Promise<void> {
+    this.require("read", path);
+    if (this.#identity !== undefined) await this.#shared.hub.of(hubToken).require(path, mount, "bytes");
   }
 
   /** Throws `unauthenticated` for an anonymous caller without the permission, and `denied` for any other. */

@@ -37,7 +37,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
   base: ["models", "egress", "auth", "status"],
-  io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "memory"],
+  io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "fuse", "memory"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
@@ -49,9 +49,22 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
     ...["verify", "masters", "loads", "writes", "bench", "serve"],
   ],
-  gateway: ["hub", "s3"],
+  gateway: ["hub", "s3", "fuse"],
   kubernetes: ["controller", "csi"],
-  cli: ["core", "roles", "fs", "journal", "egress", "security", "artifacts", "models", "run", "kubernetes", "bench"],
+  cli: [
+    "core",
+    "roles",
+    "fs",
+    "journal",
+    "egress",
+    "security",
+    "artifacts",
+    "models",
+    "run",
+    "fuse",
+    "kubernetes",
+    "bench",
+  ],
 };
 
 const foldersWithNode = ["io", "cli", "testing"];

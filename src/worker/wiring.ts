@@ -69,6 +69,7 @@ import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
 import { FileRoutes } from "./serve/file-routes.ts";
 import { workerHandlers } from "./serve/handlers.ts";
+import { HeldFiles } from "./serve/held-files.ts";
 import { leaseHandlers } from "./serve/lease-handlers.ts";
 import { ObjectRoutes } from "./serve/object-routes.ts";
 import { PeerRoutes } from "./serve/peer-routes.ts";
@@ -484,7 +485,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       if (outcome.ok) readAhead.add(cache.get(outcome.id));
     },
   });
-  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads };
+  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads, scheduler };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
@@ -613,7 +614,9 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     threads: given.threads,
     httpLimits: limits.http,
   });
-  return { reader, server, written, copies };
+  const onHit = (bytes: number): void => metrics.readBytes(bytes, true);
+  const heldFiles = new HeldFiles({ ...fetching, cache, threads: given.threads, onHit });
+  return { reader, heldFiles, server, written, copies };
 }
 
 function makeBottleneck({ clock, machine }: Given, metrics: WorkerMetrics, fetcher: Fetcher): Bottleneck | undefined {

@@ -23,6 +23,7 @@ import type { Order } from "./masters/master-links.ts";
 import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
 import { AccessState } from "./serve/access-state.ts";
+import type { HeldFiles } from "./serve/held-files.ts";
 import type { Reader } from "./serve/reader.ts";
 import type { WorkerReport } from "./status.ts";
 import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
@@ -36,6 +37,7 @@ export class Worker {
   readonly members: Members;
   readonly fetcher: Fetcher;
   readonly reader: Reader;
+  readonly heldFiles: HeldFiles;
   readonly pace: Pace;
   readonly claims: Claims;
   readonly loads: Pick<LoadRunner, "prefer">;
@@ -68,6 +70,7 @@ export class Worker {
     this.members = this.#parts.peering.members;
     this.fetcher = this.#parts.fetching.fetcher;
     this.reader = this.#parts.serving.reader;
+    this.heldFiles = this.#parts.serving.heldFiles;
     this.pace = this.#parts.peering.pace;
     this.loads = this.#parts.fetching.loads;
     this.claims = this.#parts.fetching.claims;

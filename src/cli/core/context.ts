@@ -150,7 +150,7 @@ export class Context {
   /** Creates an additional client with the configured certificate and the token for these masters. */
   connect(options: ConnectOptions): HeadpondClient {
     const tls = this.tls();
-    const token = options.token ?? this.#token();
+    const token = options.token ?? this.token();
     return connect({
       clientName: localUser(),
       onFeatureLevelRaised: (change) => this.output.note(`this command ${describeRaise(change)}`),
@@ -161,7 +161,7 @@ export class Context {
   }
 
   /** A token is sent only to its own cluster, so the environment's token is not used for a named cluster. */
-  #token(): ConnectOptions["token"] {
+  token(): ConnectOptions["token"] {
     const masters = this.masters();
     const cluster = this.#chosen();
     return cluster === undefined ? tokenFor(masters) : (tokenOfCluster(cluster) ?? savedToken(masters));

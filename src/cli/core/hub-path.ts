@@ -95,7 +95,7 @@ export async function modelPattern(context: Context, text: string): Promise<Path
 }
 
 /** Finds the token as huggingface_hub does: `HF_TOKEN`, else the file of `hf auth login`. */
-function userHubToken(environment: NodeJS.ProcessEnv): string | undefined {
+export function userHubToken(environment: NodeJS.ProcessEnv): string | undefined {
   const { HF_TOKEN, HUGGING_FACE_HUB_TOKEN, HF_TOKEN_PATH, HF_HOME, XDG_CACHE_HOME } = environment;
   let text = (HF_TOKEN || HUGGING_FACE_HUB_TOKEN || "").trim();
   try {

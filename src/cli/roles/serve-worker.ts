@@ -35,6 +35,7 @@ import { hubSettingsOf } from "../core/hub-path.ts";
 import { version } from "../version.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
+import { serveFuse } from "./serve-fuse.ts";
 import { openS3 } from "./serve-s3.ts";
 import { modelCatalogue } from "./shown-models.ts";
 import { openThreads, type WorkerThreads } from "./worker-threads.ts";
@@ -55,11 +56,13 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     return known.callers?.find(own === undefined ? {} : { token: own });
   };
   const metrics = makeMetrics(runtime);
+  let fuse: Awaited<ReturnType<typeof serveFuse>>;
+  const announced = () => (fuse === undefined ? addresses : { ...addresses, fuse: fuse.socket });
   const worker = await startWorker(config, runtime, {
     metrics,
     threads,
     host,
-    gateways: () => addresses,
+    gateways: announced,
     callerOf,
   }).catch(async (error: unknown) => {
     // Its threads would keep the process alive.
@@ -70,7 +73,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const { audit, rates } = makeAudit(config, runtime, config["worker.dirs"][0]?.path ?? "");
   let client: HeadpondClient | undefined;
   const close = async (): Promise<void> => {
-    await Promise.all(gateways.map((gateway) => gateway.close()));
+    await Promise.all([fuse?.close(), ...gateways.map((gateway) => gateway.close())]);
     await audit.close();
     await client?.close();
     await worker.close();
@@ -106,6 +109,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
     }
+    fuse = await serveFuse(config, runtime, { client, callers, worker, metrics });
     // The worker may have registered before its gateways had ports.
     worker.announce();
     worker.showModels(modelCatalogue(client, worker.id));

@@ -138,7 +138,7 @@ export const worker: View = async (visit) => {
           ["Drain", drain && `${drain.state}; ${formatBytes(drain.bytes)} are only here`],
           ["Read from origins", formatBytes(status.originBytes)],
           ...Object.entries({ data: status.data, http: status.http, ...status.gateways }).map(
-            ([name, at]) => [`Port ${name}`, html`<code>${at}</code>`] as const,
+            ([name, at]) => [name === "fuse" ? "FUSE socket" : `Port ${name}`, html`<code>${at}</code>`] as const,
           ),
           [
             "Labels",

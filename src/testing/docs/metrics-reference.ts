@@ -4,6 +4,7 @@
  */
 
 import { makeMetrics } from "../../cli/roles/serve.ts";
+import { FuseMetrics } from "../../gateway/fuse/metrics.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
@@ -38,6 +39,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addHubMetrics(metrics, inert()),
     addBudgetMetrics(metrics, inert()),
   ],
+  "FUSE mounts": (metrics) => [new FuseMetrics(metrics, inert())],
   "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
   "CSI driver": (metrics) => [new CsiMetrics(metrics)],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],

@@ -1,0 +1,223 @@
+/** `fuse mount|unmount|status`: the namespace or one model as a local, read-only directory. */
+
+import { spawn } from "node:child_process";
+import { closeSync, openSync, readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { explainSystemError } from "../../base/system-errors.ts";
+import { decodeTextFile } from "../../base/text-file.ts";
+import { formatBytes, formatDuration } from "../../base/units.ts";
+import { handedDescriptor } from "../../gateway/fuse/create-mount.ts";
+import type { MountCredentials, MountStatus } from "../../gateway/fuse/messages.ts";
+import { parseMountOptions } from "../../gateway/fuse/options.ts";
+import type { Problem } from "../../gateway/fuse/session.ts";
+import { requireLinux } from "../../io/fuse/linux.ts";
+import { detachFileSystem } from "../../io/fuse/mounting.ts";
+import { createLogger } from "../../io/pino-logger.ts";
+import { type Commands, leaf } from "../core/command.ts";
+import type { Context } from "../core/context.ts";
+import { userHubToken } from "../core/hub-path.ts";
+import { keep } from "./keep.ts";
+import { Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
+
+type Flags = Readonly<Record<string, unknown>>;
+type Outcome = { readonly status: MountStatus } | { readonly error: unknown };
+
+const runDirectoryHelp =
+  "Directory of the keepers' sockets and log (default: /run/headpond, or $XDG_RUNTIME_DIR/headpond)";
+const mountDetails = `A model is shown at one commit for the life of the mount. Engines can start at once: reads wait for their bytes, and the first read of a shard loads the model. Restarting the worker pauses the mount without failing any call.
+
+Options for -o:
+  prefetch=model|file|off  What the first read of a file's body loads (default: model)
+  passthrough=on|off       Let the kernel read complete files from the cache (default: on)
+  live                     Show files as they are now, without commits and links
+  patience=DURATION        How long a call waits through an outage (default: 10m)
+  cache=DURATION           How long names and attributes are cached (default: 1s)
+  uid=N,gid=N              Owner of all files (default: the user who mounts)
+  allow_other=on|off       Let other users in (default: on for root)
+  ready=DIR                Without passthrough, link READY models to the worker's files/ at DIR`;
+
+export function addFuse({ program, signal }: Commands): void {
+  const fuse = program.command("fuse").description("Mount the namespace or a model as a local directory");
+  const example = "headpond fuse mount /mnt/model hf://org/name";
+  leaf(fuse, "mount", "Mount the namespace, a directory or a model, read-only", example, { details: mountDetails })
+    .argument("<dir>", "Existing local directory, or /dev/fd/N for a FUSE descriptor that is already mounted")
+    .argument("[path]", "Path, org/name or hf://org/name, optionally with @alias, @tag or @commit", "/")
+    .option("-o, --option <options>", "Comma-separated mount options", (text, all?: string[]) => [...(all ?? []), text])
+    .option("-f, --foreground", "Stay in the foreground, and unmount on SIGINT or SIGTERM")
+    .option("--takeover", "Replace the running keeper of the mount without interrupting it, e.g. after an upgrade")
+    .option(
+      "--token-file <file>",
+      "File with the mount's token, read again when it changes (default: this user's token)",
+    )
+    .option("--socket <path>", "The worker's fuse.sock (default: that of this machine's worker)")
+    .option("--run-dir <dir>", runDirectoryHelp)
+    .run(signal, mount);
+  leaf(fuse, "unmount", "Unmount a FUSE mount", "headpond fuse unmount /mnt/model", { isCluster: true })
+    .argument("<dir>", "The mounted directory")
+    .option("--force", "Unmount even if it is in use, and fail all further calls, also in containers")
+    .option("--run-dir <dir>", runDirectoryHelp)
+    .run(signal, unmount);
+  leaf(fuse, "status", "Show this machine's FUSE mounts and their errors", "headpond fuse status", {
+    isCluster: true,
+    isDefault: true,
+    details: "Exits with 4 if a mount is not being served.",
+  })
+    .argument("[dir]", "Show only this mount")
+    .option("--run-dir <dir>", runDirectoryHelp)
+    .run(signal, status);
+}
+
+async function mount(context: Context, flags: Flags, word: string, source: string): Promise<void> {
+  const isChild = process.send !== undefined;
+  try {
+    const options = parseMountOptions((flags["option"] as string[] | undefined) ?? []);
+    const linux = await requireLinux();
+    const keepers = new Keepers(linux, flags["runDir"] as string | undefined);
+    keepers.prepare();
+    const isHanded = handedDescriptor(word) !== undefined;
+    if (flags["foreground"] !== true && !isChild && !isHanded) return showMounted(context, await startKeeper(keepers));
+    const directory = isHanded ? word : mountPoint(word);
+    const logger = createLogger({
+      level: context.flags.verbose === true ? "debug" : "info",
+      fields: { mount: directory },
+    });
+    const credentials = credentialsOf(context, flags["tokenFile"] as string | undefined);
+    const [socket, takesOver] = [flags["socket"] as string | undefined, flags["takeover"] === true];
+    const plan = {
+      context,
+      linux,
+      logger,
+      keepers,
+      directory,
+      source: source.trim(),
+      options,
+      socket,
+      takesOver,
+      credentials,
+    };
+    await keep(plan, (ready) => (isChild ? tellParent({ status: ready }) : showMounted(context, ready)));
+  } catch (error) {
+    if (isChild) tellParent({ error: toHeadpondError(explainSystemError(error) ?? error).toJSON() });
+    throw error;
+  }
+}
+
+/** Runs this command again in the background, and waits until its mount is ready. */
+function startKeeper(keepers: Keepers): Promise<MountStatus> {
+  const logPath = join(keepers.directory, "fuse.log");
+  const log = openSync(logPath, "a", 0o600);
+  const args = [...process.execArgv, ...process.argv.slice(1)];
+  const child = spawn(process.execPath, args, { detached: true, stdio: ["ignore", log, log, "ipc"] });
+  closeSync(log);
+  const cancel = (): void => void child.kill();
+  process.once("SIGINT", cancel).once("SIGTERM", cancel);
+  return new Promise<MountStatus>((done, fail) => {
+    child.once("message", (outcome: Outcome) =>
+      "status" in outcome ? done(outcome.status) : fail(errorFromDocument(outcome.error)),
+    );
+    child.once("error", fail);
+    child.once("disconnect", () => fail(new HeadpondError("internal", `the keeper has exited: see ${logPath}`)));
+  }).finally(() => child.unref());
+}
+
+function tellParent(outcome: Outcome): void {
+  if (process.connected) process.send?.(outcome, () => process.connected && process.disconnect?.());
+}
+
+function credentialsOf(context: Context, tokenFile: string | undefined): () => MountCredentials {
+  const hubToken = userHubToken(process.env);
+  const path = tokenFile === undefined ? undefined : resolve(tokenFile);
+  const token = path === undefined ? context.token() : () => readToken(path);
+  return () => ({ token: typeof token === "function" ? String(token()).trim() : token, hubToken });
+}
+
+function readToken(path: string): string {
+  let token: string;
+  try {
+    token = decodeTextFile(readFileSync(path), path).trim();
+  } catch (error) {
+    throw new HeadpondError("invalid", `--token-file: ${(error as Error).message}`, { cause: error });
+  }
+  if (/^[!-~]+$/.test(token)) return token;
+  throw new HeadpondError("invalid", `--token-file: ${path} does not hold one token`);
+}
+
+function showMounted({ output }: Context, mounted: MountStatus): void {
+  output.message(mounted, `mounted ${describeView(mounted)} on ${mounted.directory}`);
+  if (mounted.state !== "serving") output.note(`the mount is paused: ${mounted.reason}`);
+  if (!mounted.passthrough && mounted.options.passthrough) output.note(`no passthrough: ${mounted.passthroughProblem}`);
+}
+
+async function unmount(context: Context, flags: Flags, word: string): Promise<void> {
+  const linux = await requireLinux();
+  const keepers = new Keepers(linux, flags["runDir"] as string | undefined);
+  const directory = mountPoint(word);
+  const mounted = mountAt(directory);
+  if (mounted === undefined) throw notMounted(directory);
+  const isForced = flags["force"] === true;
+  await detachFileSystem(linux, mounted, isForced);
+  const keeper = keepers.connect(mounted);
+  if (keeper === undefined) keepers.forget(mounted);
+  // Without root the connection cannot always be aborted from outside. The keeper may exit before it replies.
+  const timer = context.clock.timer(5000, () => keeper?.close());
+  if (isForced) await keeper?.call("abort", null).catch(() => {});
+  timer.clear();
+  keeper?.close();
+  context.output.message({ directory }, `unmounted ${directory}`);
+}
+
+async function status(context: Context, flags: Flags, word: string | undefined): Promise<number> {
+  const keepers = new Keepers(await requireLinux(), flags["runDir"] as string | undefined);
+  const directory = word === undefined ? undefined : mountPoint(word);
+  const mounts = (await keepers.statuses()).filter((each) => (directory ?? each.directory) === each.directory);
+  if (directory !== undefined && mounts.length === 0) throw notMounted(directory);
+  const { output } = context;
+  output.result(mounts, () => {
+    if (mounts.length === 0) output.line("there are no FUSE mounts");
+    for (const [i, each] of mounts.entries()) {
+      if (i > 0) output.line();
+      output.line(output.bold(each.directory));
+      output.facts(factsOf(each, context.clock.wallMs()));
+    }
+  });
+  return mounts.every(({ state }) => state === "serving") ? 0 : 4;
+}
+
+function factsOf(mounted: MountStatus | UnkeptMount, nowMs: number): (readonly [string, string])[] {
+  if (mounted.state === "no-keeper") {
+    return [
+      ["shows", mounted.source],
+      ["state", "no keeper of this user is running: run headpond fuse mount again"],
+    ];
+  }
+  const { state, reason, server, keeper, passthrough, passthroughProblem, readAheadBytes } = mounted;
+  const problem = ({ timeMs, operation, path, message }: Problem): string =>
+    `${operation} ${path}, ${formatDuration(Math.max(0, nowMs - timeMs))} ago: ${message}`;
+  const facts: (readonly [string, string] | undefined)[] = [
+    ["shows", describeView(mounted)],
+    ["state", reason === undefined ? state : `${state}: ${reason}`],
+    ["keeper", `pid ${keeper.pid}, release ${keeper.version}`],
+    server && [
+      "server",
+      server.worker === undefined ? "the keeper" : `worker ${server.worker}, release ${server.version}`,
+    ],
+    [
+      "passthrough",
+      `${passthrough ? "on" : "off"}${passthroughProblem === undefined ? "" : `: ${passthroughProblem}`}`,
+    ],
+    ["kernel read-ahead", formatBytes(readAheadBytes)],
+    server && ["open files", `${server.openFiles.passthrough} with passthrough, ${server.openFiles.cached} without`],
+    server?.slowest && ["waiting", `${server.waitingRequests} calls; ${problem(server.slowest)}`],
+    ...(server?.problems ?? []).map((each) => ["error", problem(each)] as const),
+  ];
+  return facts.filter((fact) => fact !== undefined);
+}
+
+function describeView({ source, view }: MountStatus): string {
+  return view.kind === "commit" ? `${source} (commit ${view.commit.slice(0, 12)})` : source;
+}
+
+function notMounted(directory: string): HeadpondError {
+  return new HeadpondError("not-found", `${directory} is not a FUSE mount of Headpond: see headpond fuse status`);
+}

@@ -1,0 +1,52 @@
+/** Decides what a failure means to a program that uses the mount: wait and try again, or which error number. */
+
+import { type ErrorCode, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import { type Errno, FuseError } from "./protocol.ts";
+
+const errnos: Readonly<Partial<Record<ErrorCode, Errno>>> = {
+  "not-found": "ENOENT",
+  "not-a-directory": "ENOTDIR",
+  "is-a-directory": "EISDIR",
+  invalid: "EINVAL",
+  denied: "EACCES",
+  unauthenticated: "EACCES",
+};
+
+const retryFirstMs = 20;
+const retryMaxMs = 1000;
+
+export function errnoFor(error: unknown): Errno {
+  return error instanceof FuseError ? error.errno : (errnos[toHeadpondError(error).code] ?? "EIO");
+}
+
+/**
+ * Repeats an idempotent step while its failure is temporary, for `patienceMs`. A failed page fault is SIGBUS to an
+ * engine, so waiting is nearly always better. `onRetry` gets each failure that is retried.
+ */
+export async function patiently<T>(
+  step: () => Promise<T>,
+  parts: {
+    readonly clock: Clock;
+    readonly patienceMs: number;
+    readonly signal: AbortSignal;
+    readonly onRetry?: (error: unknown) => void;
+  },
+): Promise<T> {
+  const { clock, signal } = parts;
+  const untilMs = clock.monotonicMs() + parts.patienceMs;
+  for (let pauseMs = retryFirstMs; ; pauseMs = Math.min(2 * pauseMs, retryMaxMs)) {
+    try {
+      return await step();
+    } catch (error) {
+      if (!isTemporary(error) || clock.monotonicMs() >= untilMs || signal.aborted) throw error;
+      parts.onRetry?.(error);
+    }
+    await clock.sleep(pauseMs, signal);
+  }
+}
+
+/** A spent budget is lifted by an operator or by the calendar, so a program should not wait for it. */
+function isTemporary(error: unknown): boolean {
+  return isHeadpondError(error) && error.retryable && error.details?.["budget"] === undefined;
+}

@@ -1,0 +1,178 @@
+/**
+ * The keeper of a mount holds its connection and its state, so that the loss of a server is a pause. It hands both to
+ * each new server, and does what needs privileges or the mounting process's view: registering backing files and
+ * inspecting callers. It never touches the mount itself, and needs no network.
+ */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import { Channel, closeAll } from "../../io/fuse/channel.ts";
+import { errnoName, type Linux } from "../../io/fuse/linux.ts";
+import { describeThread } from "../../io/fuse/mounting.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { ChannelToServer, MountCredentials, MountStatus } from "./messages.ts";
+import { decodeHeader, headerBytes, type MountRecord, RequestSlots } from "./mount-state.ts";
+import { expireEntryNotice } from "./replies.ts";
+import type { MountDescriptors } from "./served-mount.ts";
+import { failRequests } from "./unserved.ts";
+
+export type KeeperParts = MountDescriptors & {
+  readonly linux: Linux;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** Returns a new socket to the server. Throws if it is not running. */
+  readonly connect: () => number;
+  /** Called repeatedly, so that a token can rotate. */
+  readonly credentials: () => MountCredentials;
+  readonly version: string;
+};
+
+const tickMs = 50;
+const credentialsMs = 2000;
+const statusTimeoutMs = 2000;
+
+export class Keeper {
+  readonly record: MountRecord;
+  readonly descriptors: readonly number[];
+  /** Resolves when a server has first attached. */
+  readonly served: Promise<void>;
+  readonly #parts: KeeperParts;
+  readonly #markServed: () => void;
+  #channel: ChannelToServer | undefined;
+  #state: MountStatus["state"] = "paused";
+  #pausedMs: number;
+  #reason = "no server has attached yet";
+  #backingProblem: string | undefined;
+  #sent = { credentials: "", atMs: 0 };
+  /** One notification at a time, since each may block a thread of the pool. */
+  #expiring: Promise<unknown> = Promise.resolve();
+
+  /** Takes ownership of the descriptors. */
+  constructor(parts: KeeperParts) {
+    this.#parts = parts;
+    this.record = decodeHeader(parts.file.header(headerBytes));
+    this.descriptors = [parts.device.descriptor, parts.file.descriptor];
+    this.#pausedMs = parts.clock.monotonicMs();
+    ({ promise: this.served, resolve: this.#markServed } = Promise.withResolvers<void>());
+  }
+
+  /** Keeps a server attached until the connection ends or `signal` fires. Then closes its descriptors. */
+  async run(signal: AbortSignal): Promise<void> {
+    const { device, file, clock } = this.#parts;
+    while (!signal.aborted && !device.hasEnded) {
+      if (this.#state === "serving") this.#refreshCredentials();
+      else this.#failIfOverdue();
+      if (this.#channel === undefined) void this.#attach();
+      await clock.sleep(this.#state === "serving" ? 5 * tickMs : tickMs, signal).catch(() => {});
+    }
+    this.#channel?.close();
+    await this.#expiring;
+    device.close();
+    file.close();
+  }
+
+  async status(): Promise<MountStatus> {
+    const { clock, version } = this.#parts;
+    const { directory, source, view, options, method, readAheadBytes, kernel, noPassthrough } = this.record;
+    const timeout = Promise.withResolvers<undefined>();
+    const timer = clock.timer(statusTimeoutMs, () => timeout.resolve(undefined));
+    const asked = this.#state === "serving" ? this.#channel?.call("status", null).catch(() => undefined) : undefined;
+    const server = (await Promise.race([asked, timeout.promise]))?.value;
+    timer.clear();
+    const passthroughProblem = noPassthrough ?? this.#backingProblem;
+    const isSilent = this.#state === "serving" && server === undefined;
+    return {
+      ...{ directory, source, view, options, method, readAheadBytes },
+      state: isSilent ? "paused" : this.#state,
+      ...(server === undefined ? { reason: isSilent ? "the server does not respond" : this.#reason } : { server }),
+      passthrough: kernel.passthrough,
+      ...(passthroughProblem === undefined ? {} : { passthroughProblem }),
+      keeper: { pid: process.pid, version },
+    };
+  }
+
+  /** Makes the server close its descriptors. When the keeper has closed its own, the connection is aborted. */
+  async detachServer(): Promise<void> {
+    await this.#channel?.call("detach", null).catch(() => {});
+  }
+
+  async #attach(): Promise<void> {
+    const { linux, clock, logger, connect, credentials } = this.#parts;
+    let channel: ChannelToServer | undefined;
+    try {
+      channel = this.#channel = new Channel(linux, connect());
+      this.#answerServer(channel);
+      const sent = credentials();
+      await channel.call("attach", sent, this.descriptors);
+      this.#sent = { credentials: JSON.stringify(sent), atMs: clock.monotonicMs() };
+      this.#state = "serving";
+      logger.info("a server has attached");
+      this.#markServed();
+      await channel.closed;
+      [this.#state, this.#reason, this.#pausedMs] = ["paused", "the server has stopped", clock.monotonicMs()];
+      logger.info("the server has detached");
+    } catch (error) {
+      this.#reason = `cannot attach to the server: ${toHeadpondError(error).message}`;
+      channel?.close();
+    }
+    this.#channel = undefined;
+  }
+
+  #answerServer(channel: ChannelToServer): void {
+    const { device } = this.#parts;
+    channel.handle({
+      openBacking: (_, descriptors) => {
+        const id = device.openBacking(descriptors[0] ?? -1);
+        closeAll(descriptors);
+        this.#backingProblem = id > 0 ? undefined : explainBacking(errnoName(id));
+        return { value: id > 0 ? id : null };
+      },
+      closeBacking: (id) => {
+        device.closeBacking(id);
+        return { value: null };
+      },
+      expire: async ({ parent, name }) => {
+        await (this.#expiring = this.#expiring.then(() => device.writeAsync(expireEntryNotice(parent, name))));
+        return { value: null };
+      },
+      describeThread: (pid) => ({ value: (pid === 0 ? undefined : describeThread(pid)) ?? null }),
+    });
+  }
+
+  #refreshCredentials(): void {
+    const { clock, logger, credentials } = this.#parts;
+    if (clock.monotonicMs() - this.#sent.atMs < credentialsMs) return;
+    this.#sent.atMs = clock.monotonicMs();
+    try {
+      const current = credentials();
+      if (JSON.stringify(current) === this.#sent.credentials) return;
+      this.#sent.credentials = JSON.stringify(current);
+      // If the channel has closed, the next attach carries them.
+      this.#channel?.call("credentials", current).catch(() => {});
+    } catch (error) {
+      logger.debug("keeping the previous token", { error: toHeadpondError(error).message });
+    }
+  }
+
+  /** A process whose request was read cannot be killed until it has a reply, so waiting must end. */
+  #failIfOverdue(): void {
+    const { clock, logger, device, file } = this.#parts;
+    if (clock.monotonicMs() - this.#pausedMs < this.record.options.patienceMs) return;
+    const memory = file.tryLock();
+    if (memory === undefined) return;
+    if (this.#state === "paused")
+      logger.error("no server within the mount's patience: calls now fail", { reason: this.#reason });
+    this.#state = "failing";
+    try {
+      failRequests(device, new RequestSlots(memory));
+    } finally {
+      memory.unlock();
+    }
+  }
+}
+
+function explainBacking(errno: string): string {
+  if (errno === "EPERM") return "the keeper lacks CAP_SYS_ADMIN in the machine's user namespace";
+  if (errno === "ELOOP") return "the cache directory is on an overlay or another stacked file system";
+  return `the kernel refused a backing file: ${errno}`;
+}

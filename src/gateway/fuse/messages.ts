@@ -1,0 +1,80 @@
+/** The calls between the processes of a mount (docs/formats/fuse.md). Fields may be added; none is removed or changed. */
+
+import type { WorkerId } from "../../base/ids.ts";
+import type { Channel } from "../../io/fuse/channel.ts";
+import type { MountRecord, MountView } from "./mount-state.ts";
+import type { Problem, ThreadInfo } from "./session.ts";
+
+/** The identity of a mount. It is never stored in the mount's state. */
+export type MountCredentials = { readonly token?: string | undefined; readonly hubToken?: string | undefined };
+
+export type ServerStatus = {
+  /** Absent if the server runs in the keeper's process. */
+  readonly worker?: WorkerId;
+  readonly pid: number;
+  readonly version: string;
+  readonly openFiles: { readonly passthrough: number; readonly cached: number };
+  readonly waitingRequests: number;
+  /** The request that has waited longest, if it is slow. */
+  readonly slowest?: Problem;
+  /** The latest errors, oldest first. */
+  readonly problems: readonly Problem[];
+};
+
+export type MountStatus = Pick<
+  MountRecord,
+  "directory" | "source" | "view" | "options" | "method" | "readAheadBytes"
+> & {
+  /** `paused`: no server is attached, and calls wait. `failing`: they have waited for the patience, and now fail. */
+  readonly state: "serving" | "paused" | "failing";
+  /** Why it is not serving. */
+  readonly reason?: string;
+  readonly passthrough: boolean;
+  /** Why passthrough is off, or why it last failed for a file. */
+  readonly passthroughProblem?: string;
+  readonly keeper: { readonly pid: number; readonly version: string };
+  readonly server?: ServerStatus;
+};
+
+type Call<Takes, Gives = null> = { readonly takes: Takes; readonly gives: Gives };
+
+/** From a keeper to a server. "The mount's descriptors" are the FUSE device and the memory file, in this order. */
+export type ServerMethods = {
+  /** Checks a mount before it is made, and fixes what it shows. */
+  readonly prepare: Call<
+    MountCredentials & { readonly directory: string; readonly source: string; readonly live: boolean },
+    MountView
+  >;
+  /** Takes the mount's descriptors, and serves it until its connection ends, even if this channel closes. */
+  readonly attach: Call<MountCredentials>;
+  /** Gives the descriptors of the mount with this device number, whose keeper has died. */
+  readonly reclaim: Call<{ readonly device: string }>;
+  readonly credentials: Call<MountCredentials>;
+  readonly status: Call<null, ServerStatus>;
+  /** Stops serving, and closes the descriptors. */
+  readonly detach: Call<null>;
+};
+
+/** From a server to the keeper. */
+export type KeeperMethods = {
+  /** Takes a descriptor, and gives its backing id, or null if the kernel refuses it. */
+  readonly openBacking: Call<null, number | null>;
+  readonly closeBacking: Call<number>;
+  readonly expire: Call<{ readonly parent: number; readonly name: string }>;
+  readonly describeThread: Call<number, ThreadInfo | null>;
+};
+
+/** From a command to a keeper. */
+export type ControlMethods = {
+  readonly status: Call<null, MountStatus>;
+  /** Gives the mount's descriptors. */
+  readonly share: Call<null>;
+  /** The keeper exits and leaves the mount to the caller. */
+  readonly retire: Call<null>;
+  /** The keeper and its server close the connection. */
+  readonly abort: Call<null>;
+};
+
+export type None = Record<never, Call<never>>;
+export type ChannelToServer = Channel<ServerMethods, KeeperMethods>;
+export type ChannelToKeeper = Channel<KeeperMethods, ServerMethods>;

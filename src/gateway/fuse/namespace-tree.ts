@@ -1,0 +1,58 @@
+/** A directory of the namespace as it is now, seen with the mount's permissions. */
+
+import { contentKeyOf, type FileStatus } from "../../base/file.ts";
+import { fileVersionId } from "../../base/ids.ts";
+import { baseName, type Path } from "../../base/path.ts";
+import { FuseError } from "./protocol.ts";
+import { below, type Entry, type MountAccess, type NamedEntry, type Opened, type Tree } from "./tree.ts";
+
+/** After this long without a master, a worker's client answers with what it saw last. */
+const timeoutMs = 10_000;
+
+export class NamespaceTree implements Tree {
+  readonly #root: Path;
+  readonly #access: MountAccess;
+
+  constructor(root: Path, access: MountAccess) {
+    this.#root = root;
+    this.#access = access;
+  }
+
+  async lookup(path: Path, signal: AbortSignal): Promise<Entry> {
+    const { client } = await this.#access.caller();
+    return entryOf(await client.stat(below(this.#root, path), { signal, timeoutMs }));
+  }
+
+  async list(path: Path, after: string | undefined, limit: number, signal: AbortSignal): Promise<NamedEntry[]> {
+    const { client } = await this.#access.caller();
+    const directory = below(this.#root, path);
+    const entries: NamedEntry[] = [];
+    for await (const row of client.list(directory, {
+      limit,
+      signal,
+      ...(after === undefined ? {} : { afterName: after }),
+    })) {
+      // A file has replaced the directory, and is listed as itself.
+      if (row.path === directory) throw new FuseError("ENOENT");
+      entries.push({ name: baseName(row.path), entry: entryOf(row) });
+    }
+    return entries;
+  }
+
+  async open(path: Path, signal: AbortSignal): Promise<Opened> {
+    const { client } = await this.#access.caller();
+    await using file = await client.open(below(this.#root, path), { signal, timeoutMs });
+    return { file: file.descriptor };
+  }
+
+  readLink(): Promise<string> {
+    return Promise.reject(new FuseError("EINVAL"));
+  }
+}
+
+function entryOf(status: FileStatus): Entry {
+  const { kind, inodeId: ino, sizeBytes, mode, modifiedMs } = status;
+  if (kind !== "file") return { kind, ino, sizeBytes, mode, modifiedMs };
+  const { inodeId, contentVersion } = contentKeyOf(status);
+  return { kind, ino, sizeBytes, mode, modifiedMs, content: fileVersionId(inodeId, contentVersion) };
+}

@@ -1,0 +1,38 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import fc from "fast-check";
+import { isHeadpondError } from "../../base/errors.ts";
+import { defaultOptions, parseMountOptions } from "./options.ts";
+
+test("case, spaces and empty parts do not matter, and later options win", () => {
+  assert.deepEqual(parseMountOptions(["", "ro,"]), defaultOptions);
+  assert.deepEqual(parseMountOptions([" Passthrough = OFF ,,uid=1", "allow-other,live,uid=2,cache=0,ready=/a=b/"]), {
+    ...defaultOptions,
+    ...{ passthrough: false, allowOther: true, live: true, uid: 2, cacheMs: 0, ready: "/a=b" },
+  });
+});
+
+test("a wrong option is refused with what to write instead", () => {
+  const cases = {
+    rw: /read-only/,
+    prefetch: /prefetch=model\|file\|off/,
+    "patience=soon": /such as patience=30s/,
+    "patience=0": /above 0/,
+    "uid=-1": /such as uid=1000/,
+    "ready=files": /absolute path/,
+    direct_io: /unknown option; the options are/,
+  };
+  for (const [text, message] of Object.entries(cases)) assert.throws(() => parseMountOptions([text]), { message });
+});
+
+test("any text is parsed or refused as invalid", () => {
+  const word = fc.oneof(fc.constantFrom("patience", "cache", "uid", "live", "=", ",", "1", "s"), fc.string());
+  const check = (parts: string[]): void => {
+    try {
+      assert.ok(parseMountOptions([parts.join("")]).patienceMs > 0);
+    } catch (error) {
+      assert.ok(isHeadpondError(error, "invalid"), String(error));
+    }
+  };
+  fc.assert(fc.property(fc.array(word, { maxLength: 4 }), check), { seed: 37, numRuns: 500 });
+});

@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import fc from "fast-check";
+import { encodeRequest, opcodes, words } from "../../testing/fuse/sim-kernel.ts";
+import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
+import { initReply } from "./replies.ts";
+
+const runs = { seed: 37, numRuns: 1000 };
+const unique = fc.bigInt(0n, 2n ** 64n - 1n);
+const safe = fc.maxSafeNat();
+const parse = (opcode: number, body: Uint8Array) => parseRequest(encodeRequest(opcode, 2n, 1, body));
+
+test("any bytes parse without an exception, and a complete header always gets a request to answer", () => {
+  const check = (bytes: Uint8Array, opcode: number, id: bigint): void => {
+    assert.equal(parseRequest(Buffer.from(bytes)) === undefined, bytes.length < 40);
+    assert.equal(parseRequest(encodeRequest(opcode, id, 1, bytes))?.unique, id);
+  };
+  fc.assert(fc.property(fc.uint8Array({ maxLength: 120, size: "max" }), fc.nat(60), unique, check), runs);
+});
+
+test("what an earlier request left in the buffer does not change the result", () => {
+  const check = (opcode: number, body: Uint8Array, rest: Uint8Array): void => {
+    const request = encodeRequest(opcode, 2n, 1, body);
+    assert.deepEqual(parseRequest(Buffer.concat([request, rest])), parseRequest(request));
+  };
+  fc.assert(fc.property(fc.nat(60), fc.uint8Array({ maxLength: 48 }), fc.uint8Array({ minLength: 64 }), check), runs);
+});
+
+test("reads, lookups and batches of forgets keep their values", () => {
+  const checkRead = (id: bigint, node: number, handle: number, position: number, lengthBytes: number): void => {
+    const request = encodeRequest(opcodes.read, id, node, words(handle, position, lengthBytes, 0, 0), 7);
+    assert.deepEqual(parseRequest(request), { op: "read", unique: id, node, pid: 7, handle, position, lengthBytes });
+  };
+  fc.assert(fc.property(unique, safe, safe, safe, fc.nat(transferBytesMax), checkRead), runs);
+  const name = fc.string({ unit: "binary" }).map((text) => `\ufeff${text.replaceAll("\0", "")}`);
+  const checkName = (text: string): void =>
+    assert.equal((parse(opcodes.lookup, Buffer.from(`${text}\0`)) as Request<"lookup">).name, text);
+  fc.assert(fc.property(name, checkName), runs);
+  const checkBatch = (pairs: [number, number][]): void => {
+    const { nodes } = parse(opcodes.batchForget, words(pairs.length, ...pairs.flat())) as Request<"forget">;
+    assert.deepEqual(
+      nodes.map(({ node, count }) => [node, count]),
+      pairs,
+    );
+  };
+  fc.assert(fc.property(fc.array(fc.tuple(safe, safe)), checkBatch), runs);
+});
+
+test("unusable requests are refused with the error that a program expects", () => {
+  const cases = [
+    [opcodes.lookup, Buffer.from([0xff, 0]), "ENOENT"],
+    [opcodes.lookup, Buffer.from("no terminator"), "EINVAL"],
+    [opcodes.read, words(1, 0), "EINVAL"],
+    [opcodes.read, words(1, 0, transferBytesMax + 1), "EINVAL"],
+    [opcodes.batchForget, words(2 ** 32 - 1), "EINVAL"],
+    [9, Buffer.from("\0\0\0\0\0\0\0\0directory\0"), "EROFS"],
+    [4096, words(), "ENOSYS"],
+  ] as const;
+  for (const [opcode, body, errno] of cases) assert.equal((parse(opcode, body) as Request<"refused">).errno, errno);
+});
+
+test("passthrough is agreed only if the kernel offers it and the mount wants it", () => {
+  const negotiate = (fields: readonly number[], wantsPassthrough: boolean) => {
+    const request = parse(opcodes.init, Buffer.from(Uint32Array.from(fields).buffer)) as Request<"init">;
+    const { reply, ...agreed } = initReply(request, { wantsPassthrough, pageBytes: 4096 });
+    return { ...agreed, highFlags: reply.readUInt32LE(48), stackDepth: reply.readUInt32LE(52) };
+  };
+  const without = { passthrough: false, highFlags: 0, stackDepth: 0 };
+  // Linux 5.15 sends no second word of flags, and 6.8 one without passthrough.
+  assert.deepEqual(negotiate([7, 34, 131_072, 0x3fffffff], true), { minor: 34, ...without });
+  assert.deepEqual(negotiate([7, 39, 131_072, 0x7fffffff, 0x1f], true), { minor: 39, ...without });
+  assert.deepEqual(negotiate([7, 45, 131_072, 0x7fffffff, 0x7fd], false), { minor: 40, ...without });
+  const agreed = { minor: 40, passthrough: true, highFlags: 1 << 5, stackDepth: 1 };
+  assert.deepEqual(negotiate([7, 45, 131_072, 0x7fffffff, 0x7fd], true), agreed);
+});

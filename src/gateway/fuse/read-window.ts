@@ -1,0 +1,109 @@
+/**
+ * Reads files that are not cached on this machine: those larger than the cache, and all files where no worker runs.
+ * The kernel asks for 1 MiB at most, and waits for it. So whole blocks are kept in memory, and the blocks after a
+ * sequential reader are requested ahead.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+
+/** Fills `target` with the file's bytes from `position` on. */
+export type ReadRange = (target: Uint8Array, position: number, signal: AbortSignal) => Promise<void>;
+
+export const readWindowLimits = {
+  /** Blocks in memory for all files of a mount, apart from those that a reader waits for. */
+  bytesMax: 128 * MiB,
+  /** Read-ahead of one sequential reader. It doubles up to this. */
+  aheadBytesMax: 32 * MiB,
+} as const;
+
+type Block = {
+  readonly bytes: Uint8Array;
+  readonly filled: Promise<void>;
+  readonly aborter: AbortController;
+  /** How many blocks before this one were read in sequence; undefined until it is read. */
+  streak?: number;
+  readers: number;
+};
+
+const dropped = new HeadpondError("cancelled", "the block has left the read window");
+
+export class ReadWindow {
+  /** By file and index, least recently used first. */
+  readonly #blocks = new Map<string, Block>();
+  #bytes = 0;
+
+  async read(
+    file: FileDescriptor,
+    target: Uint8Array,
+    position: number,
+    source: { readonly read: ReadRange; readonly readsAhead: boolean; readonly signal: AbortSignal },
+  ): Promise<void> {
+    const { blockSizeBytes, sizeBytes } = file;
+    for (let done = 0; done < target.length; ) {
+      const index = Math.floor((position + done) / blockSizeBytes);
+      const block = this.#block(file, index, source.read);
+      block.readers++;
+      if (block.streak === undefined) {
+        block.streak = (this.#blocks.get(keyOf(file, index - 1))?.streak ?? -1) + 1;
+        const aheadMax = source.readsAhead ? readWindowLimits.aheadBytesMax / blockSizeBytes : 0;
+        const last = Math.min(index + Math.min(2 ** block.streak - 1, aheadMax), (sizeBytes - 1) / blockSizeBytes);
+        for (let next = index + 1; next <= last; next++) this.#block(file, next, source.read);
+      }
+      this.#shrink();
+      try {
+        await untilAborted(block.filled, source.signal);
+      } finally {
+        block.readers--;
+      }
+      const offset = position + done - index * blockSizeBytes;
+      const piece = block.bytes.subarray(offset, offset + target.length - done);
+      target.set(piece, done);
+      done += piece.length;
+    }
+  }
+
+  /** Frees the blocks of a file that was closed. */
+  drop(file: FileDescriptor): void {
+    // Another path may have the same content.
+    for (const [key, { readers }] of this.#blocks)
+      if (readers === 0 && key.startsWith(`${file.id}/`)) this.#remove(key);
+  }
+
+  #block(file: FileDescriptor, index: number, read: ReadRange): Block {
+    const key = keyOf(file, index);
+    let block = this.#blocks.get(key);
+    if (block === undefined) {
+      const position = index * file.blockSizeBytes;
+      const bytes = Buffer.allocUnsafeSlow(Math.min(file.blockSizeBytes, file.sizeBytes - position));
+      const aborter = new AbortController();
+      const made: Block = { bytes, aborter, filled: read(bytes, position, aborter.signal), readers: 0 };
+      made.filled.catch(() => this.#blocks.get(key) === made && this.#remove(key));
+      this.#bytes += bytes.length;
+      block = made;
+    }
+    this.#blocks.delete(key);
+    this.#blocks.set(key, block);
+    return block;
+  }
+
+  #shrink(): void {
+    for (const [key, { readers }] of this.#blocks) {
+      if (this.#bytes <= readWindowLimits.bytesMax) return;
+      if (readers === 0) this.#remove(key);
+    }
+  }
+
+  #remove(key: string): void {
+    const block = this.#blocks.get(key);
+    this.#blocks.delete(key);
+    this.#bytes -= block?.bytes.length ?? 0;
+    block?.aborter.abort(dropped);
+  }
+}
+
+function keyOf({ id }: FileDescriptor, index: number): string {
+  return `${id}/${index}`;
+}

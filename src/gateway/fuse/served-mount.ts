@@ -1,0 +1,231 @@
+/** One mount in its server: builds the file system on the mount's state, and links it to the current keeper. */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { isWithin, type Path } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
+import type { Linux } from "../../io/fuse/linux.ts";
+import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
+import type { Logger } from "../../io/logger.ts";
+import { type Commit, CommitTree } from "./commit-tree.ts";
+import { Contents } from "./contents.ts";
+import { patiently } from "./failures.ts";
+import { FileSystem } from "./file-system.ts";
+import { Holds } from "./holds.ts";
+import type { LocalCache } from "./local-cache.ts";
+import type { ChannelToKeeper, MountCredentials, ServerStatus } from "./messages.ts";
+import type { FuseMetrics } from "./metrics.ts";
+import { type MountRecord, RequestSlots, StateTables } from "./mount-state.ts";
+import { NamespaceTree } from "./namespace-tree.ts";
+import { Prefetcher } from "./prefetcher.ts";
+import { Session } from "./session.ts";
+import { below, type MountAccess, type Tree, within } from "./tree.ts";
+import { VersionedTree } from "./versioned-tree.ts";
+
+/** What all mounts of a server share. */
+export type ServerParts = {
+  readonly linux: Linux;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** `credentials` returns the current ones, which may change. */
+  readonly accessFor: (credentials: () => MountCredentials) => MountAccess;
+  /** Absent outside a worker. */
+  readonly cache: LocalCache | undefined;
+  /** The worker on this machine, which gets the loads. */
+  readonly worker: WorkerId | undefined;
+  readonly version: string;
+};
+
+export type MountDescriptors = { readonly device: LinuxFuseDevice; readonly file: MemoryFile };
+
+type MountParts = ServerParts &
+  MountDescriptors & {
+    readonly record: MountRecord;
+    readonly memory: LockedMemory;
+    readonly metrics: FuseMetrics;
+    readonly credentials: MountCredentials;
+    readonly onEnded: () => void;
+  };
+
+/** How long a closed file below `.versions` stays protected from eviction. */
+const retainMs = 10 * 60_000;
+/** Expiries that wait for the keeper. Further names expire by time alone. */
+const expiriesMax = 256;
+const watchRetryMs = 5000;
+/** Without a worker there is no cache whose space could be shown. */
+const unknownSpace = { totalBytes: 2 ** 50, freeBytes: 2 ** 50 };
+
+export class ServedMount {
+  readonly record: MountRecord;
+  readonly descriptors: readonly number[];
+  credentials: MountCredentials;
+  readonly #parts: MountParts;
+  readonly #access: MountAccess;
+  readonly #state: StateTables;
+  readonly #holds: Holds | undefined;
+  readonly #closing = new AbortController();
+  #serving:
+    | { readonly fileSystem: FileSystem; readonly session: Session; readonly prefetcher?: Prefetcher }
+    | undefined;
+  #keeper: ChannelToKeeper | undefined;
+  #expiries = 0;
+
+  /** Takes ownership of the descriptors and the lock. */
+  constructor(parts: MountParts) {
+    const { record, cache, clock } = parts;
+    this.record = record;
+    this.descriptors = [parts.device.descriptor, parts.file.descriptor];
+    this.credentials = parts.credentials;
+    this.#parts = { ...parts, logger: parts.logger.child({ mount: record.directory }) };
+    this.#access = parts.accessFor(() => this.credentials);
+    this.#state = new StateTables(parts.memory);
+    this.#holds = cache && new Holds(cache, clock, record.view.kind === "commit" ? undefined : retainMs);
+  }
+
+  /** Needs the masters only the first time that a commit is served. */
+  async start(): Promise<void> {
+    const { record, clock, logger, metrics, linux, cache, worker, device, memory, onEnded } = this.#parts;
+    const { view, options } = record;
+    const [access, holds, state] = [this.#access, this.#holds, this.#state];
+    const tree = await this.#makeTree();
+    this.#closing.signal.throwIfAborted();
+    const namespacePath = (path: Path): Path =>
+      below(view.path, path.replace(/^\/\.versions(\/.+?)\/[0-9a-f]{40}(?=\/)/, "$1") as Path);
+    const prefetcher =
+      options.prefetch === "off"
+        ? undefined
+        : new Prefetcher({ scope: options.prefetch, tree, access, holds, worker, namespacePath, clock, logger });
+    const contents = new Contents({
+      client: access.client,
+      holds,
+      prefetcher,
+      clock,
+      readCached: (...read) => linux.readCached(...read),
+      openBacking: record.kernel.passthrough
+        ? async (descriptor) => (await this.#keeper?.call("openBacking", null, [descriptor]))?.value ?? undefined
+        : undefined,
+      closeBacking: async (id) => void (await this.#requireKeeper().call("closeBacking", id)),
+      onRead: metrics.readBytes,
+    });
+    const space = () => cache?.space() ?? unknownSpace;
+    const expire = (parent: number, name: string): void => this.#expire(parent, name);
+    const fileSystem = new FileSystem({ state, tree, contents, clock, metrics, options, space, expire });
+    const session = new Session({
+      device,
+      slots: new RequestSlots(memory),
+      operations: fileSystem,
+      clock,
+      logger,
+      metrics,
+      patienceMs: options.patienceMs,
+      describeThread: async (pid) => (await this.#requireKeeper().call("describeThread", pid)).value ?? undefined,
+      onEnded,
+    });
+    this.#serving = { fileSystem, session, ...(prefetcher && { prefetcher }) };
+    fileSystem.files.closeUnusedBackings();
+    session.start();
+    if (view.kind === "tree") void this.#followChanges(fileSystem);
+  }
+
+  setKeeper(keeper: ChannelToKeeper): void {
+    this.#keeper = keeper;
+    this.#serving?.fileSystem.files.closeUnusedBackings();
+  }
+
+  status(): ServerStatus {
+    const { worker, cache, version } = this.#parts;
+    const { fileSystem, session } = this.#serving ?? {};
+    const slowest = session?.slowest();
+    return {
+      ...(cache === undefined || worker === undefined ? {} : { worker }),
+      pid: process.pid,
+      version,
+      openFiles: fileSystem?.files.counts ?? { passthrough: 0, cached: 0 },
+      waitingRequests: session?.waitingCount ?? 0,
+      ...(slowest === undefined ? {} : { slowest }),
+      problems: session?.problems ?? [],
+    };
+  }
+
+  /** Leaves the mount to the next server, if a keeper still holds it. */
+  async close(): Promise<void> {
+    const { memory, device, file } = this.#parts;
+    this.#closing.abort();
+    // Ends the calls that wait for the keeper.
+    this.#keeper?.close();
+    await this.#serving?.session.stop();
+    await this.#serving?.prefetcher?.close();
+    this.#holds?.close();
+    this.#serving?.fileSystem.files.stop();
+    this.#state.close();
+    memory.unlock();
+    device.close();
+    file.close();
+  }
+
+  async #makeTree(): Promise<Tree> {
+    const { record, clock, worker } = this.#parts;
+    const { view, options } = record;
+    const access = this.#access;
+    const commits = this.#state.table<Path, Commit>("commits");
+    if (view.kind === "commit") {
+      let commit = commits.rows.get(view.path);
+      if (commit === undefined) {
+        const { signal } = this.#closing;
+        const ask = () => access.client.revision(view.path, view.commit, { signal });
+        commit = await patiently(ask, { clock, signal, patienceMs: options.patienceMs });
+        commits.set(view.path, commit);
+      }
+      for (const { file } of commit.files) this.#holds?.retain(file);
+      return new CommitTree(commit, access);
+    }
+    const hasModels = isWithin(view.path, view.hubRoot) || isWithin(view.hubRoot, view.path);
+    if (options.live || !hasModels) return new NamespaceTree(view.path, access);
+    const exported = async ({ path, commit }: Commit): Promise<string | undefined> => {
+      if (options.ready === undefined || record.kernel.passthrough) return undefined;
+      const model = (await access.client.models({ path })).find(
+        (each) => each.path === path && each.version === commit,
+      );
+      const directory = model?.places.find((place) => place.worker === worker)?.directory;
+      return directory?.replace(/^.*(?=\/\.versions\/)/, () => options.ready ?? "");
+    };
+    const isInUse = (path: Path): boolean => this.#serving?.fileSystem.nodes.idOf(path) !== undefined;
+    const { path: root, hubRoot } = view;
+    return new VersionedTree({ root, hubRoot, access, clock, cacheMs: options.cacheMs, commits, isInUse, exported });
+  }
+
+  async #followChanges(fileSystem: FileSystem): Promise<void> {
+    const { record, clock, logger } = this.#parts;
+    const root = record.view.path;
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      try {
+        for await (const { kind, path, to } of this.#access.client.watch(root, { signal })) {
+          const isRemoved = kind === "removed" || kind === "renamed";
+          if (isWithin(path, root)) fileSystem.noteChange(within(root, path), isRemoved);
+          if (to !== undefined && isWithin(to, root)) fileSystem.noteChange(within(root, to), false);
+        }
+      } catch (error) {
+        logger.debug("the mount's watch has ended", { error: toHeadpondError(error).message });
+      }
+      await clock.sleep(watchRetryMs, signal).catch(() => {});
+    }
+  }
+
+  /**
+   * The keeper writes the notification. It blocks while a lookup in that directory waits for its reply, and a server
+   * that is killed in that state could never exit.
+   */
+  #expire(parent: number, name: string): void {
+    if (this.#keeper === undefined || this.#expiries >= expiriesMax) return;
+    this.#expiries++;
+    const done = (): void => void this.#expiries--;
+    this.#keeper.call("expire", { parent, name }).then(done, done);
+  }
+
+  #requireKeeper(): ChannelToKeeper {
+    if (this.#keeper === undefined) throw new Error("no keeper is attached");
+    return this.#keeper;
+  }
+}

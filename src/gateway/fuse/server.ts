@@ -1,0 +1,183 @@
+/** Serves the mounts that keepers hand to this process: a worker, or the keeper itself on a machine without one. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
+import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { Channel, closeAll } from "../../io/fuse/channel.ts";
+import { LinuxFuseDevice } from "../../io/fuse/device.ts";
+import { type LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import type { ChannelToKeeper, MountCredentials, ServerMethods } from "./messages.ts";
+import { type FuseGauges, FuseMetrics } from "./metrics.ts";
+import { decodeHeader, headerBytes, type MountView } from "./mount-state.ts";
+import { ServedMount, type ServerParts } from "./served-mount.ts";
+import { versionedTreeLimits } from "./versioned-tree.ts";
+
+export type FuseServerParts = ServerParts & {
+  readonly metrics: Metrics;
+  /** The worker's cache directories, with links resolved. */
+  readonly directories: readonly string[];
+};
+
+/** FUSE mounts that one worker serves. */
+const mountsMax = 1024;
+
+export class FuseServer {
+  readonly #parts: FuseServerParts;
+  readonly #metrics: FuseMetrics;
+  /** By the id of their record. */
+  readonly #mounts = new Map<string, ServedMount>();
+  readonly #channels = new Set<ChannelToKeeper>();
+  readonly #closing = new Set<Promise<void>>();
+
+  constructor(parts: FuseServerParts) {
+    this.#parts = parts;
+    this.#metrics = new FuseMetrics(parts.metrics, () => this.#gauges());
+  }
+
+  /** Takes ownership of a socket to a keeper. */
+  accept(socket: number): void {
+    const channel: ChannelToKeeper = new Channel(this.#parts.linux, socket);
+    this.#channels.add(channel);
+    void channel.closed.then(() => this.#channels.delete(channel));
+    let attached: ServedMount | undefined;
+    const mount = (): ServedMount => {
+      if (attached === undefined) throw new HeadpondError("not-found", "no mount is attached");
+      return attached;
+    };
+    channel.handle({
+      prepare: async (request) => ({ value: await this.#prepare(request) }),
+      attach: async (credentials, descriptors) => {
+        attached = await this.#attach(channel, credentials, descriptors);
+        return { value: null };
+      },
+      reclaim: ({ device }) => {
+        const found = [...this.#mounts.values()].find(({ record }) => record.device === device);
+        if (found === undefined) throw new HeadpondError("not-found", `the worker does not serve device ${device}`);
+        return { value: null, descriptors: found.descriptors };
+      },
+      credentials: (credentials) => {
+        mount().credentials = credentials;
+        return { value: null };
+      },
+      status: () => ({ value: mount().status() }),
+      detach: () => {
+        this.#detach(mount());
+        return { value: null };
+      },
+    });
+  }
+
+  async close(): Promise<void> {
+    for (const channel of this.#channels) channel.close();
+    for (const mount of this.#mounts.values()) this.#detach(mount);
+    await Promise.all(this.#closing);
+  }
+
+  async #prepare(request: ServerMethods["prepare"]["takes"]): Promise<MountView> {
+    const { source, live, hubToken } = request;
+    const access = this.#parts.accessFor(() => request);
+    const { client } = access;
+    const caller = await access.caller();
+    // Resolving a name may mount the Hub, which a caller without any grant must not cause.
+    if (!source.startsWith("/")) await caller.client.stat(rootPath);
+    const model = await client.resolveModel(source, hubToken === undefined ? {} : { hubToken });
+    const { kind, path: named, target } = await caller.client.stat(model.path);
+    if (kind !== "directory") throw new HeadpondError("not-a-directory", `${named} is a file: mount its directory`);
+    await this.#refuseLoops(request.directory);
+    let isModel = !live && (model.source === "hub" || model.revision !== undefined || target !== undefined);
+    if (!isModel && !live) {
+      for await (const row of caller.client.list(named, { limit: versionedTreeLimits.markerEntriesMax })) {
+        isModel ||= row.kind === "file" && marksModel(baseName(row.path));
+      }
+    }
+    if (!isModel) {
+      const hubRoot = parsePath((await client.serverInfo()).hub?.root ?? hubRootDefault);
+      return { kind: "tree", path: named, hubRoot };
+    }
+    caller.require("read", target ?? named);
+    const { path, commit } = await client.revision(named);
+    return { kind: "commit", path, commit };
+  }
+
+  /** A worker that read its own files through its own mount would wait for itself. */
+  async #refuseLoops(directory: string): Promise<void> {
+    const { directories, accessFor, cache } = this.#parts;
+    if (cache === undefined) return;
+    const mounts = await accessFor(() => ({})).client.mounts();
+    const stores = mounts.flatMap(({ uri }) => (uri.startsWith("file://") ? uri.slice("file://".length) : []));
+    const overlaps = (other: string): boolean =>
+      isWithin(other.replace(/(?<=.)\/+$/, "") as Path, directory as Path) ||
+      isWithin(directory as Path, other as Path);
+    const what = directories.some(overlaps)
+      ? "a cache directory"
+      : stores.some(overlaps)
+        ? "a file:// store"
+        : undefined;
+    if (what === undefined) return;
+    throw new HeadpondError("invalid", `${directory} overlaps ${what} that the worker reads: mount somewhere else`);
+  }
+
+  async #attach(
+    channel: ChannelToKeeper,
+    credentials: MountCredentials,
+    descriptors: readonly number[],
+  ): Promise<ServedMount> {
+    const { linux, logger } = this.#parts;
+    let memory: LockedMemory | undefined;
+    let mount: ServedMount;
+    try {
+      const file = new MemoryFile(linux, descriptors[1] ?? -1);
+      const record = decodeHeader(file.header(headerBytes));
+      const known = this.#mounts.get(record.id);
+      if (known !== undefined) {
+        closeAll(descriptors);
+        known.credentials = credentials;
+        known.setKeeper(channel);
+        return known;
+      }
+      if (this.#mounts.size >= mountsMax)
+        throw new HeadpondError("overloaded", `the worker serves ${mountsMax} mounts`);
+      memory = file.tryLock();
+      if (memory === undefined) throw new HeadpondError("unavailable", "the mount's previous server is still running");
+      const device = new LinuxFuseDevice(linux, descriptors[0] ?? -1);
+      const parts = { ...this.#parts, metrics: this.#metrics, record, credentials, device, file, memory };
+      mount = new ServedMount({ ...parts, onEnded: () => this.#detach(mount) });
+    } catch (error) {
+      memory?.unlock();
+      closeAll(descriptors);
+      throw error;
+    }
+    this.#mounts.set(mount.record.id, mount);
+    mount.setKeeper(channel);
+    try {
+      await mount.start();
+    } catch (error) {
+      logger.warn("failed to serve a FUSE mount", { mount: mount.record.directory, error });
+      this.#detach(mount);
+      throw error;
+    }
+    logger.info("serving a FUSE mount", { mount: mount.record.directory, source: mount.record.source });
+    return mount;
+  }
+
+  #detach(mount: ServedMount): void {
+    if (this.#mounts.get(mount.record.id) !== mount) return;
+    this.#mounts.delete(mount.record.id);
+    const closing = mount
+      .close()
+      .catch((error: unknown) => this.#parts.logger.error("failed to close a FUSE mount", { error }))
+      .finally(() => this.#closing.delete(closing));
+    this.#closing.add(closing);
+  }
+
+  #gauges(): FuseGauges {
+    let [waitingRequests, openFiles] = [0, 0];
+    for (const mount of this.#mounts.values()) {
+      const status = mount.status();
+      waitingRequests += status.waitingRequests;
+      openFiles += status.openFiles.passthrough + status.openFiles.cached;
+    }
+    return { mounts: this.#mounts.size, waitingRequests, openFiles };
+  }
+}

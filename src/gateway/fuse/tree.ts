@@ -1,0 +1,69 @@
+/** What a mount shows, by path, and the identity through which it reaches the cluster. */
+
+import type { Right } from "../../base/auth/access.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { type Path, rootPath } from "../../base/path.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
+import type { GatewayClient } from "../gateway-client.ts";
+import type { Attributes } from "./replies.ts";
+
+/** A file, directory or link. All belong to the mount's owner. */
+export type Entry = Omit<Attributes, "uid" | "gid"> & {
+  /** Files only: equal for equal bytes. It is the id of the descriptor, or the text, that `open` returns. */
+  readonly content?: string;
+  /** The path will never name anything else, so the kernel may cache it for good. */
+  readonly isImmutable?: true;
+};
+
+export type NamedEntry = { readonly name: string; readonly entry: Entry };
+
+/** The bytes of an open file: a file version, or a short generated text. */
+export type Opened = { readonly file: FileDescriptor; readonly isInCommit?: true } | { readonly text: string };
+
+/** Paths begin at the mount's root. Methods throw `HeadpondError`, and may be repeated. */
+export interface Tree {
+  lookup(path: Path, signal: AbortSignal): Promise<Entry>;
+  /** Children after a name, in the order of their UTF-8 bytes. Fewer than `limit` means that there are no more. */
+  list(path: Path, after: string | undefined, limit: number, signal: AbortSignal): Promise<readonly NamedEntry[]>;
+  /** The current content, if the mount's identity may read it. */
+  open(path: Path, signal: AbortSignal): Promise<Opened>;
+  readLink(path: Path, signal: AbortSignal): Promise<string>;
+}
+
+/** The mount's identity, with its current permissions. */
+export type MountCaller = {
+  readonly client: GatewayClient;
+  /** Throws `denied` or `unauthenticated`. */
+  require(right: Right, path: Path): void;
+  /** Like `require("read")`, for a version that the path may no longer have. Also asks the Hub about gated files. */
+  requireBytes(path: Path, file: FileDescriptor): Promise<void>;
+};
+
+export type MountAccess = {
+  /** The server's own client. Use it only for what `caller` has permitted. */
+  readonly client: HeadpondClient;
+  /** Rejects with `unauthenticated` if the mount's token is not valid. */
+  caller(): Promise<MountCaller>;
+};
+
+/** `path` is relative to `base`, although it begins with a slash. */
+export function below(base: Path, path: Path): Path {
+  return path === rootPath ? base : base === rootPath ? path : (`${base}${path}` as Path);
+}
+
+/** The inverse of `below`. */
+export function within(base: Path, path: Path): Path {
+  return base === rootPath ? path : ((path.slice(base.length) || rootPath) as Path);
+}
+
+/** A stable inode number for an entry that has no inode. It lies above those of the namespace. */
+export function derivedIno(text: string): number {
+  return 2 ** 52 + Buffer.from(xxh64(Buffer.from(text))).readUIntLE(0, 6);
+}
+
+export function contentOf(opened: Opened): { readonly content: string; readonly sizeBytes: number } {
+  return "text" in opened
+    ? { content: opened.text, sizeBytes: Buffer.byteLength(opened.text) }
+    : { content: opened.file.id, sizeBytes: opened.file.sizeBytes };
+}

@@ -1,0 +1,161 @@
+/** Attaches and detaches read-only FUSE file systems: with mount(2) where that is permitted, else through `fusermount3`. */
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import fs from "node:fs";
+import { constants } from "node:os";
+import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { closeAll, socketPair } from "./channel.ts";
+import { errnoName, type Linux } from "./linux.ts";
+
+export type KernelMount = {
+  readonly directory: string;
+  /** `major:minor`. Unique among the live mounts of a machine, and shared by their bind mounts. */
+  readonly device: string;
+  readonly type: string;
+  readonly source: string;
+};
+
+export type MountRequest = {
+  readonly directory: string;
+  readonly source: string;
+  /** Default: only with mount(2). */
+  readonly allowsOthers: boolean | undefined;
+};
+
+export const fileSystemType = "fuse.headpond";
+
+const { EPERM, EBUSY } = constants.errno;
+/** MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOATIME. */
+const mountFlags = 1 | 2 | 4 | 1024;
+/** MNT_FORCE, which aborts the connection, and MNT_DETACH. */
+const forceFlags = 1 | 2;
+const noFollow = 8;
+
+/** Returns the descriptor of the connection. The kernel then waits for the reply to INIT. */
+export async function attachFileSystem(
+  linux: Linux,
+  request: MountRequest,
+): Promise<{ readonly descriptor: number; readonly method: "mount" | "fusermount3" }> {
+  const { directory, source, allowsOthers } = request;
+  const descriptor = openDevice();
+  const owner = `user_id=${process.getuid?.()},group_id=${process.getgid?.()}`;
+  const data = `fd=${descriptor},rootmode=40000,${owner},default_permissions${allowsOthers === false ? "" : ",allow_other"}`;
+  const result = linux.mount(source, directory, fileSystemType, mountFlags, data);
+  if (result === 0) return { descriptor, method: "mount" };
+  fs.closeSync(descriptor);
+  if (result === -EPERM) return { descriptor: await attachByHelper(linux, request), method: "fusermount3" };
+  throw new HeadpondError("invalid", `cannot mount on ${directory}: ${errnoName(result)}`);
+}
+
+/** With `isForced`, calls on open files fail, also in bind mounts. Without it, throws `overloaded` if one is open. */
+export async function detachFileSystem(linux: Linux, mount: KernelMount, isForced: boolean): Promise<void> {
+  const { directory } = mount;
+  const result = await linux.unmount(directory, noFollow | (isForced ? forceFlags : 0));
+  if (result === 0) return;
+  let reason = errnoName(result);
+  if (result === -EPERM) {
+    if (isForced) abortConnection(mount);
+    const { code, message } = await runHelper(["-u", ...(isForced ? ["-z"] : []), "--", directory]);
+    if (code === 0) return;
+    reason = message;
+  }
+  if (result === -EBUSY || reason.includes("busy")) {
+    throw new HeadpondError("overloaded", `${directory} is in use: stop the programs that use it, or add --force`);
+  }
+  throw new HeadpondError("denied", `cannot unmount ${directory}: ${reason}`);
+}
+
+/** The mounts of this mount namespace. Of those on one directory, the last is visible. Touches none of them. */
+export function kernelMounts(): KernelMount[] {
+  const unescaped = (text = ""): string =>
+    text.replaceAll(/\\([0-7]{3})/g, (_, octal: string) => String.fromCharCode(Number.parseInt(octal, 8)));
+  const lines = fs.readFileSync("/proc/self/mountinfo", "utf8").trimEnd().split("\n");
+  return lines.map((line) => {
+    const fields = line.split(" ");
+    const [type, source] = fields.slice(fields.indexOf("-", 6) + 1);
+    return {
+      directory: unescaped(fields[4]),
+      device: fields[2] ?? "",
+      type: unescaped(type),
+      source: unescaped(source),
+    };
+  });
+}
+
+/** False without permission. It has no effect before INIT was answered. */
+export function setReadAhead(device: string, kibibytes: number): boolean {
+  return tryWrite(`/sys/class/bdi/${device}/read_ahead_kb`, String(kibibytes));
+}
+
+/** A thread's name, and whether a fatal signal waits for its system call. Undefined if it is not visible. */
+export function describeThread(id: number): { readonly name: string; readonly isDying: boolean } | undefined {
+  try {
+    const status = fs.readFileSync(`/proc/${id}/status`, "utf8");
+    // The kernel turns every fatal signal into a pending SIGKILL, which is bit 8.
+    const masks = Array.from(status.matchAll(/^(?:SigPnd|ShdPnd):\s*(\w+)$/gm), ([, mask]) => BigInt(`0x${mask}`));
+    return { name: /^Name:\s*(.*)$/m.exec(status)?.[1] ?? "", isDying: masks.some((mask) => (mask & 0x100n) !== 0n) };
+  } catch {
+    return undefined;
+  }
+}
+
+function abortConnection({ device }: KernelMount): void {
+  tryWrite(`/sys/fs/fuse/connections/${device.split(":")[1]}/abort`, "1");
+}
+
+function tryWrite(path: string, text: string): boolean {
+  try {
+    fs.writeFileSync(path, text, { flag: "r+" });
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+function openDevice(): number {
+  try {
+    return fs.openSync("/dev/fuse", "r+");
+  } catch (error) {
+    const remedy =
+      errnoOf(error) === "EACCES"
+        ? "give it mode 0666, or run as root"
+        : "load the fuse module, or give the container the device (--device /dev/fuse --cap-add SYS_ADMIN)";
+    throw new HeadpondError("unsupported", `cannot open /dev/fuse (${errnoOf(error)}): ${remedy}`, { cause: error });
+  }
+}
+
+/** `fusermount3` mounts, and sends the descriptor through the socket that `_FUSE_COMMFD` names. */
+async function attachByHelper(linux: Linux, request: MountRequest): Promise<number> {
+  const options = [
+    "ro,noatime,default_permissions,subtype=headpond",
+    `fsname=${request.source.replaceAll(/[\\,]/g, "\\$&")}`,
+    ...(request.allowsOthers === true ? ["allow_other"] : []),
+  ];
+  const pair = socketPair(linux);
+  try {
+    const { message } = await runHelper(["-o", options.join(","), "--", request.directory], pair[1]);
+    const received: number[] = [];
+    linux.receive(pair[0], Buffer.alloc(8), received);
+    if (received[0] !== undefined) return received[0];
+    throw new HeadpondError("denied", `cannot mount on ${request.directory}: ${message}`);
+  } finally {
+    closeAll(pair);
+  }
+}
+
+async function runHelper(args: readonly string[], socket?: number): Promise<{ code: unknown; message: string }> {
+  const child = spawn("fusermount3", args, {
+    stdio: ["ignore", "ignore", "pipe", socket ?? "ignore"],
+    env: { PATH: process.env["PATH"], LC_ALL: "C", _FUSE_COMMFD: "3" },
+  });
+  let message = "";
+  child.stderr?.on("data", (chunk: Buffer) => (message += chunk.toString()));
+  try {
+    const [code] = (await once(child, "close")) as unknown[];
+    return { code, message: message.trim() };
+  } catch (error) {
+    const remedy = "install the package fuse3, or run as root";
+    throw new HeadpondError("unsupported", `mounting without root needs fusermount3: ${remedy}`, { cause: error });
+  }
+}

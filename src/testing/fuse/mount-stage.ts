@@ -1,0 +1,130 @@
+/** A cluster of processes with a web server as the store of `/models`, and a mount namespace to mount it in. */
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { chmod, mkdir, readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { headpondBin } from "../../cli/roles/role-process.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import type { MountStatus } from "../../gateway/fuse/messages.ts";
+import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
+import { FaultOrigin } from "../processes/fault-origin.ts";
+import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
+
+/** A process that runs the commands of `reader.py`. */
+export type Reader = Command & { call<T = string>(name: string, ...args: readonly unknown[]): Promise<T> };
+
+export type StoredModel = {
+  /** The shards' names, and their SHA-256 in the same order. */
+  readonly shards: readonly string[];
+  readonly digests: readonly string[];
+  readonly bytes: number;
+};
+
+const waitMsMax = 120_000;
+
+export class MountStage {
+  readonly cluster: TestCluster;
+  readonly origin: FaultOrigin;
+  readonly client: HeadpondClient;
+  readonly namespace: MountNamespace;
+  readonly #readerSource: string;
+  #mounts = 0;
+
+  private constructor(parts: Pick<MountStage, "cluster" | "origin" | "client" | "namespace">, readerSource: string) {
+    ({ cluster: this.cluster, origin: this.origin, client: this.client, namespace: this.namespace } = parts);
+    this.#readerSource = readerSource;
+  }
+
+  static async with(
+    workers: number,
+    options: ClusterOptions,
+    use: (stage: MountStage) => Promise<void>,
+  ): Promise<void> {
+    const origin = await FaultOrigin.start();
+    const readerSource = await readFile(new URL("reader.py", import.meta.url), "utf8");
+    const run = async (cluster: TestCluster): Promise<void> => {
+      await chmod(cluster.directory, 0o755);
+      await using client = connect({ masters: [cluster.masterAddress] });
+      await client.mount("/models", origin.uri, { options: { sync: "always" } });
+      await until("the workers are live", async () => (await client.workers()).workers.length === workers);
+      await using namespace = await MountNamespace.open();
+      await use(new MountStage({ cluster, origin, client, namespace }, readerSource));
+    };
+    try {
+      await withCluster(workers, run, options);
+    } finally {
+      await origin.close();
+    }
+  }
+
+  /** Stores random bytes, and returns their SHA-256. */
+  putFile(name: string, sizeBytes: number): string {
+    const bytes = randomBytes(sizeBytes);
+    this.origin.put(name, bytes);
+    return sha256(bytes);
+  }
+
+  putModel(name: string, shardCount: number, shardBytes: number): StoredModel {
+    const shards = Array.from({ length: shardCount }, (_, i) => `model-0000${i + 1}-of-0000${shardCount}.safetensors`);
+    const index = { weight_map: Object.fromEntries(shards.map((shard, i) => [`layer.${i}`, shard])) };
+    this.origin.put(`${name}/config.json`, Buffer.from("{}"));
+    this.origin.put(`${name}/model.safetensors.index.json`, Buffer.from(JSON.stringify(index)));
+    const digests = shards.map((shard) => this.putFile(`${name}/${shard}`, shardBytes));
+    return { shards, digests, bytes: shardCount * shardBytes };
+  }
+
+  /** Runs `headpond fuse ARGS` in the namespace. */
+  fuse(args: readonly string[], prefix: readonly string[] = []): Promise<CommandResult> {
+    const environment = { HEADPOND_MASTERS: this.cluster.masterAddress, XDG_CONFIG_HOME: this.cluster.directory };
+    return this.namespace.start([...prefix, process.execPath, headpondBin, "fuse", ...args], environment).ended;
+  }
+
+  async directory(): Promise<string> {
+    const directory = join(this.cluster.directory, `mount ${++this.#mounts}`);
+    await mkdir(directory);
+    return directory;
+  }
+
+  /** Mounts on a new directory, whose name has a space. */
+  async mount(source: string, ...flags: readonly string[]): Promise<MountStatus> {
+    return this.mountOn(await this.directory(), source, ...flags);
+  }
+
+  async mountOn(directory: string, source: string, ...flags: readonly string[]): Promise<MountStatus> {
+    const { code, stdout, stderr } = await this.fuse(["mount", directory, source, "--json", ...flags]);
+    assert.equal(code, 0, stdout + stderr);
+    return JSON.parse(stdout) as MountStatus;
+  }
+
+  async status(directory: string): Promise<MountStatus | undefined> {
+    return (JSON.parse((await this.fuse(["status", directory, "--json"])).stdout) as MountStatus[])[0];
+  }
+
+  reader(prefix: readonly string[] = []): Reader {
+    const command = this.namespace.start([...prefix, "python3", "-c", this.#readerSource]);
+    return { ...command, call: async (...words) => JSON.parse(await command.ask(JSON.stringify(words))) as never };
+  }
+
+  /** The sum of the first worker's samples that begin with this text. */
+  async metric(start: string): Promise<number> {
+    const text = await (await fetch(`${this.cluster.workers[0]?.ready.endpoints["http"]}/metrics`)).text();
+    const lines = text.split("\n").filter((line) => line.startsWith(`headpond_fuse_${start}`));
+    return lines.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+  }
+
+  /** Waits until no load job runs. */
+  async loaded(): Promise<void> {
+    const isOver = ({ state }: { readonly state: string }): boolean => state !== "running" && state !== "planning";
+    await until("the loads have ended", async () => (await this.client.jobs()).every(isOver));
+  }
+}
+
+export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
+  const endMs = performance.now() + waitMsMax;
+  while (!(await holds())) {
+    assert.ok(performance.now() < endMs, `timed out waiting until ${what}`);
+    await sleep(50);
+  }
+}

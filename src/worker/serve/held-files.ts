@@ -1,0 +1,156 @@
+/**
+ * Cached files for a reader in this process that keeps them open and reads them in small pieces: the FUSE server. A
+ * held file is not evicted. Its verified bytes are read without the streaming machinery of `reader.ts`.
+ */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { Fetcher } from "../fetch/fetcher.ts";
+import type { Scheduler } from "../loads/scheduler.ts";
+import { loadPriority } from "../slots.ts";
+import { checkRange } from "../verify/check-range.ts";
+import type { FileDigests } from "../verify/file-digest.ts";
+
+export type HeldFilesDependencies = {
+  readonly cache: BlockCache;
+  readonly fetcher: Fetcher;
+  readonly scheduler: Scheduler<CachedFile>;
+  readonly digests: FileDigests;
+  readonly threads: IoThreads;
+  /** Counts bytes that were served from the disk. */
+  readonly onHit: (bytes: number) => void;
+};
+
+export const heldFileLimits = {
+  /** Blocks after a reader's position that are verified, or fetched, ahead of it. */
+  aheadBlocks: 8,
+  /** A reader this many blocks ahead of its file's load fetches ahead for itself. */
+  farAheadBlocks: 256,
+} as const;
+
+/** Ahead of all load jobs, but behind the block that a reader waits for. */
+const priority = loadPriority(9);
+
+export class HeldFiles {
+  readonly #deps: HeldFilesDependencies;
+
+  constructor(dependencies: HeldFilesDependencies) {
+    this.#deps = dependencies;
+  }
+
+  find(descriptor: FileDescriptor): HeldFile | undefined {
+    const file = this.#deps.cache.get(descriptor.id);
+    // After a restore of the masters, an id may name other content. `hold` reports that.
+    const isSame = file?.descriptor.sizeBytes === descriptor.sizeBytes && isSameContent(file.descriptor, descriptor);
+    return isSame ? new HeldFile(this.#deps, file) : undefined;
+  }
+
+  async hold(descriptor: FileDescriptor): Promise<HeldFile | "no-space" | "too-large"> {
+    const { cache } = this.#deps;
+    try {
+      return new HeldFile(this.#deps, await cache.open(descriptor));
+    } catch (error) {
+      if (!isHeadpondError(error, "no-space")) throw error;
+      return descriptor.sizeBytes > cache.fileBytesMax ? "too-large" : "no-space";
+    }
+  }
+
+  space(): { readonly totalBytes: number; readonly freeBytes: number } {
+    const { capacityBytes, reservedBytes } = this.#deps.cache.usage();
+    return { totalBytes: capacityBytes, freeBytes: Math.max(0, capacityBytes - reservedBytes) };
+  }
+}
+
+class HeldFile {
+  readonly #deps: HeldFilesDependencies;
+  readonly #file: CachedFile;
+  #isChecking = false;
+  #isReleased = false;
+
+  constructor(dependencies: HeldFilesDependencies, file: CachedFile) {
+    this.#deps = dependencies;
+    this.#file = file;
+    file.acquire();
+  }
+
+  get isGone(): boolean {
+    return this.#file.isGone;
+  }
+
+  get isFull(): boolean {
+    return this.#file.isFull;
+  }
+
+  async read(target: Uint8Array, position: number, readCached?: (descriptor: number) => number): Promise<boolean> {
+    const file = this.#file;
+    const { length: lengthBytes } = target;
+    if (!file.hasDataFile || !file.has(this.#blockAt(position))) return false;
+    // Any failure is left to the reader, which repairs the file or moves to another directory.
+    try {
+      const inline = readCached && (await file.withDescriptor({ position, lengthBytes }, async (fd) => readCached(fd)));
+      if (inline !== lengthBytes && (await file.readAt(target, position)) !== lengthBytes) return false;
+    } catch {
+      return false;
+    }
+    this.#deps.onHit(lengthBytes);
+    return true;
+  }
+
+  readAhead(position: number): void {
+    const file = this.#file;
+    const { aheadBlocks, farAheadBlocks } = heldFileLimits;
+    const current = this.#blockAt(position);
+    const end = Math.min(current + 1 + aheadBlocks, file.blockCount);
+    let first = (current + 1) as BlockIndex;
+    while (first < end && file.has(first) && file.isChecked(first)) first++;
+    let last = first;
+    while (last < end && file.has(last) && !file.isChecked(last)) last++;
+    // Blocks are written past the page cache, so this also reads them from the disk in large pieces.
+    if (last > first && !this.#isChecking) {
+      this.#isChecking = true;
+      const done = (): boolean => (this.#isChecking = false);
+      checkRange(file, first, last, this.#deps.threads).then(done, done);
+    }
+    const isSequential = current > 0 && file.has((current - 1) as BlockIndex);
+    if (!isSequential || file.isFull || current < this.#blockAt(file.heldBytes) + farAheadBlocks) return;
+    for (let block = last; block < end; block++)
+      if (!file.has(block)) this.#deps.fetcher.start(file, block, { priority });
+  }
+
+  async withCompleteFile<T>(use: (descriptor: number) => Promise<T>): Promise<T | undefined> {
+    const file = this.#file;
+    const isTrusted = (): boolean => file.isComplete && !file.isGone && !this.#deps.digests.isPending(file);
+    if (!file.hasDataFile || !isTrusted()) return undefined;
+    return file.withSource(async ({ descriptor }) =>
+      descriptor !== undefined && isTrusted() ? use(descriptor) : undefined,
+    );
+  }
+
+  async fetch(order: number, signal: AbortSignal): Promise<void> {
+    const file = this.#file;
+    if (file.isFull) return;
+    await this.#deps.scheduler.fetch(file, {
+      priority,
+      order: Number.MIN_SAFE_INTEGER + order,
+      isForReaders: true,
+      signal,
+    });
+  }
+
+  release(): void {
+    if (!this.#isReleased) this.#file.release();
+    this.#isReleased = true;
+  }
+
+  #blockAt(position: number): BlockIndex {
+    return Math.floor(position / this.#file.descriptor.blockSizeBytes) as BlockIndex;
+  }
+}
+
+function isSameContent(a: FileDescriptor, b: FileDescriptor): boolean {
+  return a.etag === b.etag || (b.digest?.algorithm === "sha256" && a.digest?.value === b.digest.value);
+}
