@@ -74,6 +74,9 @@ test("errors say where the model was looked for", async (context) => {
   await assert.rejects(client.resolveModel("hf://Evil/m"), { code: "denied", message: /hub\.deny/ });
   await assert.rejects(client.resolveModel("hf://"), { code: "invalid" });
   await assert.rejects(client.resolveModel(" "), { code: "invalid" });
+  for (const url of ["https://huggingface.co/acme/m", "S3://bucket/m"]) {
+    await assert.rejects(client.resolveModel(url), { code: "invalid", message: /write hf:\/\/org\/name/ });
+  }
   const off = { hub: { endpoint: "off" } };
   await assert.rejects(client.resolveModel("hf://acme/m", off), { code: "unsupported" });
   assert.equal((await client.resolveModel("acme/m", off)).path, "/models/acme/m");

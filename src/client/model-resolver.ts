@@ -59,6 +59,11 @@ export async function resolveModel(
   const text = model.trim();
   if (text.startsWith("/")) return { path: parsePath(model.trimStart()), source: "cluster" };
   const isUri = /^hf:\/\//i.test(text);
+  if (!isUri && /^[a-z][a-z0-9+.-]*:\/\//i.test(text)) {
+    // The URL is not quoted, because it may contain a secret.
+    const remedy = "write hf://org/name for a Hub model, or mount the storage and give the model's path";
+    throw new HeadpondError("invalid", `a model cannot be named by this kind of URL: ${remedy}`);
+  }
   const named = isUri ? parseUri(text) : parseName(text);
   const { hub: ofMasters } = await client.serverInfo(call);
   const settings = { ...hubSettingsDefault, ...ofMasters, ...overrides };
