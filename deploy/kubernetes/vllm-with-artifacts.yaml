@@ -11,8 +11,7 @@ spec:
       # A failed restore must not stop the engine from starting.
       command: ["sh", "-c"]
       args: ["headpond artifacts restore hf://Qwen/Qwen3-32B /cache/engine $SET || true"]
-      env: &env
-        # Replace `default` with the namespace of the masters.
+      env: &env # Replace `default` with the namespace of the masters.
         - name: HEADPOND_MASTERS
           value: headpond-master-0.headpond-masters.default.svc:7070,headpond-master-1.headpond-masters.default.svc:7070,headpond-master-2.headpond-masters.default.svc:7070
         - { name: SET, value: "--engine vllm-0.12 --gpu H100 --layout tp1" }

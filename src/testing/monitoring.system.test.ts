@@ -19,11 +19,10 @@ const skip = spawnSync("promtool", ["--version"]).status !== 0 && "prometheus is
 const read = (path: string): string => readFileSync(join(monitoring, path), "utf8");
 const rules: { alert: string; expr: string; annotations: { runbook: string } }[] = parse(read("alerts.yaml")).groups[0]
   .rules;
-const queries: string[] = readdirSync(join(monitoring, "dashboards")).flatMap((name) =>
-  JSON.parse(read(`dashboards/${name}`)).panels.flatMap(({ targets }: { targets: { expr: string }[] }) =>
-    targets.map(({ expr }) => expr),
-  ),
-);
+type Dashboard = { panels: { targets: { expr: string }[] }[] };
+const queries = readdirSync(join(monitoring, "dashboards"))
+  .flatMap((name) => (JSON.parse(read(`dashboards/${name}`)) as Dashboard).panels)
+  .flatMap(({ targets }) => targets.map(({ expr }) => expr));
 /** Released names that break Prometheus's conventions, with their correct twins. */
 const twins: Record<string, string> = {
   headpond_master_clock_held_back_ms: "headpond_master_clock_held_back_seconds",

@@ -28,7 +28,7 @@ test("to look whether bytes are in memory does not bring them there; to need the
     await clock.sleep(1);
     assert.equal(calls.isInMemory(file, at), false);
   }
-  calls.willNeed(file, at, MiB);
+  await calls.willNeed(file, at, MiB);
   while (!calls.isInMemory(file, at + MiB - 1)) await clock.sleep(1);
   assert.equal(calls.isInMemory(file, 3 * MiB), false, "what was not asked for");
   return undefined;

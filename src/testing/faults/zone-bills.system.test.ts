@@ -5,6 +5,11 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { runInNamespaces, whyNoNamespaces } from "../processes/network-namespaces.ts";
 
+type Load = { wrong: string[] } & Record<
+  "modelBytes" | "plannedDollars" | "ledgerDollars" | "storeBytes" | "zoneBytes",
+  number
+>;
+
 /** AWS's list price between zones: $0.01 per 2^30 bytes at each end. */
 const dollarsPerByte = 0.02 / 2 ** 30;
 
@@ -18,7 +23,9 @@ test("in three zones, the plan and the ledger match the price of the bytes on th
   const program = new URL("zone-bills.ts", import.meta.url);
   const { code, log } = await runInNamespaces(program, [directory], { onLine: (line) => lines.push(line) });
   assert.equal(code, 0, log);
-  const [cost, speed] = lines.filter((line) => line.startsWith("{")).map((line) => JSON.parse(line));
+  const [cost = assert.fail(log), speed = assert.fail(log)] = lines
+    .filter((line) => line.startsWith("{"))
+    .map((line) => JSON.parse(line) as Load);
   t.diagnostic(JSON.stringify([cost, speed]));
   assert.deepEqual([cost.wrong, speed.wrong], [[], []]);
 

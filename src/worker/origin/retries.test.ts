@@ -29,7 +29,10 @@ test("at most two workers try a failing origin for a read, and the error counts 
       counts.push(reads() - before);
     }
     // The owner leaves the next worker to its client. The second owner asks the first once more before it reads.
-    assert.deepEqual(counts.sort(), [1, 2, 3, 3]);
+    assert.deepEqual(
+      counts.sort((a, b) => a - b),
+      [1, 2, 3, 3],
+    );
   });
 });
 
@@ -38,7 +41,7 @@ test("a read succeeds if only the block's owner cannot read the origin", async (
     const workers = await cluster.addWorkers(3);
     let succeeded = 0;
     const { memory } = cluster;
-    const read = memory.read;
+    const read = memory.read.bind(memory);
     const { file, bytes } = cluster.addFile(1000);
     for (const worker of workers) {
       memory.read = read;

@@ -4,7 +4,7 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_leader', values: '0x70' }
+      - { series: "headpond_master_leader", values: "0x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondNoLeader
@@ -15,11 +15,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#there-is-no-leader
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_leader', values: '1x70' }
+      - { series: "headpond_master_leader", values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondNoLeader }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_ready', values: '0x70' }
+      - { series: "headpond_master_ready", values: "0x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondMasterNotReady
@@ -30,11 +30,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#there-is-no-leader
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_ready', values: '1x70' }
+      - { series: "headpond_master_ready", values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterNotReady }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_members_unreachable', values: '1x70' }
+      - { series: "headpond_master_members_unreachable", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondMasterUnreachable
@@ -45,11 +45,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#there-is-no-leader
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_members_unreachable', values: '0x70' }
+      - { series: "headpond_master_members_unreachable", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterUnreachable }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_lost_files', values: '2x70' }
+      - { series: "headpond_master_lost_files", values: "2x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondFilesLost
@@ -60,12 +60,15 @@ tests:
               runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_lost_files', values: '0x70' }
+      - { series: "headpond_master_lost_files", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFilesLost }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}', values: '0+10x70' }
-      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: '0+90x70' }
+      - {
+          series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}',
+          values: "0+10x70",
+        }
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: "0+90x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondGatewayErrors
@@ -76,12 +79,15 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-gateway-fails-requests
   - interval: 1m
     input_series:
-      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}', values: '0+1x70' }
-      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: '0+90x70' }
+      - {
+          series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}',
+          values: "0+1x70",
+        }
+      - { series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="ok"}', values: "0+90x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondGatewayErrors }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_loads_stalled', values: '1x70' }
+      - { series: "headpond_master_loads_stalled", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondLoadStalled
@@ -92,11 +98,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-load-is-slow
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_loads_stalled', values: '0x70' }
+      - { series: "headpond_master_loads_stalled", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadStalled }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_tls_expiry_days', values: '6x70' }
+      - { series: "headpond_tls_expiry_days", values: "6x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondCertificateExpiring
@@ -107,11 +113,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#tls
   - interval: 1m
     input_series:
-      - { series: 'headpond_tls_expiry_days', values: '30x70' }
+      - { series: "headpond_tls_expiry_days", values: "30x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCertificateExpiring }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_loads_total{state="failed"}', values: '0x55 1x15' }
+      - { series: 'headpond_master_loads_total{state="failed"}', values: "0x55 1x15" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondLoadFailed
@@ -122,11 +128,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_loads_total{state="failed"}', values: '1x70' }
+      - { series: 'headpond_master_loads_total{state="failed"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadFailed }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: '1x70' }
+      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondRolloutBlocked
@@ -137,11 +143,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: '0x70' }
+      - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutBlocked }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_workers{state="lost"}', values: '1x70' }
+      - { series: 'headpond_master_workers{state="lost"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondWorkersLost
@@ -152,11 +158,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_workers{state="lost"}', values: '0x70' }
+      - { series: 'headpond_master_workers{state="lost"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkersLost }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_masters_attached', values: '0x70' }
+      - { series: "headpond_worker_masters_attached", values: "0x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondWorkerDetached
@@ -167,11 +173,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-worker-does-not-join
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_masters_attached', values: '3x70' }
+      - { series: "headpond_worker_masters_attached", values: "3x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkerDetached }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_slow', values: '1x70' }
+      - { series: "headpond_worker_slow", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondWorkerSlow
@@ -182,11 +188,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-load-is-slow
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_slow', values: '0x70' }
+      - { series: "headpond_worker_slow", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondWorkerSlow }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_damaged_total{where="disk"}', values: '0x55 1x15' }
+      - { series: 'headpond_worker_damaged_total{where="disk"}', values: "0x55 1x15" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondCorruptData
@@ -197,11 +203,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-worker-found-corrupt-data
   - interval: 1m
     input_series:
-      - { series: 'headpond_worker_damaged_total{where="disk"}', values: '0x70' }
+      - { series: 'headpond_worker_damaged_total{where="disk"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCorruptData }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_lacking_files', values: '4x70' }
+      - { series: "headpond_master_lacking_files", values: "4x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondFilesUnderReplicated
@@ -212,11 +218,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_lacking_files', values: '0x70' }
+      - { series: "headpond_master_lacking_files", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFilesUnderReplicated }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_journal_term', values: '1+1x70' }
+      - { series: "headpond_journal_term", values: "1+1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondFrequentElections
@@ -227,11 +233,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#there-is-no-leader
   - interval: 1m
     input_series:
-      - { series: 'headpond_journal_term', values: '7x70' }
+      - { series: "headpond_journal_term", values: "7x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFrequentElections }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_open_intents', values: '1x70' }
+      - { series: "headpond_master_open_intents", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondStoreNotResponding
@@ -242,11 +248,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#under-stores
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_open_intents', values: '0x70' }
+      - { series: "headpond_master_open_intents", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondStoreNotResponding }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: '0+1x70' }
+      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: "0+1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondOriginThrottling
@@ -257,11 +263,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-load-is-slow
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: '1x70' }
+      - { series: 'headpond_master_origin_throttles_total{mount="/models"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondOriginThrottling }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '1x70' }
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondBudgetNearlySpent
@@ -272,11 +278,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-budget-is-spent
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '0x70' }
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBudgetNearlySpent }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '2x70' }
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: "2x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondBudgetSpent
@@ -287,11 +293,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-budget-is-spent
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: '1x70' }
+      - { series: 'headpond_master_egress_budget_state{budget="eu"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBudgetSpent }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: '-60x70' }
+      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: "-60x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondClockWrong
@@ -302,11 +308,11 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-clock-is-wrong
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: '1x70' }
+      - { series: 'headpond_master_clock_offset_seconds{machine="gpu-17"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondClockWrong }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_block_map_refused_total', values: '0+5x70' }
+      - { series: "headpond_master_block_map_refused_total", values: "0+5x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondBlockMapFull
@@ -317,5 +323,5 @@ tests:
               runbook: docs/operations/troubleshooting.md#the-block-map-is-full
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_block_map_refused_total', values: '0x70' }
+      - { series: "headpond_master_block_map_refused_total", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBlockMapFull }]
