@@ -1,5 +1,5 @@
 /**
- * What a view gets and returns. Views read the cluster only through the RPC handlers, with the caller's credentials,
+ * Input and output of a view. Views read the cluster only through the RPC handlers, with the caller's credentials,
  * so they show exactly what the API would, and actions are authorized and audited like commands.
  */
 
