@@ -220,8 +220,8 @@ export class ServedMount {
   #expire(parent: number, name: string): void {
     if (this.#keeper === undefined || this.#expiries >= expiriesMax) return;
     this.#expiries++;
-    const done = (): void => void this.#expiries--;
-    this.#keeper.call("expire", { parent, name }).then(done, done);
+    const settle = (): void => void this.#expiries--;
+    this.#keeper.call("expire", { parent, name }).then(settle, settle);
   }
 
   #requireKeeper(): ChannelToKeeper {

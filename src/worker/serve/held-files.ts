@@ -112,8 +112,8 @@ class HeldFile {
     // Blocks are written past the page cache, so this also reads them from the disk in large pieces.
     if (last > first && !this.#isChecking) {
       this.#isChecking = true;
-      const done = (): boolean => (this.#isChecking = false);
-      checkRange(file, first, last, this.#deps.threads).then(done, done);
+      const settle = (): boolean => (this.#isChecking = false);
+      checkRange(file, first, last, this.#deps.threads).then(settle, settle);
     }
     const isSequential = current > 0 && file.has((current - 1) as BlockIndex);
     if (!isSequential || file.isFull || current < this.#blockAt(file.heldBytes) + farAheadBlocks) return;
