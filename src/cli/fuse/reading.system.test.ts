@@ -173,12 +173,7 @@ for (const passthrough of ["on", "off"]) {
           await user.call("become", 65534);
           assert.deepEqual(await user.call("list_names", join(live, "ways")), ["direct", "private", "shared"]);
           assert.equal(await user.call("read", shards[0]), model.digests[0]);
-          await namespace.run([
-            ...nobody,
-            "bash",
-            "-ec",
-            `d=$(mktemp -d); cp -a '${mounted.directory}/config.json' $d; rm -r $d`,
-          ]);
+          await namespace.run([...nobody, "bash", "-ec", `d=$(mktemp -d); cp -a '${shards[0]}' $d; rm -r $d`]);
           assert.equal(await reader.call("create", join(live, "new")), "EROFS");
           for (const missing of ["missing", "other/below", "x".repeat(300)]) {
             assert.match(await reader.call("read", join(live, missing)), /^E(NOENT|NOTDIR|NAMETOOLONG)$/);
