@@ -31,7 +31,7 @@ Options for -o:
   prefetch=model|file|off  What the first read of a file's body loads (default: model)
   passthrough=on|off       Let the kernel read complete files from the cache (default: on)
   live                     Show files as they are now, without commits and links
-  patience=DURATION        How long a call waits through an outage (default: 10m)
+  timeout=DURATION         How long a call waits through an outage (default: 10m)
   cache=DURATION           How long names and attributes are cached (default: 1s)
   uid=N,gid=N              Owner of all files (default: the user who mounts)
   allow_other=on|off       Let other users in (default: on for root)

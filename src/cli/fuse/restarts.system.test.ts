@@ -102,8 +102,8 @@ test("restarts, with and without passthrough", options, (t) =>
       origin.decide = () => undefined;
     });
 
-    await t.test("without a worker calls fail after the patience, and a dead mount is replaced", step, async () => {
-      const { directory, keeper } = await stage.mount("/models", "-o", "patience=3s");
+    await t.test("without a worker calls fail after the timeout, and a dead mount is replaced", step, async () => {
+      const { directory, keeper } = await stage.mount("/models", "-o", "timeout=3s");
       const [reader, path] = [stage.reader(), join(directory, "complete")];
       await cluster.workers[0]?.process.stop("SIGKILL");
       assert.equal(await reader.call("read", path), "EIO");

@@ -111,7 +111,7 @@ class FileContent implements Content {
     if (this.#closing !== undefined && !isSmall && this.#shared.prefetcher !== undefined)
       this.#held?.readAhead(position);
     if (length > 0 && !(await this.#readHeld(target, position))) {
-      await call.patiently(() => this.#readMissing(target, position, call.signal));
+      await call.retrying(() => this.#readMissing(target, position, call.signal));
     }
     onRead(length);
     return { reply, after: () => isSmall || spare.length >= contentLimits.spareBuffersMax || spare.push(buffer) };

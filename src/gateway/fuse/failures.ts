@@ -21,20 +21,20 @@ export function errnoFor(error: unknown): Errno {
 }
 
 /**
- * Repeats an idempotent step while its failure is temporary, for `patienceMs`. A failed page fault is SIGBUS to an
+ * Repeats an idempotent step while its failure is temporary, for `timeoutMs`. A failed page fault is SIGBUS to an
  * engine, so waiting is nearly always better. `onRetry` gets each failure that is retried.
  */
-export async function patiently<T>(
+export async function retrying<T>(
   step: () => Promise<T>,
   parts: {
     readonly clock: Clock;
-    readonly patienceMs: number;
+    readonly timeoutMs: number;
     readonly signal: AbortSignal;
     readonly onRetry?: (error: unknown) => void;
   },
 ): Promise<T> {
   const { clock, signal } = parts;
-  const untilMs = clock.monotonicMs() + parts.patienceMs;
+  const untilMs = clock.monotonicMs() + parts.timeoutMs;
   for (let pauseMs = retryFirstMs; ; pauseMs = Math.min(2 * pauseMs, retryMaxMs)) {
     try {
       return await step();

@@ -64,7 +64,7 @@ export class FileSystem implements Operations {
     getattr: ({ node }) => attributesReply(this.#entryOf(node, this.nodes.get(node))),
     readlink: async ({ node }, call) => {
       const { path } = this.nodes.get(node);
-      return bytesReply(Buffer.from(await call.patiently(() => this.#parts.tree.readLink(path, call.signal))));
+      return bytesReply(Buffer.from(await call.retrying(() => this.#parts.tree.readLink(path, call.signal))));
     },
     statfs: () => spaceReply(this.#parts.space()),
     open: (request, call) => this.#open(request, call),
@@ -113,7 +113,7 @@ export class FileSystem implements Operations {
   async #lookup({ node: parent, name }: Request<"lookup">, call: CallContext): Promise<Answer> {
     const path = this.#childPath(parent, name);
     const { tree } = this.#parts;
-    const node = await call.patiently(async (): Promise<Node> => {
+    const node = await call.retrying(async (): Promise<Node> => {
       const entry = await tree.lookup(path, call.signal);
       if (entry.kind !== "file" || !this.#isChanging(path)) return { path, entry };
       const opened = await tree.open(path, call.signal);
@@ -138,7 +138,7 @@ export class FileSystem implements Operations {
    * only once, so that lookup fixes the content (`Node.opened`).
    */
   async #contentNow({ path, entry, opened }: Node, call: CallContext): Promise<Opened> {
-    const now = await call.patiently(() => this.#parts.tree.open(path, call.signal)).catch(orReplaced);
+    const now = await call.retrying(() => this.#parts.tree.open(path, call.signal)).catch(orReplaced);
     if (now !== undefined && contentOf(now).content === entry.content) return now;
     if (now !== undefined && opened !== undefined) return opened;
     this.#markChanging(path);
@@ -170,7 +170,7 @@ export class FileSystem implements Operations {
     const ids: number[] = [];
     await this.directories.read(
       { handle, position: next - dotNames.length, isReplay: call.isReplay },
-      (after, limit) => call.patiently(() => this.#parts.tree.list(directory.path, after, limit, call.signal)),
+      (after, limit) => call.retrying(() => this.#parts.tree.list(directory.path, after, limit, call.signal)),
       ({ name, entry }, ageMs) => {
         if (!reply.fits(name)) return false;
         const node = { path: joinPath(directory.path, name), entry };

@@ -157,11 +157,11 @@ export class Keeper {
   /** A process whose request was read cannot be killed until it has a reply, so waiting must end. */
   #failIfOverdue(): void {
     const { clock, logger, device, file } = this.#parts;
-    if (clock.monotonicMs() - this.#pausedMs < this.record.options.patienceMs) return;
+    if (clock.monotonicMs() - this.#pausedMs < this.record.options.timeoutMs) return;
     const memory = file.tryLock();
     if (memory === undefined) return;
     if (this.#state === "paused")
-      logger.error("no server within the mount's patience: calls now fail", { reason: this.#reason });
+      logger.error("no server within the mount's timeout: calls now fail", { reason: this.#reason });
     this.#state = "failing";
     try {
       failRequests(device, new RequestSlots(memory));

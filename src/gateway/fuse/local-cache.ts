@@ -1,4 +1,4 @@
-/** What a mount needs of the worker in whose process it is served. `worker/serve/held-files.ts` implements it. */
+/** The interface to the cache of the worker that serves a mount. `worker/serve/held-files.ts` implements it. */
 
 import type { FileDescriptor } from "../../base/file.ts";
 

@@ -25,7 +25,7 @@ export type MountStatus = Pick<
   MountRecord,
   "directory" | "source" | "view" | "options" | "method" | "readAheadBytes"
 > & {
-  /** `paused`: no server is attached, and calls wait. `failing`: they have waited for the patience, and now fail. */
+  /** `paused`: no server is attached, and calls wait. `failing`: they have waited for the timeout, and now fail. */
   readonly state: "serving" | "paused" | "failing";
   /** Why it is not serving. */
   readonly reason?: string;

@@ -16,8 +16,8 @@ test("a wrong option is refused with what to write instead", () => {
   const cases = {
     rw: /read-only/,
     prefetch: /prefetch=model\|file\|off/,
-    "patience=soon": /such as patience=30s/,
-    "patience=0": /above 0/,
+    "timeout=soon": /such as timeout=30s/,
+    "timeout=0": /above 0/,
     "uid=-1": /such as uid=1000/,
     "ready=files": /absolute path/,
     direct_io: /unknown option; the options are/,
@@ -26,10 +26,10 @@ test("a wrong option is refused with what to write instead", () => {
 });
 
 test("any text is parsed or refused as invalid", () => {
-  const word = fc.oneof(fc.constantFrom("patience", "cache", "uid", "live", "=", ",", "1", "s"), fc.string());
+  const word = fc.oneof(fc.constantFrom("timeout", "cache", "uid", "live", "=", ",", "1", "s"), fc.string());
   const check = (parts: string[]): void => {
     try {
-      assert.ok(parseMountOptions([parts.join("")]).patienceMs > 0);
+      assert.ok(parseMountOptions([parts.join("")]).timeoutMs > 0);
     } catch (error) {
       assert.ok(isHeadpondError(error, "invalid"), String(error));
     }

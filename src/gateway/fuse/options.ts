@@ -9,7 +9,7 @@ export type MountOptions = {
   readonly passthrough: boolean;
   readonly prefetch: "model" | "file" | "off";
   /** How long a call waits for the cluster or for a worker before it fails. */
-  readonly patienceMs: number;
+  readonly timeoutMs: number;
   /** How long the kernel caches names and attributes that can change. */
   readonly cacheMs: number;
   readonly uid?: number;
@@ -23,11 +23,11 @@ export const defaultOptions: MountOptions = {
   live: false,
   passthrough: true,
   prefetch: "model",
-  patienceMs: 10 * 60_000,
+  timeoutMs: 10 * 60_000,
   cacheMs: 1000,
 };
 
-const known = "ro, live, passthrough, prefetch, patience, cache, uid, gid, allow_other, ready";
+const known = "ro, live, passthrough, prefetch, timeout, cache, uid, gid, allow_other, ready";
 
 /** Each text is a comma-separated list. A later option overrides an earlier one. Throws `invalid`. */
 export function parseMountOptions(texts: readonly string[]): MountOptions {
@@ -64,8 +64,8 @@ function parseOption(word: string): Partial<MountOptions> {
       return { allowOther: oneOf("on", "off") === "on" };
     case "prefetch":
       return { prefetch: oneOf("model", "file", "off") };
-    case "patience":
-      return { patienceMs: duration() || refuse("the time must be above 0") };
+    case "timeout":
+      return { timeoutMs: duration() || refuse("the time must be above 0") };
     case "cache":
       return { cacheMs: duration() };
     case "uid":

@@ -10,7 +10,7 @@ import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
 import { Contents } from "./contents.ts";
-import { patiently } from "./failures.ts";
+import { retrying } from "./failures.ts";
 import { FileSystem } from "./file-system.ts";
 import { Holds } from "./holds.ts";
 import type { LocalCache } from "./local-cache.ts";
@@ -118,7 +118,7 @@ export class ServedMount {
       clock,
       logger,
       metrics,
-      patienceMs: options.patienceMs,
+      timeoutMs: options.timeoutMs,
       describeThread: async (pid) => (await this.#requireKeeper().call("describeThread", pid)).value ?? undefined,
       onEnded,
     });
@@ -174,7 +174,7 @@ export class ServedMount {
       if (commit === undefined) {
         const { signal } = this.#closing;
         const ask = () => access.client.revision(view.path, view.commit, { signal });
-        commit = await patiently(ask, { clock, signal, patienceMs: options.patienceMs });
+        commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);
       }
       for (const { file } of commit.files) this.#holds?.retain(file);

@@ -10,7 +10,7 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import type { FuseDevice } from "../../io/fuse/device.ts";
 import type { Watch } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
-import { errnoFor, patiently } from "./failures.ts";
+import { errnoFor, retrying } from "./failures.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { RequestSlots } from "./mount-state.ts";
 import { type Errno, FuseError, type Operation, parseRequest, type Request } from "./protocol.ts";
@@ -28,8 +28,8 @@ export type CallContext = {
   readonly signal: AbortSignal;
   /** An earlier server has read this request, and may have executed it in part or in full. */
   readonly isReplay: boolean;
-  /** Repeats an idempotent step through outages, for the mount's patience. */
-  patiently<T>(step: () => Promise<T>): Promise<T>;
+  /** Repeats an idempotent step through outages, for the mount's timeout. */
+  retrying<T>(step: () => Promise<T>): Promise<T>;
 };
 
 type Handled = Exclude<Operation, "init" | "destroy" | "interrupt" | "forget" | "refused">;
@@ -63,7 +63,7 @@ export type SessionParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Pick<FuseMetrics, "answered">;
-  readonly patienceMs: number;
+  readonly timeoutMs: number;
   /** Undefined if the thread is not visible to the keeper. Rejects while there is no keeper. */
   readonly describeThread: (pid: number) => Promise<ThreadInfo | undefined>;
   /** The file system was unmounted, or its connection aborted. */
@@ -118,9 +118,9 @@ class Call implements CallContext {
     (this.#aborter ??= new AbortController()).abort(reason);
   }
 
-  patiently<T>(step: () => Promise<T>): Promise<T> {
-    const { clock, patienceMs } = this.#parts;
-    return patiently(step, { clock, patienceMs, signal: this.signal, onRetry: (error) => (this.cause = error) });
+  retrying<T>(step: () => Promise<T>): Promise<T> {
+    const { clock, timeoutMs } = this.#parts;
+    return retrying(step, { clock, timeoutMs, signal: this.signal, onRetry: (error) => (this.cause = error) });
   }
 }
 
@@ -276,15 +276,15 @@ export class Session {
   }
 
   #checkWaiting(): void {
-    const { clock, patienceMs } = this.#parts;
+    const { clock, timeoutMs } = this.#parts;
     const nowMs = clock.monotonicMs();
     for (const call of this.#calls.values()) {
       if (nowMs - call.startMs >= sessionLimits.slowMs) this.#logSlow(call, nowMs);
-      if (nowMs - call.startMs >= patienceMs) {
+      if (nowMs - call.startMs >= timeoutMs) {
         const cause = call.cause === undefined ? "" : `: ${toHeadpondError(call.cause).message}`;
         this.#abandon(
           call,
-          new FuseError("EIO", `no reply within the mount's patience of ${patienceMs / 1000} s${cause}`),
+          new FuseError("EIO", `no reply within the mount's timeout of ${timeoutMs / 1000} s${cause}`),
         );
       } else if (call.interruptedMs !== undefined || call.isReplay) void this.#considerInterrupt(call, nowMs);
     }

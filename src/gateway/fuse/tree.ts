@@ -1,4 +1,4 @@
-/** What a mount shows, by path, and the identity through which it reaches the cluster. */
+/** The interface to the files of a mount, by path, and the identity through which it reaches the cluster. */
 
 import type { Right } from "../../base/auth/access.ts";
 import type { FileDescriptor } from "../../base/file.ts";

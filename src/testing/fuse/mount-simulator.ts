@@ -168,7 +168,7 @@ class MountSimulation {
       for (const slot of lost.inherited) lost.release(slot);
     }
     const session = new Session({
-      ...{ device, clock, logger: silentLogger, patienceMs: 3_600_000, operations: fileSystem },
+      ...{ device, clock, logger: silentLogger, timeoutMs: 3_600_000, operations: fileSystem },
       slots: new RequestSlots(memory, smallLayout),
       metrics: { answered: () => {} },
       describeThread: async () => ({ name: "engine", isDying: false }),
@@ -223,7 +223,7 @@ class MountSimulation {
         };
         return {
           read: (position, length, call) =>
-            call.patiently(() =>
+            call.retrying(() =>
               this.#remote(() => ({ reply: bytesReply(bytes.subarray(position, position + length)) })),
             ),
           openBacking: () => this.#remote(openBacking).catch(() => undefined),
