@@ -174,9 +174,9 @@ for (const passthrough of ["on", "off"]) {
           assert.deepEqual(await user.call("list_names", join(live, "ways")), ["direct", "private", "shared"]);
           assert.equal(await user.call("read", shards[0]), model.digests[0]);
           await namespace.run([...nobody, "bash", "-ec", `d=$(mktemp -d); cp -a '${shards[0]}' $d; rm -r $d`]);
-          assert.equal(await reader.call("create", join(live, "new")), "EROFS");
-          for (const missing of ["missing", "other/below", "x".repeat(300)]) {
-            assert.match(await reader.call("read", join(live, missing)), /^E(NOENT|NOTDIR|NAMETOOLONG)$/);
+          assert.equal(await reader.call("create", join(mounted.directory, "new")), "EROFS");
+          for (const missing of ["missing", "config.json/below", "x".repeat(300)]) {
+            assert.match(await reader.call("read", join(mounted.directory, missing)), /^E(NOENT|NOTDIR|NAMETOOLONG)$/);
           }
           const layers = `lowerdir=${mounted.directory},upperdir=upper,workdir=work`;
           const script = `cd /run; mkdir upper work top; mount -t overlay overlay -o '${layers}' top; touch top/new`;
