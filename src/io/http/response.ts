@@ -5,7 +5,7 @@
 
 import type { ServerResponse } from "node:http";
 import type tls from "node:tls";
-import { assert, present } from "../../base/assert.ts";
+import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import { runInline } from "../io-threads.ts";
@@ -157,10 +157,10 @@ export class HttpResponse {
     const { signal = this.#request.signal, stepBytes, onSent = () => {} } = options;
     const order = { body, stepBytes, progressMs, stallTimeoutMs: this.#limits.stallTimeoutMs };
     const call = { signal, onUpdate: onSent };
-    const posted = sender !== undefined && this.canSendFile ? postable(body) : undefined;
-    if (posted !== undefined)
-      return present(sender, "a sender").send(await this.#bareSocket(), { ...order, body: posted }, call);
-    return runInline(sendBody, { ...order, to: { write: (bytes) => this.write(bytes) } }, call);
+    const write = (bytes: Uint8Array): Promise<void> => this.write(bytes);
+    const posted = this.canSendFile ? postable(body) : undefined;
+    if (sender === undefined || posted === undefined) return runInline(sendBody, { ...order, to: { write } }, call);
+    return sender.send(await this.#bareSocket(), { ...order, body: posted }, call, write);
   }
 
   /** The I/O thread paths for this response, if available. `begin` runs before each send and writes the head. */

@@ -5,18 +5,20 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import type { CallOptions, IoThreads } from "../io-threads.ts";
+import { type CallOptions, type IoThreads, runInline } from "../io-threads.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { ThreadSocket } from "../tls/thread-socket.ts";
 import { type FileBody, type SendOrder, sendBody } from "./send.ts";
 
-/** Shorter ranges are first tried inline, which saves a round trip that is slow when threads compete for CPUs. */
+/** Shorter ranges are sent by the main thread, which saves a round trip that is slow when threads compete for CPUs. */
 const inlineBytesMax = 4 * MiB;
 const inlineBytesMaxWithThreads = 512 * KiB;
 const inlinePieceBytes = MiB;
 /** Inline sends may use `inlineShareMs` of the main thread per window. */
 const inlineWindowMs = 100;
 const inlineShareMs = 40;
+/** What is charged for the part of a range that must wait for its socket. */
+const inlineMsPerByte = 0.2 / MiB;
 
 export class FileSender {
   readonly #calls: SystemCalls;
@@ -35,43 +37,58 @@ export class FileSender {
     return calls === undefined ? undefined : new FileSender(calls, threads);
   }
 
-  /** Runs `sendBody` for a plain socket's descriptor, or for a TLS connection on the thread that owns it. */
+  /**
+   * Runs `sendBody` for a plain socket's descriptor, or for a TLS connection on the thread that owns it. `write` writes
+   * to the same socket through its stream.
+   */
   async send(
     socket: number | ThreadSocket,
     order: Omit<SendOrder, "to">,
     options: CallOptions<number, unknown>,
+    write: (bytes: Uint8Array) => Promise<void>,
   ): Promise<number> {
     if (typeof socket !== "number") {
       return socket.thread.run(sendBody, { ...order, to: { connection: socket.id } }, options);
     }
     let { body } = order;
     let inlineBytes = 0;
-    if (body.kind === "file" && body.tails === undefined && order.stepBytes === undefined) {
+    const isInline = order.stepBytes === undefined && body.kind === "file" && this.#mayInline(body);
+    if (isInline && body.kind === "file") {
       inlineBytes = this.#sendInline(socket, body);
       if (inlineBytes > 0) options.onUpdate?.(inlineBytes);
       if (inlineBytes === body.lengthBytes) return inlineBytes;
       body = { ...body, position: body.position + inlineBytes, lengthBytes: body.lengthBytes - inlineBytes };
+      this.#windowUsedMs += body.lengthBytes * inlineMsPerByte;
     }
     // The caller may close the socket meanwhile, and its descriptor could then be reused.
     const descriptor = this.#calls.duplicate(socket);
     if (descriptor < 0) throw new HeadpondError("overloaded", "too many open files: raise the limit (ulimit -n)");
     try {
-      return inlineBytes + (await this.#threads.run(sendBody, { ...order, body, to: { descriptor } }, options));
+      const sending = isInline
+        ? runInline(sendBody, { ...order, body, to: { descriptor, write } }, options)
+        : this.#threads.run(sendBody, { ...order, body, to: { descriptor } }, options);
+      return inlineBytes + (await sending);
     } finally {
       this.#calls.close(descriptor);
     }
   }
 
-  /** Sends as much as needs no wait for the socket or the disk. Returns the byte count. */
-  #sendInline(socket: number, { file, position, lengthBytes }: FileBody): number {
+  #mayInline({ file, lengthBytes, tails }: FileBody): boolean {
     const bytesMax = this.#threads.countMax > 1 ? inlineBytesMaxWithThreads : inlineBytesMax;
-    if (lengthBytes > bytesMax || typeof file !== "number") return 0;
-    const beganMs = performance.now();
-    if (beganMs - this.#windowBeganMs > inlineWindowMs) {
-      this.#windowBeganMs = beganMs;
+    if (lengthBytes > bytesMax || typeof file !== "number" || tails !== undefined) return false;
+    const nowMs = performance.now();
+    if (nowMs - this.#windowBeganMs > inlineWindowMs) {
+      this.#windowBeganMs = nowMs;
       this.#windowUsedMs = 0;
     }
-    if (this.#windowUsedMs > inlineShareMs) return 0;
+    return this.#windowUsedMs <= inlineShareMs;
+  }
+
+  /** Sends as much as needs no wait for the socket or the disk. Returns the byte count. */
+  #sendInline(socket: number, body: FileBody): number {
+    const { position, lengthBytes } = body;
+    const file = body.file as number;
+    const beganMs = performance.now();
     let done = 0;
     while (done < lengthBytes) {
       const count = Math.min(inlinePieceBytes, lengthBytes - done);

@@ -49,8 +49,8 @@ export type SendTarget =
   | { readonly descriptor: number }
   /** A TLS connection of the thread that runs the send. */
   | { readonly connection: number }
-  /** Resolves when the bytes may be reused. Only on the calling thread. */
-  | { readonly write: (bytes: Uint8Array) => Promise<void> };
+  /** A stream of the calling thread, perhaps with its socket. `write` resolves when the bytes may be reused. */
+  | { readonly write: (bytes: Uint8Array) => Promise<void>; readonly descriptor?: number };
 
 export type SendOrder = ProgressOptions & {
   readonly to: SendTarget;

@@ -30,8 +30,8 @@ async function countingSender(
   const sender = (await FileSender.open(threads)) ?? assert.fail();
   const send = sender.send.bind(sender);
   let total = 0;
-  sender.send = async (socket, order, options) => {
-    const sent = await send(socket, order, options);
+  sender.send = async (socket, order, ...rest) => {
+    const sent = await send(socket, order, ...rest);
     if (order.body.kind === "file") total += sent;
     return sent;
   };
