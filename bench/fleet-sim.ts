@@ -16,12 +16,15 @@ import { runShaped } from "./lib/shaped-process.ts";
 
 const gigabytesPerSecond = 1e9;
 const runBytes = 64 * MiB;
-/** A worker's CPU seconds per GB, from `load-unshaped`: the main thread in the scale model, and all threads. */
-const cost = { main: 0.05, all: 1.06 };
+/**
+ * A worker's CPU seconds per GB without TLS, from `load-unshaped --quick`: all threads as measured, and the main thread
+ * at about four times the scale model's 0.013, which leaves out the work for each block of a run.
+ */
+const cost = { main: 0.05, all: 1.92 };
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
 const reportMs = 0.2;
 /** The cores that each worker may use. */
-const cores = 16;
+const cores = 32;
 const fast = {
   seed: 1,
   linkBytesPerSecond: 12.5 * gigabytesPerSecond,
