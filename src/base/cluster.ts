@@ -378,6 +378,8 @@ export const JobStatus = Type.Object({
   /** The price of its plan, and of direct reads by every worker. Absent if both are 0. */
   plannedDollars: Type.Optional(Type.Number()),
   copiesDollars: Type.Optional(Type.Number()),
+  /** The `ErrorCode` of a load that could not be planned. Since 0.3.0. */
+  errorCode: Type.Optional(Type.String()),
 });
 export type JobStatus = Static<typeof JobStatus>;
 

@@ -30,6 +30,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["fuse"], load: async () => (await import("./fuse/fuse.ts")).addFuse },
   { names: ["jobs"], load: async () => (await import("./models/jobs.ts")).addJobs },
   { names: ["estimate"], load: async () => (await import("./models/estimate.ts")).addEstimate },
+  { names: ["why"], load: async () => (await import("./models/why.ts")).addWhy },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
   { names: ["leases"], load: async () => (await import("./models/leases.ts")).addLeases },
   { names: ["policy"], load: async () => (await import("./models/policy.ts")).addPolicy },

@@ -24,6 +24,7 @@ import type { FileVersionId, JobId, WorkerId } from "../base/ids.ts";
 import type { LoadEstimate } from "../base/models/estimate.ts";
 import type { FileSelection } from "../base/models/selection-schema.ts";
 import type { Place } from "../base/place.ts";
+import type { Wait } from "../base/status/waits.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { BackupItem, JournalStatus } from "../rpc/journal-schemas.ts";
@@ -547,6 +548,25 @@ export class HeadpondClient implements AsyncDisposable {
   ): Promise<LoadEstimate> {
     const { to, selection, replicas } = options;
     return this.#read(methods.estimate, { path, ...defined({ to, selection, replicas }) }, options);
+  }
+
+  /**
+   * Explains why loads and rollouts are waiting, most urgent first: all of them, or those of a path, a worker (by id,
+   * host or address) or a job. Throws `not-found` for an unknown worker or job.
+   *
+   * @example
+   * for (const { cause, message } of await client.why({ path: "/models/acme/tiny" })) console.log(cause, message);
+   */
+  async why(
+    options: CallOptions & {
+      readonly path?: string;
+      readonly worker?: string;
+      readonly job?: JobId;
+      readonly limit?: number;
+    } = {},
+  ): Promise<readonly Wait[]> {
+    const { path, worker, job, limit } = options;
+    return (await this.#read(methods.why, defined({ path, worker, job, limit }), options)).waits;
   }
 
   /**

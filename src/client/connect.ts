@@ -73,6 +73,7 @@ export type {
 export type { FileSelection } from "../base/models/selection-schema.ts";
 export type { Path } from "../base/path.ts";
 export type { Place } from "../base/place.ts";
+export type { Wait, WaitCause } from "../base/status/waits.ts";
 export type { Clock, Timer } from "../io/clock.ts";
 export type { LogFields, Logger } from "../io/logger.ts";
 export type { Connection, Listener, Network } from "../io/network.ts";

@@ -33,6 +33,7 @@ import type { SecretService } from "./services/secrets.ts";
 import type { SessionService } from "./services/sessions.ts";
 import type { StatusService } from "./services/status.ts";
 import type { UpgradeService } from "./services/upgrade.ts";
+import type { Waits } from "./services/waits.ts";
 import type { WorkerService } from "./services/workers.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
@@ -56,6 +57,7 @@ export type Services = {
   readonly policies: PolicyService;
   readonly summaries: ModelSummaries;
   readonly activity: Activity;
+  readonly waits: Waits;
   readonly events: EventLog;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
@@ -179,6 +181,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       return { models: await services.summaries.of(request) };
     },
     activity: () => services.activity.read(),
+    why: settled(async (request) => ({ waits: await services.waits.why(request) })),
 
     leases: settled((request) => services.leases.list(request)),
     prepareLease: leader((request) => services.leases.prepare(request)),

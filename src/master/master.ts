@@ -283,6 +283,7 @@ export class Master {
       if (signal.aborted) return;
       registry.tick();
       this.#parts.activity.tick(this.#leading);
+      this.#parts.waits.tick(this.#leading);
       void this.#parts.access.refresh();
       if (this.#leading && this.#accessIsDue && tick % accessEveryTicks === 0) void this.#applyConfiguredAccess();
       this.#followTime(tick % clocksEveryTicks === 0);

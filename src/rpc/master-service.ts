@@ -61,6 +61,7 @@ import {
 } from "../base/schema.ts";
 import { StagedUploads } from "../base/staged-uploads.ts";
 import { ClusterEvent, ModelSummary, ThroughputSample } from "../base/status/summaries.ts";
+import { Wait } from "../base/status/waits.ts";
 import {
   AccessChange,
   AccessChangeOptions,
@@ -670,6 +671,17 @@ export const masterService = service("headpond.master", 1, {
     "activity",
     Empty,
     Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
+  ),
+  /** Why loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
+  why: unary(
+    "why",
+    Type.Object({
+      path: Type.Optional(PathText),
+      worker: Type.Optional(Type.String({ maxLength: 300 })),
+      job: Type.Optional(JobIdSchema),
+      limit: Type.Optional(Count),
+    }),
+    Type.Object({ waits: Type.Array(Wait) }),
   ),
   free: unary("free", Type.Object({ path: PathText }), FreedBytes),
   jobs: unary("jobs", Type.Object({ limit: Type.Optional(Count) }), Type.Object({ jobs: Type.Array(JobStatus) })),

@@ -12,6 +12,7 @@ import { fileVersionId, type InodeId, type JobId, type WorkerId } from "../../ba
 import { splitAlias } from "../../base/models/aliases.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
+import { waitLimits } from "../../base/status/waits.ts";
 import type { ChangeEvent, MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, Method, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { rightFor, type TicketSubject } from "../../rpc/tickets.ts";
@@ -26,6 +27,7 @@ import {
   shownModel,
   shownMount,
   shownStatus,
+  shownWait,
 } from "./partial-views.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
@@ -281,6 +283,23 @@ export const rules: Rules = {
     ...member,
     view: (requester) => ({
       show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)) }),
+    }),
+  },
+  why: {
+    allows: (requester, { path, job }, where) =>
+      member.allows(requester, {}, where) &&
+      (path === undefined || requester.sees(path)) &&
+      (job === undefined || requester.may("read", where.job(job))),
+    names: ({ path, job }) =>
+      job !== undefined ? `read what job ${job} is about` : path === undefined ? member.names({}) : `read ${path}`,
+    asks: (request) => ({ ...request, limit: listedMax }),
+    view: (requester, { limit = waitLimits.listedDefault }) => ({
+      show: ({ waits }) => ({
+        waits: waits
+          .filter(({ path }) => requester.may("read", path))
+          .slice(0, limit)
+          .map((wait) => shownWait(wait, requester)),
+      }),
     }),
   },
   activity: {

@@ -64,6 +64,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   modelPaths: "quiet",
   modelSummaries: "quiet",
   activity: "quiet",
+  why: "quiet",
   load: "change",
   free: "change",
   jobs: "quiet",

@@ -6,6 +6,7 @@ import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";
 
 export function shownStatus(status: FileStatus, requester: Requester): FileStatus {
@@ -47,6 +48,11 @@ export function shownJob(job: JobStatus, requester: Requester): JobStatus {
     .filter(({ path }) => requester.may("read", path))
     .map((failure) => ({ ...failure, message: redactText(failure.message, visibility) }));
   return { ...job, failed, ...(job.reason === undefined ? {} : { reason: redactText(job.reason, visibility) }) };
+}
+
+export function shownWait(wait: Wait, requester: Requester): Wait {
+  const { detail, path } = wait;
+  return detail === undefined ? wait : { ...wait, detail: redactText(detail, requester.visibility([path])) };
 }
 
 /** Omits the versions that the caller may not read. The caller may read the current target. */

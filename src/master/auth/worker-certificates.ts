@@ -92,6 +92,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   modelPaths: false,
   modelSummaries: false,
   activity: false,
+  why: false,
   load: true,
   jobs: true,
   job: true,

@@ -26,6 +26,7 @@ import {
 } from "./components.ts";
 import { type Content, type Html, html } from "./html.ts";
 import { matches, type View, type Visit, wholeParameter } from "./view.ts";
+import { waitCard, waitsOf } from "./waits.ts";
 import { limitNames } from "./workers.ts";
 
 const jobsRead = 500;
@@ -92,6 +93,7 @@ export const load: View = async (visit) => {
         : state !== "succeeded" && actionLink("retry", { id }, "Retry")),
     body: [
       job.reason !== undefined && html`<p class="banner">${sentence(job.reason)}</p>`,
+      waitCard(visit, await waitsOf(visit, { job: id }), { withDetails: false }),
       tiles(
         ["Ready", `${job.workers.filter(({ ready }) => ready).length} of ${job.workers.length}`, "workers"],
         [

@@ -24,6 +24,7 @@ import {
 import { type Content, type Html, html } from "./html.ts";
 import { loadTable } from "./loads.ts";
 import { optional, parameter, type View, type Visit } from "./view.ts";
+import { waitCard, waitsOf } from "./waits.ts";
 
 const loadsShownMax = 10;
 const leasesShownMax = 50;
@@ -81,6 +82,7 @@ export const model: View = async (visit) => {
       may("admin", path) && actionLink("alias", { target: path }, "Set an alias"),
     ],
     body: [
+      waitCard(visit, await waitsOf(visit, { path })),
       tiles(
         ["Ready", `${sum("ready")} of ${sum("workers")}`, "workers"],
         ["Size", formatBytes(summary.bytes), link("files", { path }, formatCount(summary.files, "file"))],

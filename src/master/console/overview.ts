@@ -10,6 +10,7 @@ import { loadTable, runningLoads } from "./loads.ts";
 import { modelTable } from "./models.ts";
 import { type Problem, problemsOf } from "./problems.ts";
 import { attempt, matches, optional, type View, type Visit } from "./view.ts";
+import { waitCard, waitsOf } from "./waits.ts";
 import { workerTable } from "./workers.ts";
 
 const problemsShownMax = 10;
@@ -90,7 +91,15 @@ export const search: View = async (visit) => {
     ({ id, path }) => String(id) === term.replace(/^(load|job|#)\s*/i, "") || matches(term, path),
   );
   const more = (view: string, count: number) => count > resultsShownMax && link(view, { q: term }, `All ${count}`);
+  const [worker] = workers;
+  const waits =
+    worker !== undefined && workers.length === 1 && paths.length === 0
+      ? await waitsOf(visit, { worker: worker.id })
+      : (await waitsOf(visit, {})).filter(
+          ({ path, job }) => matches(term, path) || paths.includes(path) || jobs.some(({ id }) => id === job),
+        );
   const found = [
+    waitCard(visit, waits),
     models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
     workers.length > 0 &&
       card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),

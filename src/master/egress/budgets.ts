@@ -104,12 +104,17 @@ export class EgressBudgets {
 
   /** The reason why loads of this path are waiting, if they are. */
   waitsFor(path: Path): string | undefined {
+    return this.refusing(path)?.reason;
+  }
+
+  /** The budget that keeps loads of this path waiting, if one does. */
+  refusing(path: Path): BudgetStatus | undefined {
     const sinceMs = this.#deps.clock.monotonicMs() - waitingMs;
     for (const [name, atMs] of this.#refusedMs) if (atMs < sinceMs) this.#refusedMs.delete(name);
     if (this.#refusedMs.size === 0) return undefined;
     const covers = ({ name, path: own }: BudgetStatus): boolean =>
       this.#refusedMs.has(name) && (isWithin(path, own) || isWithin(own, path));
-    return this.statuses().find((status) => status.reason !== undefined && covers(status))?.reason;
+    return this.statuses().find((status) => status.reason !== undefined && covers(status));
   }
 
   /** Drops the cache, because it may differ from the journal. */

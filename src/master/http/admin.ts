@@ -15,6 +15,7 @@ import { mayDo } from "../../base/auth/access.ts";
 import { redactMetrics } from "../../base/auth/metric-redaction.ts";
 import { egressGroupings } from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { JobId } from "../../base/ids.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -133,6 +134,13 @@ export class Admin {
           200,
           await handlers.estimate({ path: required(request, "path"), ...chosen, ...selection }, context),
         );
+        return;
+      }
+      case "/api/v1/why": {
+        const id = query(request, "job");
+        const job = id === undefined ? undefined : (wholeNumber("job", id) as JobId);
+        const asked = { path: query(request, "path"), worker: query(request, "worker"), job, limit: limitOf(request) };
+        response.json(200, await handlers.why(optional(asked), context));
         return;
       }
       case "/api/v1/jobs":
@@ -255,6 +263,11 @@ const getRoutes: readonly GetRoute[] = [
     path: "/api/v1/models",
     summary: "Models and their state on each worker.",
     query: { path: "below", limit: "maximum number of results" },
+  },
+  {
+    path: "/api/v1/why",
+    summary: "Why loads and rollouts are waiting, most urgent first.",
+    query: { path: "a model", worker: "a worker's id, host or address", job: "a job id", limit: "maximum entries" },
   },
   {
     path: "/api/v1/estimate",

@@ -7,7 +7,7 @@
  */
 
 import { present } from "../../base/assert.ts";
-import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import type { JobFailure, JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -164,6 +164,16 @@ export class Jobs {
   /** Running jobs that have received nothing in the last seconds. */
   get stalledCount(): number {
     return [...this.#running.keys()].filter((id) => this.status(id).rate === 0).length;
+  }
+
+  /** The jobs that are running or being planned. */
+  active(): JobStatus[] {
+    return [...new Set([...this.#running.keys(), ...this.#planning.keys()])].flatMap((id) => this.find(id) ?? []);
+  }
+
+  /** The errors after which a running job tries a file again. */
+  retries(id: JobId): readonly JobFailure[] {
+    return this.#running.get(id)?.run.retries ?? [];
   }
 
   ended(): Iterable<JobStatus> {

@@ -93,6 +93,8 @@ type WorkerProgress = {
   readonly done: SlotSet;
   readonly failed: SlotSet;
   readonly attempts: Map<number, number>;
+  /** The last error of a file that is being tried again. */
+  retry?: { readonly index: number; readonly code: string; readonly message: string } | undefined;
   /** Due times of files to order or reorder. */
   readonly due: Map<number, number>;
   live: boolean;
@@ -277,6 +279,7 @@ export class JobRun {
     const heldBytes =
       coverageBytes(after, sizeBytes, blockSizeBytes) - coverageBytes(before, sizeBytes, blockSizeBytes);
     part.bytesDone += heldBytes;
+    if (heldBytes > 0 && part.retry?.index === index) part.retry = undefined;
     // These bytes are no longer in flight.
     part.arrivingBytes = Math.max(0, part.arrivingBytes - heldBytes);
     part.originCounted += originBytes;
@@ -314,6 +317,7 @@ export class JobRun {
     // The worker has already waited for free space.
     const mayPass = errorTable[code].retryable && code !== "no-space";
     if (mayPass && attempts < this.#limits.attemptsMax) {
+      part.retry = { index, code, message: verdict.message ?? "the worker gave no reason" };
       part.due.set(index, nowMs + attempts * this.#limits.attemptBackoffMs);
       return;
     }
@@ -414,6 +418,15 @@ export class JobRun {
 
   get failures(): readonly JobFailure[] {
     return this.#failures;
+  }
+
+  /** Per worker, the last error of a file that is still being tried. */
+  get retries(): JobFailure[] {
+    return [...this.#parts.values()].flatMap(({ id, retry, ok, failed }) => {
+      if (retry === undefined || ok.has(retry.index) || failed.has(retry.index)) return [];
+      const { path } = present(this.files[retry.index], "a retried file exists");
+      return { path, worker: id, code: retry.code, message: retry.message };
+    });
   }
 
   get bytesDone(): number {

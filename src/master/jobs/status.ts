@@ -51,6 +51,7 @@ export function jobStatus(
       ? {}
       : { plannedDollars: plan.egress.dollars, copiesDollars: plan.egress.copiesDollars }),
     ...(document.selection === undefined ? {} : { selection: document.selection }),
+    ...(document.planError === undefined ? {} : { errorCode: document.planError.code }),
   };
 }
 

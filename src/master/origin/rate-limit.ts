@@ -119,6 +119,11 @@ export class OriginRateLimit {
     return this.#throttle.episodeCount;
   }
 
+  /** Whether the limit is still lowered because the store throttled. */
+  isThrottled(nowMs: number): boolean {
+    return this.#throttle.rates(nowMs).requests !== undefined;
+  }
+
   /** The current cluster-wide limits. */
   rates(nowMs: number): OriginRates {
     return lowerOf(this.#configured, this.#throttle.rates(nowMs));

@@ -26,6 +26,7 @@ export type OriginState = {
   readonly rates: OriginRates;
   /** Number of times that the store throttled. */
   readonly episodes: number;
+  readonly isThrottled: boolean;
 };
 
 type Known = { readonly configured: string; readonly budget: OriginRateLimit };
@@ -56,7 +57,13 @@ export class OriginRateLimits {
     const nowMs = clock.monotonicMs();
     return [...this.#budgets].flatMap(([mountId, { budget }]) => {
       const mount = leadership.mountById(mountId)?.path;
-      return mount === undefined ? [] : [{ mount, rates: budget.rates(nowMs), episodes: budget.throttleEpisodes }];
+      if (mount === undefined) return [];
+      return {
+        mount,
+        rates: budget.rates(nowMs),
+        episodes: budget.throttleEpisodes,
+        isThrottled: budget.isThrottled(nowMs),
+      };
     });
   }
 

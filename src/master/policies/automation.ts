@@ -106,6 +106,8 @@ export class Automation implements PolicyDemands {
   /** Per alias: the reason why its last switch failed. */
   readonly #switchErrors = new BoundedMap<Path, string>({ entriesMax: remembersMax });
   #decisions: readonly Decision[] = [];
+  /** The demands of the last pass, and those of them that were unmet. */
+  #demands: { readonly all: readonly PolicyDemand[]; readonly open: readonly PolicyDemand[] } = { all: [], open: [] };
   readonly #counts = { ready: 0, failed: 0 };
 
   constructor(dependencies: AutomationDependencies) {
@@ -127,6 +129,28 @@ export class Automation implements PolicyDemands {
   /** The obstacles of all rollouts, as of the last pass of this leader. */
   get obstacles(): Obstacle[] {
     return this.#term.signal.aborted ? [] : this.#decisions.flatMap((decision) => this.obstaclesOf(decision));
+  }
+
+  /** The number of models that lacked copies in the last pass. */
+  get belowTargetCount(): number {
+    return this.#term.signal.aborted ? 0 : new Set(this.#demands.open.map(({ path }) => path)).size;
+  }
+
+  /** The copies that policies and aliases want of up to `max` models, those that lack some first. */
+  targets(max: number): { readonly path: Path; readonly wanted: number; readonly ready: () => number }[] {
+    if (this.#term.signal.aborted) return [];
+    const open = new Set(this.#demands.open);
+    const readyOf = (demand: PolicyDemand): number => {
+      const { files, within, copies } = demand;
+      if (!open.has(demand)) return copies;
+      return Math.min(copies, [...within].filter((id) => files.every((file) => this.#isComplete(id, file))).length);
+    };
+    const byPath = Map.groupBy(new Set([...open, ...this.#demands.all]), ({ path }) => path);
+    return [...byPath].slice(0, max).map(([path, demands]) => ({
+      path,
+      wanted: demands.reduce((sum, { copies }) => sum + copies, 0),
+      ready: () => demands.reduce((sum, demand) => sum + readyOf(demand), 0),
+    }));
   }
 
   #isDue(): boolean {
@@ -208,6 +232,7 @@ export class Automation implements PolicyDemands {
     this.#deps.ready.begin();
     this.#switchErrors.clear();
     this.#decisions = [];
+    this.#demands = { all: [], open: [] };
     for (const store of [aliases, policies, versions]) store.forget();
     this.#problems.clear();
     this.#retention.begin();
@@ -333,6 +358,7 @@ export class Automation implements PolicyDemands {
     this.#roots = lines.rootsOf(rules);
     if (rules.length === 0 && aliases.all().length === 0) {
       this.#decisions = [];
+      this.#demands = { all: [], open: [] };
       this.#isWaiting = false;
       this.#againMs = Number.POSITIVE_INFINITY;
       if (held.ids.size > 0 || !held.isKnown) this.#retention.hold([]);
@@ -372,6 +398,7 @@ export class Automation implements PolicyDemands {
       signal,
     );
     costMs += clock.monotonicMs() - beganMs;
+    this.#demands = { all: demands, open };
     const unmet = new Set(open.map(({ name }) => name));
     for (const name of this.#problems.keys()) if (!unmet.has(name)) this.#problems.delete(name);
     const names = new Set(demands.map(({ name }) => name));

@@ -14,6 +14,9 @@ import { RevisionTrees } from "./revision-trees.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
 import { VersionStore } from "./version-store.ts";
 
+/** Models with their own series in the metrics of wanted and READY workers. */
+const measuredModelsMax = 200;
+
 type Made = "trees" | "versions" | "lines" | "publishing" | "policies" | "inspection" | "ready";
 
 export type AutomationParts = Omit<AutomationDependencies, Made> &
@@ -83,7 +86,27 @@ export function makeAutomation(parts: AutomationParts): Automation {
   return automation;
 }
 
-export function addRolloutMetrics(metrics: Metrics, automation: Pick<Automation, "obstacles">): void {
+export function addRolloutMetrics(
+  metrics: Metrics,
+  automation: Pick<Automation, "obstacles" | "targets" | "belowTargetCount">,
+): void {
+  metrics.gauge(
+    "headpond_master_models_below_target",
+    "Model versions that are READY on fewer workers than their policies want (leader only)",
+    () => automation.belowTargetCount,
+  );
+  metrics.gaugeVector(
+    "headpond_master_model_wanted_workers",
+    `Copies of a model version that policies want, for up to ${measuredModelsMax} versions, those below target first (leader only)`,
+    ["model"],
+    () => automation.targets(measuredModelsMax).map(({ path, wanted }) => ({ labels: { model: path }, value: wanted })),
+  );
+  metrics.gaugeVector(
+    "headpond_master_model_ready_workers",
+    "The part of `headpond_master_model_wanted_workers` that is READY",
+    ["model"],
+    () => automation.targets(measuredModelsMax).map(({ path, ready }) => ({ labels: { model: path }, value: ready() })),
+  );
   metrics.gaugeVector(
     "headpond_master_rollouts_blocked",
     "Model versions that a policy cannot roll out, by cause (leader only)",

@@ -131,6 +131,10 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
       const found = request.path === undefined ? undefined : find(request.path);
       return handlers.leases(found === undefined ? request : { ...request, path: found.path }, context);
     },
+    why: (request, context) => {
+      const found = request.path === undefined ? undefined : find(request.path);
+      return handlers.why(found === undefined ? request : { ...request, path: found.path }, context);
+    },
     estimate: (request, context) => {
       const found = find(request.path);
       return handlers.estimate(found === undefined ? request : at(request, found), context);

@@ -60,6 +60,7 @@ import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
 import { StatusService } from "./status.ts";
 import { UpgradeService } from "./upgrade.ts";
+import { addWaitMetrics, Waits } from "./waits.ts";
 import { WorkerService } from "./workers.ts";
 
 export type Components = {
@@ -227,7 +228,10 @@ export function makeServices(context: MasterContext, parts: Components) {
     leader: () => members.statuses().find(({ role, reachable }) => role === "leader" && reachable !== false)?.id,
     clock,
   });
+  const waits = new Waits({ jobs, registry, budgets, originLimits, automation, models, clock, logger });
+  addWaitMetrics(context.metrics, waits);
   const handlers = masterHandlers({
+    waits,
     activity,
     summaries: new ModelSummaries({ models, policies, jobs, blockMap }),
     readLeases,
@@ -319,7 +323,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, activity, housekeeping, access, accessService };
+  return { handlers: audited, activity, waits, housekeeping, access, accessService };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

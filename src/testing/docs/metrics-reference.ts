@@ -19,6 +19,7 @@ import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
+import { addWaitMetrics } from "../../master/services/waits.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
 import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metrics.ts";
@@ -36,6 +37,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addMasterMetrics(inert({ metrics }), inert()),
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
+    addWaitMetrics(metrics, inert()),
     addHubMetrics(metrics, inert()),
     addBudgetMetrics(metrics, inert()),
   ],

@@ -102,6 +102,21 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadStalled }]
   - interval: 1m
     input_series:
+      - { series: "headpond_master_models_below_target", values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondModelBelowTarget
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A model is READY on fewer workers than its policy wants. headpond why gives the cause.
+              runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
+  - interval: 1m
+    input_series:
+      - { series: "headpond_master_models_below_target", values: "0x50 1x20" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondModelBelowTarget }]
+  - interval: 1m
+    input_series:
       - { series: "headpond_tls_expiry_days", values: "6x70" }
     alert_rule_test:
       - eval_time: 1h

@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: A load has failed. headpond jobs ls shows it.
           runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
+      - alert: HeadpondModelBelowTarget
+        expr: max(headpond_master_models_below_target) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: A model is READY on fewer workers than its policy wants. headpond why gives the cause.
+          runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
       - alert: HeadpondRolloutBlocked
         expr: max by (cause) (headpond_master_rollouts_blocked{cause!="held"}) > 0
         for: 30m

@@ -1,0 +1,91 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { JobStatus, ModelStatus } from "../../base/cluster.ts";
+import type { Path } from "../../base/path.ts";
+import { type LoadCause, loadCauses, type Wait, waitCauses } from "../../base/status/waits.ts";
+import { blockingCauses } from "../policies/obstacles.ts";
+import { idleModel, type LoadFacts, loadWaits, rolloutWait, type WorkerFacts } from "./wait-causes.ts";
+
+const path = "/models/a" as Path;
+const part = (worker: string, bytesDone = 10) => ({ worker, bytesDone, bytesTotal: 100, ready: false });
+const failure = (code: string) => [{ path, worker: "w1", code, message: `it was ${code}` }];
+const budget = { name: "eu", reason: "budget eu is spent", untilMs: 61_000 };
+const healthy: WorkerFacts = { isServing: true, limit: undefined, hasProblems: false, idleMs: 0, isBusy: false };
+const idleMs = 60_000;
+
+type Scene = Partial<Omit<LoadFacts, "job" | "worker">> & { job?: object; worker?: Partial<WorkerFacts> };
+
+function factsOf({ job, worker, ...rest }: Scene): LoadFacts {
+  const status = { id: 7, path, state: "running", etaSeconds: 9, workers: [part("w1")], failed: [], ...job };
+  const defaults = { retries: [], budget: undefined, isThrottled: false, nowMs: 1000 };
+  return { ...defaults, job: status as unknown as JobStatus, worker: () => ({ ...healthy, ...worker }), ...rest };
+}
+
+const only = (scene: Scene): Wait => loadWaits(factsOf(scene))[0] ?? assert.fail("nothing waits");
+
+const scenes: Record<LoadCause, Scene> = {
+  "no-space": { job: { state: "failed", workers: [], errorCode: "no-space" } },
+  denied: { job: { failed: failure("denied") } },
+  "origin-error": { retries: failure("under-store") },
+  changed: { job: { state: "partial", failed: failure("version-mismatch") } },
+  corrupt: { job: { failed: failure("corrupt") }, budget },
+  error: { job: { failed: failure("a code of a later release") } },
+  "worker-lost": { worker: { isServing: false }, budget },
+  budget: { budget, worker: { idleMs, isBusy: true } },
+  "worker-problem": { worker: { idleMs, hasProblems: true } },
+  stalled: { worker: { idleMs, limit: "card" } },
+  "origin-throttled": { isThrottled: true, worker: { limit: "origin" } },
+  "origin-slow": { worker: { limit: "origin" } },
+  disk: { worker: { limit: "disk" }, isThrottled: true },
+  cpu: { worker: { limit: "cores" } },
+  network: { worker: { limit: "card" } },
+  queued: { worker: { idleMs, isBusy: true } },
+  planning: { job: { state: "planning", workers: [] } },
+  transferring: { budget },
+  verifying: { job: { workers: [part("w1", 100)] }, worker: { idleMs }, budget },
+};
+
+test("every cause of a load is produced", () => {
+  for (const cause of loadCauses) assert.equal(only(scenes[cause]).cause, cause);
+  for (const state of ["succeeded", "cancelled"]) assert.deepEqual(loadWaits(factsOf({ job: { state } })), []);
+});
+
+test("the time left is the load's while it moves, the budget's until it resets, and else unknown", () => {
+  const left = [scenes.disk, scenes.budget, scenes.stalled].map((scene) => only(scene).etaSeconds);
+  assert.deepEqual(left, [9, 60, undefined]);
+});
+
+test("a failed load has its error, its end and the command to retry it", () => {
+  const wait = only({ job: { state: "failed", finishedMs: 5, failed: failure("denied") } });
+  assert.deepEqual([wait.detail, wait.sinceMs], ["it was denied", 5]);
+  assert.match(wait.remedy ?? "", /headpond jobs retry 7/);
+});
+
+test("a thousand workers are grouped by cause, and ready ones are left out", () => {
+  const workers = Array.from({ length: 1000 }, (_, i) => ({ ...part(`w${i}`), ready: i >= 900 }));
+  const waits = loadWaits({
+    ...factsOf({ job: { workers } }),
+    worker: (id) => ({ ...healthy, isServing: id !== "w5" }),
+  });
+  assert.deepEqual(
+    waits.map((wait) => [wait.cause, wait.workerCount, wait.workers?.length, wait.bytesDone]),
+    [
+      ["transferring", 899, 10, 8990],
+      ["worker-lost", 1, 1, 10],
+    ],
+  );
+});
+
+test("rollouts and idle models produce the other causes", () => {
+  const version = { path, publishedMs: 1 };
+  const model = (state: string) => idleModel({ path, places: [{ state }] as ModelStatus["places"] });
+  const produced = [
+    ...blockingCauses.map((cause) => rolloutWait({ cause, reason: "", version }, undefined).cause),
+    ...[model("READY").cause, model("FILLING").cause, ...loadCauses],
+  ];
+  assert.deepEqual(new Set(produced), new Set(waitCauses));
+  const progress = { cause: "progress", reason: "", version } as const;
+  assert.equal(rolloutWait(progress, undefined).cause, "queued");
+  assert.equal(rolloutWait(progress, only(scenes.disk)).cause, "disk");
+  assert.equal(rolloutWait({ ...progress, version: { path } }, only(scenes.disk)).cause, "verifying");
+});

@@ -1,0 +1,198 @@
+/** Gives each worker of a load, and each rollout, one cause for its wait. Workers with one cause are grouped. Pure. */
+
+import type { JobFailure, JobStatus, JobWorkerProgress, ModelStatus, WorkerLimit } from "../../base/cluster.ts";
+import type { BudgetStatus } from "../../base/egress/budget.ts";
+import { type ErrorCode, isErrorCode } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { type LoadCause, type Wait, type WaitCause, waitLimits } from "../../base/status/waits.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import type { Problem } from "../policies/obstacles.ts";
+
+export const waitCauseLimits = {
+  /** A refusing budget is a worker's cause after this long without data. It may cover only other workers' links. */
+  budgetIdleMs: 3000,
+  /** A worker's load counts as stopped after this long without data. */
+  stalledMs: 10_000,
+} as const;
+
+export type WorkerFacts = {
+  readonly isServing: boolean;
+  readonly limit: WorkerLimit | undefined;
+  readonly hasProblems: boolean;
+  /** Time since it last received data for this load. */
+  readonly idleMs: number;
+  /** It receives data for another load of at least the same priority. */
+  readonly isBusy: boolean;
+};
+
+export type LoadFacts = {
+  readonly job: JobStatus;
+  /** Errors after which a file is tried again. */
+  readonly retries: readonly JobFailure[];
+  /** The budget that refuses reads of the job's path. */
+  readonly budget: Pick<BudgetStatus, "name" | "reason" | "untilMs"> | undefined;
+  /** Whether the job's under store has throttled requests recently. */
+  readonly isThrottled: boolean;
+  readonly worker: (id: WorkerId) => WorkerFacts;
+  readonly nowMs: number;
+};
+
+type Explained = Exclude<WaitCause, "ready" | "not-requested">;
+
+const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: string]>> = {
+  "no-space": ["the cache has no room for it", "Unpin or free other models, or add capacity."],
+  denied: ["access was denied", "Check the mount's credentials, or the Hub token."],
+  "origin-error": ["the origin returns errors", "Check the under store, and that the workers can reach it."],
+  changed: ["its files are missing from the origin, or have changed", "Check the path, and let any upload finish."],
+  corrupt: ["the data does not match its checksum", "Check the file in the origin, and the worker's disks."],
+  error: ["an error occurred", "Resolve the error."],
+  "worker-lost": ["the worker is not connected to the leader", "Check the worker's process and its network."],
+  budget: ["a hard egress budget is spent", "Raise it with `headpond egress budget set`, or wait until it resets."],
+  "worker-problem": ["no data arrives, and the worker reports a problem", "See `headpond status`."],
+  stalled: ["no data arrives, and no error is reported", "Run `headpond doctor`, and read the worker's log."],
+  "origin-throttled": [
+    "the origin throttles requests",
+    "Raise the store's quota. For the Hub, set `hub.tokenFile` to get higher limits.",
+  ],
+  "origin-slow": [
+    "the origin limits the rate",
+    "Check the mount's rate limits. If each connection is slow, raise `worker.originConcurrency`.",
+  ],
+  disk: ["the disk limits the rate", "Use a faster disk, or add disks to `worker.dirs`."],
+  cpu: ["the CPU limits the rate", "Give the worker more cores, and check `worker.threads`."],
+  network: ["the network interface is saturated", "List any further interfaces in `worker.cards`."],
+  queued: ["it waits for its turn", "See `headpond jobs ls`. Cancel other loads, or use a higher `--priority`."],
+  planning: ["its files are being listed, and its workers chosen"],
+  transferring: ["data is arriving"],
+  verifying: ["its files are being verified"],
+  "no-workers": ["no worker matches its target", "Start a matching worker, or change `--to`."],
+  unreadable: ["its files cannot be read", "Check the under store and the mount's credentials."],
+  "version-name": ["its name has no place in the order of versions", "Rename it, or use `headpond alias set`."],
+  "alias-error": ["the alias cannot be switched", "Resolve the error, or use `headpond alias set`."],
+  "upload-incomplete": ["its upload is incomplete", "Finish the upload."],
+  "alias-held": ["the alias was set by hand", "Use `headpond alias set` to move it."],
+};
+
+const errorCauses: Readonly<Partial<Record<ErrorCode, LoadCause>>> = {
+  "no-space": "no-space",
+  denied: "denied",
+  unauthenticated: "denied",
+  "under-store": "origin-error",
+  "version-mismatch": "changed",
+  "not-found": "changed",
+  corrupt: "corrupt",
+};
+
+const limitCauses: Readonly<Record<WorkerLimit, LoadCause>> = {
+  card: "network",
+  cores: "cpu",
+  disk: "disk",
+  origin: "origin-slow",
+};
+
+const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
+  incomplete: "upload-incomplete",
+  unreadable: "unreadable",
+  name: "version-name",
+  "no-workers": "no-workers",
+  room: "no-space",
+  load: "error",
+  budget: "budget",
+  alias: "alias-error",
+  held: "alias-held",
+  progress: "queued",
+};
+
+/** The causes under which the load's ETA applies. */
+const advancing: readonly LoadCause[] = ["transferring", "origin-throttled", ...Object.values(limitCauses)];
+
+/** One wait per cause. None if the load has succeeded or was cancelled. Only a failed load gets `sinceMs` here. */
+export function loadWaits(facts: LoadFacts): Wait[] {
+  const { job, budget, nowMs } = facts;
+  const { id, path, state, finishedMs } = job;
+  if (state === "succeeded" || state === "cancelled") return [];
+  const hasEnded = state === "failed" || state === "partial";
+  const waitOf = (cause: LoadCause, where: string, detail: string | undefined): Wait => {
+    const [why, advice] = explanations[cause];
+    const remedy = hasEnded ? `${advice} Then run \`headpond jobs retry ${id}\`.` : advice;
+    const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
+    return { kind: "load", path, cause, message, job: id, ...given({ detail, remedy, sinceMs: finishedMs }) };
+  };
+  if (state === "planning") return [waitOf("planning", "", undefined)];
+  if (job.workers.length === 0) return hasEnded ? [waitOf(causeOfError(job.errorCode), "", job.reason)] : [];
+  const errors = new Map([...job.failed, ...facts.retries].toReversed().map((error) => [error.worker, error]));
+  // A job lists a limited number of failures.
+  const errorOf = (worker: WorkerId) => errors.get(worker) ?? (hasEnded ? job.failed[0] : undefined);
+  const groups = Map.groupBy(
+    job.workers.filter(({ ready }) => !ready),
+    (part): LoadCause => {
+      const [worker, error] = [facts.worker(part.worker), errorOf(part.worker)];
+      if (!worker.isServing && (error === undefined || error.code === "unavailable")) return "worker-lost";
+      return error !== undefined || hasEnded ? causeOfError(error?.code) : causeOfProgress(part, worker, facts);
+    },
+  );
+  return Array.from(groups, ([cause, parts]): Wait => {
+    const workers = parts.slice(0, waitLimits.workersNamedMax).map(({ worker }) => worker);
+    const bytesDone = parts.reduce((sum, part) => sum + part.bytesDone, 0);
+    const bytesTotal = parts.reduce((sum, part) => sum + part.bytesTotal, 0);
+    const who = parts.length === 1 ? workers.join() : formatCount(parts.length, "worker");
+    const where = ` on ${who}, at ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
+    const stopping = cause === "budget" ? budget : undefined;
+    const detail = stopping?.reason ?? workers.map(errorOf).find((error) => error !== undefined)?.message;
+    const resetSeconds = stopping && Math.max(0, stopping.untilMs - nowMs) / 1000;
+    const etaSeconds = advancing.includes(cause) ? job.etaSeconds : resetSeconds;
+    const numbers = { workerCount: parts.length, workers, bytesDone, bytesTotal };
+    return { ...waitOf(cause, where, detail), ...numbers, ...given({ etaSeconds, budget: stopping?.name }) };
+  });
+}
+
+function causeOfError(code: string | undefined): LoadCause {
+  return (isErrorCode(code) ? errorCauses[code] : undefined) ?? "error";
+}
+
+function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, { budget, isThrottled }: LoadFacts): LoadCause {
+  if (part.bytesDone >= part.bytesTotal) return "verifying";
+  if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
+  if (worker.idleMs < waitCauseLimits.stalledMs) {
+    const cause = worker.limit === undefined ? "transferring" : limitCauses[worker.limit];
+    return isThrottled && (cause === "transferring" || cause === "origin-slow") ? "origin-throttled" : cause;
+  }
+  if (worker.isBusy) return "queued";
+  if (isThrottled) return "origin-throttled";
+  return worker.hasProblems ? "worker-problem" : "stalled";
+}
+
+/** `load` is the most urgent wait among the version's loads. A rollout that depends on them has its cause. */
+export function rolloutWait(
+  obstacle: Problem & { readonly version: { readonly path: Path; readonly publishedMs?: number | undefined } },
+  load: Wait | undefined,
+): Wait {
+  const { path, publishedMs } = obstacle.version;
+  const isChecking = obstacle.cause === "progress" && publishedMs === undefined;
+  const followed = !isChecking && (obstacle.cause === "progress" || obstacle.cause === "load") ? load : undefined;
+  const cause = isChecking
+    ? "verifying"
+    : ((followed?.cause as LoadCause | undefined) ?? obstacleCauses[obstacle.cause]);
+  const [why, remedy] = explanations[cause];
+  const rest = given({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
+  return { kind: "rollout", path, cause, message: `rollout of ${path}: ${why}`, detail: obstacle.reason, ...rest };
+}
+
+/** The answer for a model that no load is bringing. */
+export function idleModel({ path, places }: Pick<ModelStatus, "path" | "places">): Wait {
+  const ready = places.filter(({ state }) => state === "READY").length;
+  const word = /^[\w./@-]+$/.test(path) ? path : `'${path.replaceAll("'", String.raw`'\''`)}'`;
+  if (ready === 0) {
+    const message = `${path} is not READY, and no load of it is running`;
+    return { kind: "model", path, cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.` };
+  }
+  const message = `${path} is READY on ${ready} of ${formatCount(places.length, "worker")}`;
+  const remedy = ready < places.length ? `To load it onto the others, run \`headpond load ${word}\`.` : undefined;
+  return { kind: "model", path, cause: "ready", message, ...given({ remedy }) };
+}
+
+/** Drops the undefined fields. */
+function given<T extends object>(fields: T): { [K in keyof T]?: Exclude<T[K], undefined> } {
+  return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as never;
+}

@@ -1,0 +1,259 @@
+/**
+ * Answers `why` on the leader: collects the facts for wait-causes.ts. It samples them regularly, to know when each
+ * worker last received data and when each cause began.
+ */
+
+import type { JobStatus } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { JobId, WorkerId } from "../../base/ids.ts";
+import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
+import { loadCauses, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { RequestOf } from "../../rpc/method.ts";
+import type { EgressBudgets } from "../egress/budgets.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import type { Models } from "../models/models.ts";
+import type { OriginRateLimits } from "../origin/rate-limits.ts";
+import type { Automation } from "../policies/automation.ts";
+import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
+import { idleModel, loadWaits, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
+
+const loadSampleMs = 2000;
+const rolloutSampleMs = 15_000;
+/** A failed load is reported for this long, unless it is repeated. */
+const failedLoadMs = 3600_000;
+/** Models per reply that get a state although nothing waits for them. */
+const idleModelsMax = 100;
+
+export type WaitsDependencies = {
+  readonly jobs: Pick<Jobs, "active" | "ended" | "status" | "retries">;
+  readonly registry: Pick<WorkerRegistry, "all" | "get">;
+  readonly budgets: Pick<EgressBudgets, "refusing">;
+  readonly originLimits: Pick<OriginRateLimits, "states">;
+  readonly automation: Pick<Automation, "obstacles">;
+  readonly models: Pick<Models, "list" | "holding">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
+/** `changedMs` is monotonic: when `bytes` last changed, or was first seen. */
+type Progress = { readonly bytes: number; readonly changedMs: number; readonly hasMoved: boolean };
+type Rollout = { readonly wait: Wait; readonly series: Path };
+
+export class Waits {
+  readonly #deps: WaitsDependencies;
+  #progress = new Map<JobId, ReadonlyMap<WorkerId, Progress>>();
+  /** The highest priority among the loads for which each worker receives data. */
+  #busy = new Map<WorkerId, number>();
+  #loads: readonly Wait[] = [];
+  /** When each current cause was first seen, by `keyOf`. */
+  #since = { load: new Map<string, number>(), rollout: new Map<string, number>() };
+  #sampledMs = { load: Number.NEGATIVE_INFINITY, rollout: Number.NEGATIVE_INFINITY };
+
+  constructor(dependencies: WaitsDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The waits of the active loads, as of the last sample. */
+  get loads(): readonly Wait[] {
+    return this.#loads;
+  }
+
+  tick(isLeading: boolean): void {
+    if (!isLeading) {
+      this.#loads = [];
+      for (const map of [this.#progress, this.#since.load, this.#since.rollout]) map.clear();
+      return;
+    }
+    const nowMs = this.#deps.clock.monotonicMs();
+    try {
+      if (nowMs - this.#sampledMs.load >= loadSampleMs) this.#sampleLoads();
+      if (nowMs - this.#sampledMs.rollout >= rolloutSampleMs) this.#sampleRollouts(this.#failures());
+    } catch (error) {
+      // The caller's loop also tracks the liveness of workers, and must go on.
+      this.#deps.logger.warn("could not sample the causes of waits", { error });
+    }
+  }
+
+  /** The most urgent first. Throws `not-found` for an unknown job or worker. */
+  async why(request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
+    const { jobs } = this.#deps;
+    const path = request.path === undefined ? undefined : parsePath(request.path);
+    const workers = request.worker === undefined ? undefined : this.#workersNamed(request.worker);
+    const active = this.#sampleLoads();
+    const failed = this.#failures();
+    const waits: Wait[] = (request.job === undefined ? [...active, ...failed] : [jobs.status(request.job)])
+      .filter((job) => path === undefined || overlaps(job.path, path))
+      .flatMap((job) => (workers === undefined ? job : narrowed(job, workers)))
+      .flatMap((job) => this.#waitsOf(job).map((wait) => this.#dated("load", wait)));
+    if (request.job === undefined && workers === undefined) {
+      for (const { wait, series } of this.#sampleRollouts(failed)) {
+        if (path === undefined || overlaps(series, path)) waits.push(wait);
+      }
+    }
+    if (path !== undefined && request.job === undefined) waits.push(...(await this.#idleModels(path, waits, workers)));
+    return waits.sort(byUrgency).slice(0, request.limit ?? waitLimits.listedDefault);
+  }
+
+  /** Returns the active loads. */
+  #sampleLoads(): JobStatus[] {
+    const nowMs = this.#deps.clock.monotonicMs();
+    this.#sampledMs.load = nowMs;
+    const active = this.#deps.jobs.active();
+    const before = this.#progress;
+    this.#progress = new Map();
+    this.#busy = new Map();
+    for (const { id, workers, priority } of active) {
+      const own = new Map<WorkerId, Progress>();
+      for (const { worker, bytesDone: bytes, ready } of workers) {
+        if (ready) continue;
+        const last = before.get(id)?.get(worker);
+        const progress = last?.bytes === bytes ? last : { bytes, changedMs: nowMs, hasMoved: last !== undefined };
+        own.set(worker, progress);
+        if (progress.hasMoved && nowMs - progress.changedMs < waitCauseLimits.stalledMs) {
+          this.#busy.set(worker, Math.max(priority, this.#busy.get(worker) ?? 0));
+        }
+      }
+      this.#progress.set(id, own);
+    }
+    this.#loads = active.flatMap((job) => this.#waitsOf(job));
+    this.#remember("load", this.#loads);
+    return active;
+  }
+
+  #sampleRollouts(failed: readonly JobStatus[]): Rollout[] {
+    const { automation, clock } = this.#deps;
+    this.#sampledMs.rollout = clock.monotonicMs();
+    const { obstacles } = automation;
+    const loads = obstacles.length === 0 ? [] : [...this.#loads, ...failed.flatMap((job) => this.#waitsOf(job))];
+    const loadsOf = Map.groupBy(loads.sort(byUrgency), ({ path }) => path);
+    const rollouts = obstacles.map((obstacle) => {
+      const { path, series } = obstacle.version;
+      return { series, wait: rolloutWait(obstacle, loadsOf.get(path)?.[0]) };
+    });
+    this.#remember(
+      "rollout",
+      rollouts.map(({ wait }) => wait),
+    );
+    return rollouts.map(({ series, wait }) => ({ series, wait: this.#dated("rollout", wait) }));
+  }
+
+  #remember(kind: "load" | "rollout", waits: readonly Wait[]): void {
+    this.#since[kind] = new Map(waits.map((wait) => [keyOf(wait), this.#dated(kind, wait).sinceMs]));
+  }
+
+  #dated(kind: "load" | "rollout", wait: Wait): Wait & { readonly sinceMs: number } {
+    const sinceMs = wait.sinceMs ?? this.#since[kind].get(keyOf(wait)) ?? Math.round(this.#deps.clock.wallMs());
+    return { ...wait, sinceMs };
+  }
+
+  #waitsOf(job: JobStatus): Wait[] {
+    const { jobs, registry, budgets, originLimits, clock } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const isRunning = job.state === "running";
+    return loadWaits({
+      job,
+      retries: jobs.retries(job.id),
+      budget: isRunning ? budgets.refusing(job.path) : undefined,
+      isThrottled:
+        isRunning && originLimits.states().some((each) => each.isThrottled && overlaps(each.mount, job.path)),
+      worker: (id) => {
+        const worker = registry.get(id);
+        return {
+          isServing: isServing(worker?.state),
+          limit: worker?.limit,
+          hasProblems: (worker?.problems.length ?? 0) > 0,
+          idleMs: nowMs - (this.#progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
+          isBusy: (this.#busy.get(id) ?? -1) >= job.priority,
+        };
+      },
+      nowMs: clock.wallMs(),
+    });
+  }
+
+  /** Recently failed loads, without the workers that a later load of the same path has taken over. */
+  #failures(): JobStatus[] {
+    const { jobs, clock } = this.#deps;
+    const sinceMs = clock.wallMs() - failedLoadMs;
+    const recent = [...jobs.ended()].filter(
+      ({ state, finishedMs = 0 }) => state !== "cancelled" && finishedMs > sinceMs,
+    );
+    const paths = new Set(recent.filter(hasFailed).map(({ path }) => path));
+    if (paths.size === 0) return [];
+    const related = [...recent, ...jobs.active()].filter(({ path }) => paths.has(path)).sort((a, b) => b.id - a.id);
+    return [...Map.groupBy(related, ({ path }) => path).values()].flatMap((newestFirst) => {
+      const [taken, targets] = [new Set<WorkerId>(), new Set<string>()];
+      return newestFirst.flatMap((job) => {
+        const workers = job.workers.filter(({ worker }) => !taken.has(worker));
+        const isRepeated = job.workers.length > 0 ? workers.length === 0 : targets.has(job.to) || targets.has("all");
+        for (const { worker } of workers) taken.add(worker);
+        targets.add(job.to);
+        return hasFailed(job) && !isRepeated ? { ...job, workers } : [];
+      });
+    });
+  }
+
+  async #idleModels(path: Path, waits: readonly Wait[], workers?: readonly RegisteredWorker[]): Promise<Wait[]> {
+    const { models } = this.#deps;
+    const found = await models.list((await models.holding(path))?.path ?? path, idleModelsMax);
+    const isAsked = (worker: WorkerId): boolean => workers?.some(({ id }) => id === worker) ?? true;
+    return found
+      .filter((model) => !waits.some((wait) => overlaps(wait.path, model.path)))
+      .map((model) => idleModel({ ...model, places: model.places.filter(({ worker }) => isAsked(worker)) }));
+  }
+
+  /** By id, host name or address, ignoring case. A host may run several workers. */
+  #workersNamed(word: string): RegisteredWorker[] {
+    const name = word.trim().toLowerCase();
+    const found = [...this.#deps.registry.all()].filter(({ id, address: { place, data } }) => {
+      const host = data.slice(0, data.lastIndexOf(":")).replace(/^\[|\]$/g, "");
+      return [id, place.split("/").at(-1), data, host].some((each) => each?.toLowerCase() === name);
+    });
+    if (found.length > 0) return found;
+    throw new HeadpondError("not-found", `no worker has the id, host or address ${word}: see headpond status`);
+  }
+}
+
+export function addWaitMetrics(metrics: Metrics, waits: Pick<Waits, "loads">): void {
+  metrics.gaugeVector(
+    "headpond_master_loads_waiting",
+    "Active loads by the cause that `headpond why` reports. A load counts once for each cause among its workers (leader only)",
+    ["cause"],
+    () => {
+      const byCause = Map.groupBy(waits.loads, ({ cause }) => cause);
+      return loadCauses.map((cause) => ({ labels: { cause }, value: byCause.get(cause)?.length ?? 0 }));
+    },
+  );
+}
+
+/** The job's part on these workers, if it has one. A job without a plan has only its target to go by. */
+function narrowed(job: JobStatus, workers: readonly RegisteredWorker[]): JobStatus[] {
+  if (job.workers.length > 0) {
+    const parts = job.workers.filter(({ worker }) => workers.some(({ id }) => id === worker));
+    return parts.length === 0 ? [] : [{ ...job, workers: parts }];
+  }
+  const selector = parsePlaceSelector(job.to);
+  const isTarget = ({ id, address, labels }: RegisteredWorker): boolean =>
+    selector.kind === "workers" ? selector.ids.includes(id) : matchesPlace(address.place, selector, labels);
+  return workers.some(isTarget) ? [job] : [];
+}
+
+function hasFailed({ state }: JobStatus): boolean {
+  return state === "failed" || state === "partial";
+}
+
+function overlaps(a: Path, b: Path): boolean {
+  return isWithin(a, b) || isWithin(b, a);
+}
+
+function keyOf({ kind, job, path, cause }: Wait): string {
+  return `${cause} ${kind === "load" ? job : path}`;
+}
+
+function byUrgency(a: Wait, b: Wait): number {
+  return waitCauses.indexOf(a.cause) - waitCauses.indexOf(b.cause) || (b.job ?? 0) - (a.job ?? 0);
+}

@@ -1,0 +1,109 @@
+/** Stages causes in a real cluster, and reads them through the SDK, the API, the console, the metrics and the CLI. */
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { after, before, test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Path } from "../../base/path.ts";
+import type { Wait } from "../../base/status/waits.ts";
+import { connect } from "../../client/connect.ts";
+import { type Showcase, startShowcase, tokens } from "./showcase.ts";
+
+const main = fileURLToPath(new URL("../../../bin/headpond", import.meta.url));
+let show: Showcase;
+let cookie: string;
+
+before(async () => {
+  show = await startShowcase();
+  const body = new URLSearchParams({ token: tokens.admin });
+  const response = await fetch(`${show.url}/sign-in`, { method: "POST", body, redirect: "manual" });
+  cookie = response.headers.get("set-cookie")?.split(";")[0] ?? "";
+});
+after(() => show.close());
+
+const get = async (view: string): Promise<string> =>
+  (await fetch(`${show.url}/${view}`, { headers: { cookie } })).text();
+
+async function why(...words: string[]): Promise<string> {
+  const env = { ...process.env, HEADPOND_MASTERS: show.cluster.masters.join(), HEADPOND_TOKEN: tokens.admin };
+  return (await promisify(execFile)(process.execPath, [main, "why", ...words], { env })).stdout;
+}
+
+async function waitFor(path: string, cause: Wait["cause"], kind: Wait["kind"] = "load"): Promise<Wait> {
+  let found: Wait | undefined;
+  await show.cluster.until(`${path} has the cause ${cause}`, async () => {
+    found = (await show.client.why({ path })).find((wait) => wait.cause === cause && wait.kind === kind);
+    return found !== undefined;
+  });
+  return found ?? assert.fail();
+}
+
+test("a model that nothing waits for is READY, also by its alias, or not requested", async () => {
+  assert.match((await waitFor("/models/acme/chat@prod", "ready", "model")).message, /v2 is READY on 3 of 3 workers/);
+  assert.match(await why("/models/acme/cold"), /not-requested.*headpond load \/models\/acme\/cold/s);
+  await assert.rejects(show.client.why({ worker: "nowhere" }), { code: "not-found" });
+});
+
+test("a load that a budget stops has the same cause everywhere, until the budget is removed", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/dear" as Path;
+  cluster.put(`${path}/model.safetensors`, "more weights than the budget allows");
+  const terms = { from: "*", to: "*", per: "month", unit: "bytes", limit: 1, hard: true, readers: "continue" } as const;
+  await client.egress.setBudget({ name: "tight", path, ...terms });
+  const job = await client.load(path, { to: "worker=w1" });
+  const wait = await waitFor(path, "budget");
+  assert.deepEqual([wait.budget, wait.workers], ["tight", ["w1"]]);
+  const { waits } = JSON.parse(await get(`api/v1/why?job=${wait.job}`)) as { waits: Wait[] };
+  assert.deepEqual([waits[0]?.message, waits[0]?.sinceMs], [wait.message, wait.sinceMs]);
+  const answer = JSON.parse(await why("h1", "--json")) as Wait;
+  assert.deepEqual([answer.cause, answer.message], ["budget", wait.message]);
+  assert.deepEqual(await client.why({ worker: "w2" }), []);
+  for (const view of [`load?id=${wait.job}`, `model?path=${path}`, "search?q=dear", "search?q=h1"]) {
+    assert.ok((await get(view)).includes(wait.message.slice(1)), view);
+  }
+  assert.match(await get("metrics"), /^headpond_master_loads_waiting\{.*cause="budget".*\} 1$/m);
+
+  await using ann = connect({ masters: cluster.masters, token: tokens.ann });
+  assert.deepEqual(await ann.why(), []);
+  assert.doesNotMatch(JSON.stringify(await ann.why({ path: "/models" })), /dear|secret|cold/);
+  await assert.rejects(ann.why({ path }), { code: "denied" });
+  await assert.rejects(ann.why({ job: wait.job ?? assert.fail() }), { code: "denied" });
+
+  await client.egress.removeBudget("tight");
+  await job.done();
+  await waitFor(path, "ready", "model");
+});
+
+test("an origin error is the cause until the load is repeated", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/broken";
+  cluster.put(`${path}/model.safetensors`, "unreadable weights");
+  const error = new HeadpondError("under-store", "the bucket is on fire", { retryable: false });
+  const remove = cluster.store(path).inject({ operation: "read", fault: { kind: "error", error } });
+  await (await client.load(path, { to: "worker=w1" })).done().catch(() => {});
+  const wait = await waitFor(path, "origin-error");
+  assert.match(`${wait.detail} ${wait.remedy}`, /on fire.*jobs retry/);
+  remove();
+  await (await client.load(path)).done();
+  await waitFor(path, "ready", "model");
+});
+
+test("a load and a rollout that do not fit have the cause no-space, and the model is below its target", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/large";
+  cluster.put(`${path}/model.bin`, new Uint8Array(3_000_000).fill(1));
+  cluster.put(`${path}/config.json`, "{}");
+  cluster.put(`${path}/_SUCCESS`, "");
+  await cluster.addWorker({ capacityBytes: 2_000_000 });
+  await assert.rejects(client.load(path, { to: "worker=w4" }), { code: "no-space" });
+  await waitFor(path, "no-space");
+  assert.equal((await client.why({ worker: "w4" }))[0]?.cause, "no-space");
+  await client.policies.set("large", { match: [path], to: "all" });
+  await waitFor(path, "no-space", "rollout");
+  await cluster.until("three of four copies are READY", async () => {
+    const values = (await get("metrics")).matchAll(/^headpond_master_model(?:s_below_target|_\w+_workers)\S* (\d+)$/gm);
+    return Array.from(values, ([, value]) => value).join() === "1,4,3";
+  });
+});
