@@ -13,16 +13,22 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import {
+  type CachedModel,
+  type CachedModelSpec,
+  nodeLabelOf,
+  policyNameOf,
+  policyOf,
+} from "../../kubernetes/controller/cached-model.ts";
+import { type ControlledObjects, Controller } from "../../kubernetes/controller/controller.ts";
+import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
+import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
+import {
   eventually,
   FakeWorker,
   type FakeWorkerOptions,
   partToken,
   TestMaster,
 } from "../../master/master.test-support.ts";
-import { type CachedModel, type CachedModelSpec, nodeLabelOf, policyNameOf, policyOf } from "./cached-model.ts";
-import { type ControlledObjects, Controller } from "./controller.ts";
-import { ControllerMetrics } from "./metrics.ts";
-import { nameOf, startupTaint } from "./nodes.ts";
 
 const team = "group:pod:system:serviceaccounts:team";
 const limits = {
