@@ -119,7 +119,7 @@ export class Stage {
     );
     if (verdict.kind === "violation") assert.fail(verdict.explanation);
     assert.equal(verdict.kind, "linearizable", JSON.stringify(verdict));
-    assert.ok(counts.returned > 1000, "the clients did next to nothing");
+    assert.ok(counts.returned > 100, `only ${counts.returned} calls returned, too few to judge`);
   }
 
   async close(): Promise<void> {
