@@ -15,28 +15,34 @@ export class FuseMetrics {
   readonly readBytes: (bytes: number) => void;
 
   constructor(metrics: Metrics, read: () => FuseGauges) {
-    const name = "headpond_fuse";
-    this.#requests = metrics.counter(`${name}_requests_total`, "Answered FUSE requests.", ["operation"]);
+    this.#requests = metrics.counter("headpond_fuse_requests_total", "Answered FUSE requests.", ["operation"]);
     this.#errors = metrics.counter(
-      `${name}_errors_total`,
+      "headpond_fuse_errors_total",
       "FUSE requests that were answered with an error, including lookups of missing names (ENOENT).",
       ["operation", "errno"],
     );
     this.#seconds = metrics.histogram(
-      `${name}_request_seconds`,
+      "headpond_fuse_request_seconds",
       "Time from reading a FUSE request to its reply.",
       latencyBuckets,
       ["operation"],
     );
     this.#opens = metrics.counter(
-      `${name}_opens_total`,
+      "headpond_fuse_opens_total",
       "Files opened through a mount. The kernel reads those with mode `passthrough` itself.",
       ["mode"],
     );
-    this.readBytes = metrics.counter(`${name}_read_bytes_total`, "Bytes read through mounts without passthrough.");
-    metrics.gauge(`${name}_mounts`, "FUSE mounts that this worker serves.", () => read().mounts);
-    metrics.gauge(`${name}_waiting_requests`, "FUSE requests that await their reply.", () => read().waitingRequests);
-    metrics.gauge(`${name}_open_files`, "Open files of all mounts.", () => read().openFiles);
+    this.readBytes = metrics.counter(
+      "headpond_fuse_read_bytes_total",
+      "Bytes read through mounts without passthrough.",
+    );
+    metrics.gauge("headpond_fuse_mounts", "FUSE mounts that this worker serves.", () => read().mounts);
+    metrics.gauge(
+      "headpond_fuse_waiting_requests",
+      "FUSE requests that await their reply.",
+      () => read().waitingRequests,
+    );
+    metrics.gauge("headpond_fuse_open_files", "Open files of all mounts.", () => read().openFiles);
   }
 
   answered(operation: Operation, durationMs: number, errno: Errno | undefined): void {
