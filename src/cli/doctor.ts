@@ -35,7 +35,7 @@ export function addDoctor({ program, signal }: Commands): void {
     details:
       "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
   }).run(signal, async (context) => {
-    const findings = [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkCluster(context))];
+    const findings = await diagnose(context);
     context.output.list(findings, [
       { title: "CHECK", value: (row) => row.check },
       { title: "STATE", value: (row) => context.output.state(row.state) },
@@ -43,6 +43,11 @@ export function addDoctor({ program, signal }: Commands): void {
     ]);
     return findings.some((finding) => finding.state === "problem") ? 1 : 0;
   });
+}
+
+/** Runs all checks. */
+export async function diagnose(context: Context): Promise<Finding[]> {
+  return [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkCluster(context))];
 }
 
 function checkNode(): Finding {

@@ -27,6 +27,7 @@ import type { Place } from "../base/place.ts";
 import type { Wait } from "../base/status/waits.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
+import type { LogLevelChange } from "../rpc/diagnostics-schemas.ts";
 import type { BackupItem, JournalStatus } from "../rpc/journal-schemas.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import {
@@ -45,6 +46,7 @@ import {
 import type { Method, ReplyOf } from "../rpc/method.ts";
 import { Aliases } from "./aliases.ts";
 import type { DataPort } from "./data-port.ts";
+import { type DiagnosedNode, diagnoseMaster, diagnoseWorkers } from "./diagnostics.ts";
 import { Egress } from "./egress.ts";
 import { HeadpondFile } from "./file.ts";
 import { type FileLocations, FileSource } from "./file-source.ts";
@@ -59,7 +61,7 @@ import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./mo
 import { Permissions } from "./permissions.ts";
 import { Policies } from "./policies.ts";
 import { PriceList } from "./prices.ts";
-import { openProbe, type Probe } from "./probes.ts";
+import { openProbe, type Probe, type ProbedWorker } from "./probes.ts";
 import { LeasedCache } from "./read-leases.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "./read-options.ts";
 import { Session } from "./session.ts";
@@ -884,6 +886,25 @@ export class HeadpondClient implements AsyncDisposable {
    */
   openProbe(options: CallOptions = {}): Promise<Probe> {
     return openProbe(this.#parts, options);
+  }
+
+  /**
+   * The log level and support report of the responding master.
+   * @internal
+   */
+  diagnoseMaster(change?: LogLevelChange): DiagnosedNode {
+    return diagnoseMaster(this.#masters, change);
+  }
+
+  /**
+   * Authorizes the same for workers.
+   * @internal
+   */
+  diagnoseWorkers(
+    change: LogLevelChange | undefined,
+    options: CallOptions,
+  ): Promise<(worker: ProbedWorker) => DiagnosedNode> {
+    return diagnoseWorkers(this.#parts, change, options);
   }
 
   /**

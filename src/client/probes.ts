@@ -12,19 +12,28 @@ import type { CallOptions, MasterCalls } from "./master-calls.ts";
 const ticketAttemptsMax = 10;
 const ticketRetryMs = 500;
 
-type Parts = { readonly masters: MasterCalls; readonly dataPort: DataPort; readonly clock: Clock };
+export type ProbedWorker = { readonly id: WorkerId; readonly data: string };
+export type ProbeParts = { readonly masters: MasterCalls; readonly dataPort: DataPort; readonly clock: Clock };
 
-/** Calls one of a worker's `bench…` methods. Throws `unsupported` if the worker predates them. */
+/** Calls one of a worker's methods for administrators. Throws `unsupported` if the worker predates them. */
 export type Probe = <Request extends { readonly worker: WorkerId }, Reply>(
-  worker: { readonly id: WorkerId; readonly data: string },
+  worker: ProbedWorker,
   method: Method<Request, Reply>,
   request: Omit<NoInfer<Request>, "worker" | "ticket">,
   options: CallOptions,
 ) => Promise<Reply>;
 
 /** Checks the permission, and returns a probe that is valid for ten minutes. */
-export async function openProbe({ masters, dataPort, clock }: Parts, options: CallOptions): Promise<Probe> {
-  const ticket = await masters.call(masterService.methods.prepareBench, {}, { ...options, readOnly: true });
+export async function openProbe(parts: ProbeParts, options: CallOptions): Promise<Probe> {
+  return probeWith(
+    parts,
+    await parts.masters.call(masterService.methods.prepareBench, {}, { ...options, readOnly: true }),
+  );
+}
+
+/** `prepared` has no ticket if access control is off. */
+export function probeWith({ dataPort, clock }: ProbeParts, prepared: { readonly ticket?: string }): Probe {
+  const ticket = prepared.ticket === undefined ? {} : { ticket: prepared.ticket };
   return async ({ id, data }, method, request, call) => {
     for (let attempt = 1; ; attempt++) {
       try {

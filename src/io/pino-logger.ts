@@ -20,10 +20,12 @@ export type PinoLoggerOptions = {
   readonly fields?: LogFields;
   /** Replaces stderr as the destination. */
   readonly write?: (line: string) => void;
+  /** Receives every line after it was written. */
+  readonly onLine?: (line: string) => void;
 };
 
 export function createLogger(options: PinoLoggerOptions = {}): LeveledLogger {
-  const { write } = options;
+  const { write, onLine } = options;
   const destination = write === undefined ? pino.destination({ fd: 2, sync: true }) : { write };
   const sink = pino(
     {
@@ -33,7 +35,12 @@ export function createLogger(options: PinoLoggerOptions = {}): LeveledLogger {
       messageKey: "message",
       formatters: { level: (label) => ({ level: label }) },
     },
-    destination,
+    {
+      write: (line) => {
+        destination.write(line);
+        onLine?.(line);
+      },
+    },
   );
   const threshold = { value: logLevels.indexOf(options.level ?? "info") };
   return new PinoLogger(sink.child(readable(options.fields ?? {})), threshold);

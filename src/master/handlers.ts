@@ -1,8 +1,10 @@
 /** Routes each RPC method of the master to its service, and marks the methods that need the leader. */
 
+import { HeadpondError } from "../base/errors.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
 import { parsePath, rootPath } from "../base/path.ts";
 import type { AuditLog } from "../io/audit-log.ts";
+import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../rpc/server.ts";
 import type { AccessService } from "./auth/access-service.ts";
@@ -73,6 +75,7 @@ export type Services = {
   readonly prices: PriceService;
   /** Undefined if auditing is off. */
   readonly audit: AuditLog | undefined;
+  readonly diagnostics: Diagnostics | undefined;
 };
 
 const jobsListedDefault = 100;
@@ -102,6 +105,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       await orders.requireSettled();
       return await current(handler)(request, context);
     });
+  const diagnostics = (): Diagnostics => {
+    if (services.diagnostics === undefined) throw new HeadpondError("unsupported", "this master has no diagnostics");
+    return services.diagnostics;
+  };
   return {
     openSession: leader((request) => sessions.openSession(request)),
     keepSession: leader((request) => sessions.keepSession(request)),
@@ -217,6 +224,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     secretKeys: (request, { signal }) => secrets.step(request, signal),
     renewCertificate: (request, context) => renewCertificate(services.signCertificate, request, context),
     serverInfo: () => status.serverInfo(),
+
+    logLevel: () => diagnostics().logLevel(),
+    setLogLevel: (request) => diagnostics().setLogLevel(request),
+    nodeReport: () => diagnostics().report(),
+    // The access rules add the ticket.
+    prepareDiagnostics: ({ level }) => (level === undefined ? {} : { level }),
 
     hooks: leader(() => hooks.list()),
     setHook: leader((request) => hooks.set(request)),

@@ -17,6 +17,7 @@ import { type Network } from "../io/network.ts";
 import { type Journal } from "../journal/journal.ts";
 import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
+import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import { type RecoveryToken } from "./auth/access.ts";
 import type { ConfiguredAccess } from "./auth/configured-access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
@@ -78,6 +79,8 @@ export type MasterOptions = {
   /** The keys that encrypt secrets, identical on all masters. Default: no keys. */
   readonly secrets?: SecretKeys;
   readonly audit?: AuditLog;
+  /** Answers `headpond logs level` and `headpond report`. Absent: they are unsupported. */
+  readonly diagnostics?: Diagnostics;
   /** Request rate limits per caller. Default: unlimited. */
   readonly callerRates?: CallerRates;
   /** Default: the functions of `under-store/open.ts`. */

@@ -7,10 +7,10 @@ export const probeDurationMaxMs = 60_000;
 /** Ranges that one worker reads from an origin. */
 export const probeRangesMax = 256;
 
-const addressed = {
+export const addressed = {
   /** The worker that the request is meant for. */
   worker: WorkerIdSchema,
-  /** From the masters' `prepareBench`; required with access control on. */
+  /** From the masters' `prepareBench` or `prepareDiagnostics`; required with access control on. */
   ticket: Type.Optional(Type.String({ maxLength: 4096 })),
 };
 const bounded = { ...addressed, durationMs: Type.Integer({ minimum: 1, maximum: probeDurationMaxMs }) };

@@ -70,6 +70,7 @@ import {
   IdentificationSchema,
 } from "./access-schemas.ts";
 import { AccessUpdates } from "./access-updates.ts";
+import { LogLevelChange, LogLevelStatus, NodeReport, WantedLogLevel } from "./diagnostics-schemas.ts";
 import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "./hook-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "./journal-schemas.ts";
 import { bytes, service, stream, unary } from "./method.ts";
@@ -728,6 +729,17 @@ export const masterService = service("headpond.master", 1, {
 
   /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
   prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
+
+  // Diagnostics of the responding master, which need not be the leader.
+  logLevel: unary("logLevel", Empty, LogLevelStatus),
+  setLogLevel: unary("setLogLevel", LogLevelChange, LogLevelStatus),
+  nodeReport: unary("nodeReport", Empty, NodeReport),
+  /** Returns the ticket with which workers set `level`, or without one, show their level and report. */
+  prepareDiagnostics: unary(
+    "prepareDiagnostics",
+    Type.Object({ level: Type.Optional(WantedLogLevel) }),
+    Type.Object({ ...ticket, level: Type.Optional(WantedLogLevel) }),
+  ),
 
   // Model versions.
   /** Aliases at or below `path`, and those of the model at `path`. */

@@ -12,20 +12,22 @@ import { HeadpondError } from "../base/errors.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
 import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
 import type { TicketKey } from "./access-updates.ts";
+import type { WantedLogLevel } from "./diagnostics-schemas.ts";
 
 /** Lifetime of a ticket, and so the longest that revoked access persists at a worker that reaches no master. */
 export const ticketMs = 10 * 60_000;
 
-/** Permission to read a content, to write one to a key of a mount, to lease the model at a path, or to measure workers. */
+/** Permission to read a content, to write one to a key of a mount, to lease the model at a path, or to measure or diagnose workers. */
 export type TicketSubject =
   | { readonly read: FileVersionId }
   | { readonly bench: true }
+  | { readonly diagnose: WantedLogLevel | "read" }
   | { readonly lease: string; readonly isPermanent: boolean }
   | { readonly write: FileVersionId; readonly mountId: MountId; readonly key: string };
 
 /** The permission that a ticket stands for. A permanent lease pins its files, so it needs the same one as `pin`. */
 export function rightFor(subject: TicketSubject): Right {
-  if ("bench" in subject) return "admin";
+  if ("bench" in subject || "diagnose" in subject) return "admin";
   if ("lease" in subject) return subject.isPermanent ? "load" : "read";
   return "read" in subject ? "read" : "write";
 }

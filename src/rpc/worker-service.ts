@@ -39,6 +39,7 @@
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { Count, FileVersionIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
 import {
+  addressed,
   DiskProbeReply,
   DiskProbeRequest,
   InspectRequest,
@@ -48,6 +49,7 @@ import {
   Throughput,
   WorkerFacts,
 } from "./bench-schemas.ts";
+import { LogLevelChange, LogLevelStatus, NodeReport } from "./diagnostics-schemas.ts";
 import { bytes, service, unary } from "./method.ts";
 
 export const awaitsHeader = "x-headpond-awaits";
@@ -122,5 +124,9 @@ export const workerService = service("headpond.worker", 1, {
   benchDisks: unary("benchDisks", DiskProbeRequest, DiskProbeReply),
   benchLink: unary("benchLink", LinkProbeRequest, Throughput),
   benchOrigin: unary("benchOrigin", OriginProbeRequest, OriginProbeReply),
+  // For `headpond logs level` and `headpond report`.
+  logLevel: unary("logLevel", Type.Object(addressed), LogLevelStatus),
+  setLogLevel: unary("setLogLevel", Type.Object({ ...addressed, ...LogLevelChange.properties }), LogLevelStatus),
+  nodeReport: unary("nodeReport", Type.Object(addressed), NodeReport),
 });
 export type WorkerMethods = typeof workerService.methods;

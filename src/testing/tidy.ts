@@ -64,6 +64,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     "fuse",
     "kubernetes",
     "bench",
+    "diagnostics",
   ],
 };
 

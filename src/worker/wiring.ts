@@ -24,6 +24,7 @@ import { BufferPool } from "../io/system/aligned-buffer.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { partHeader } from "../rpc/access-updates.ts";
+import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
 import { WorkerBench } from "./bench/worker-bench.ts";
 import { Bottleneck } from "./bottleneck.ts";
@@ -67,6 +68,7 @@ import { Admission } from "./serve/admission.ts";
 import { benchHandlers } from "./serve/bench-handlers.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
+import { diagnosticsHandlers } from "./serve/diagnostics-handlers.ts";
 import { FileRoutes } from "./serve/file-routes.ts";
 import { workerHandlers } from "./serve/handlers.ts";
 import { HeldFiles } from "./serve/held-files.ts";
@@ -144,6 +146,8 @@ export type WorkerOptions = {
   readonly onRestored?: (error: HeadpondError) => void;
   /** The initial labels, by which operators select workers. */
   readonly labels?: Labels;
+  /** Answers `headpond logs level` and `headpond report`. Absent: they are unsupported. */
+  readonly diagnostics?: Diagnostics;
   /** Release of the software. */
   readonly software: string;
   readonly limits?: Partial<WorkerLimits>;
@@ -606,6 +610,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     rpc: {
       ...workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
       ...benchHandlers(id, admission, bench),
+      ...diagnosticsHandlers(id, admission, given.diagnostics),
       ...leaseHandlers({ id, admission, files: given.files, report: () => links.beaten() }),
     },
     connectionsMax: limits.connectionsMax,

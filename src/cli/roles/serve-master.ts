@@ -44,6 +44,7 @@ import {
   secretsFile,
   stateDirectory,
 } from "./master-directory.ts";
+import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";
 import {
@@ -148,6 +149,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       secrets,
       audit,
       callerRates: rates,
+      diagnostics: nodeDiagnostics(config, runtime, metrics),
       verifyJournal: () => verifyPlace(config, runtime, journal.place),
       openUnderStore: openUnderStoreWith(given, metrics),
       outside: receivers,

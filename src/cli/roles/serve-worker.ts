@@ -34,6 +34,7 @@ import { Worker } from "../../worker/worker.ts";
 import { hubSettingsOf } from "../core/hub-path.ts";
 import { version } from "../version.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
+import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { serveFuse } from "./serve-fuse.ts";
 import { openS3 } from "./serve-s3.ts";
@@ -192,6 +193,7 @@ async function startWorker(
     callerOf: parts.callerOf,
     expectsAccess: config["access.tokenFile"] !== undefined,
     machine: new MachineMeter(),
+    diagnostics: nodeDiagnostics(config, runtime, metrics),
     digests: config["worker.digests"],
     spareMemoryBytes: config["worker.readAhead"] === "auto" ? () => spareMemoryBytes() : undefined,
     tls: network.tls,

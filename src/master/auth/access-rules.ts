@@ -405,6 +405,14 @@ export const rules: Rules = {
   audit: administrator,
   serverInfo: member,
 
+  logLevel: administrator,
+  setLogLevel: administrator,
+  nodeReport: administrator,
+  prepareDiagnostics: {
+    ...administrator,
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ diagnose: reply.level ?? "read" }) }),
+  },
+
   hooks: administrator,
   // Notices name paths that their receiver may not be allowed to see.
   setHook: administrator,

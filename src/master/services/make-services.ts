@@ -287,6 +287,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     members,
     lists,
     audit: context.audit,
+    diagnostics: context.diagnostics,
     signCertificate: context.signCertificate,
     egress: new EgressService({
       leadership,

@@ -1,0 +1,122 @@
+/** Chooses masters and workers, and asks each of them directly, so that no leader is needed. */
+
+import type { ClusterStatus, MasterStatus, WorkerStatus } from "../../base/cluster.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { DiagnosedNode } from "../../client/diagnostics.ts";
+import type { CallOptions } from "../../client/master-calls.ts";
+import type { LogLevelChange } from "../../rpc/diagnostics-schemas.ts";
+import { Context } from "../core/context.ts";
+
+const nodesAskedAtOnce = 32;
+/** Shorter than that of other commands, because these are run when nodes are down. */
+const timeoutDefault = "10s";
+
+export type Nodes = { readonly masters: readonly MasterStatus[]; readonly workers: readonly WorkerStatus[] };
+export type NodeName = { readonly id: string; readonly role: "master" | "worker" };
+export type Answer<T> = NodeName & ({ readonly value: T } | { readonly error: HeadpondError });
+
+/** Runs `body` with a context whose requests time out after `--timeout`, or else after `timeout`. */
+export async function withShortTimeout<T>(
+  given: Context,
+  body: (context: Context) => Promise<T>,
+  timeout = timeoutDefault,
+): Promise<T> {
+  const context = new Context({ timeout, ...given.flags }, given.signal);
+  try {
+    return await body(context);
+  } finally {
+    await context.close();
+  }
+}
+
+/** The nodes with these ids, which may be separated by commas. Throws `not-found`. */
+export function namedNodes(status: ClusterStatus, words: readonly string[]): Nodes {
+  const ids = new Set(words.flatMap((word) => word.split(",")).map((id) => id.trim()));
+  const masters = status.masters.filter(({ id }) => ids.has(id));
+  const workers = status.workers.filter(({ id }) => ids.has(id));
+  for (const { id } of [...masters, ...workers]) ids.delete(id);
+  if (ids.size === 0) return { masters, workers };
+  const unknown = [...ids].map((id) => JSON.stringify(id)).join(", ");
+  throw new HeadpondError("not-found", `no master or worker is named ${unknown}: \`headpond status\` lists them`);
+}
+
+/** At most `count` workers: those with problems first, then lost, other unusual and healthy ones. */
+export function workersOfInterest<W extends Pick<WorkerStatus, "state" | "problems">>(
+  workers: readonly W[],
+  count: number,
+): W[] {
+  const rank = ({ state, problems }: W): number =>
+    state === "lost" ? 1 : problems.length > 0 ? 0 : state === "live" ? 3 : 2;
+  return workers.toSorted((a, b) => rank(a) - rank(b)).slice(0, count);
+}
+
+type Question<T> = {
+  readonly nodes: Nodes;
+  readonly change?: LogLevelChange | undefined;
+  readonly ask: (node: DiagnosedNode, options: CallOptions, name: NodeName) => Promise<T>;
+};
+
+/** Returns an answer or an error for each node, masters first. Throws if the caller lacks the permission. */
+export async function askNodes<T>(
+  context: Context,
+  status: ClusterStatus,
+  { nodes, change, ask }: Question<T>,
+): Promise<Answer<T>[]> {
+  const { signal, timeoutMs, output } = context;
+  const options = { signal, timeoutMs };
+  const askMaster = async ({ id, address, reachable, notReady }: MasterStatus): Promise<T> => {
+    // A master of another cluster may have the address.
+    if (reachable === false && notReady !== undefined) throw new HeadpondError("unavailable", notReady);
+    // A single master may not know the address at which clients reach it.
+    const masters = status.masters.length === 1 ? context.masters() : [address];
+    await using client = context.connect({ masters, follow: false, timeoutMs });
+    return await ask(client.diagnoseMaster(change), options, { id, role: "master" });
+  };
+  const workerAt = await workerAccess(context, nodes, change);
+  const askWorker = async (worker: WorkerStatus): Promise<T> =>
+    ask(workerAt(worker), options, { id: worker.id, role: "worker" });
+  const tasks = [
+    ...nodes.masters.map((master) => ({ id: master.id, role: "master" as const, run: () => askMaster(master) })),
+    ...nodes.workers.map((worker) => ({ id: worker.id, role: "worker" as const, run: () => askWorker(worker) })),
+  ];
+  const answers: Answer<T>[] = [];
+  const waiting = tasks.entries();
+  let done = 0;
+  const work = async (): Promise<void> => {
+    for (const [i, { run, ...name }] of waiting) {
+      if (signal.aborted) return;
+      answers[i] = await run().then(
+        (value) => ({ ...name, value }),
+        (error: unknown) => ({ ...name, error: explained(error) }),
+      );
+      if (output.interactive) output.transient(`\r\u001b[2Kasked ${++done} of ${tasks.length} nodes`);
+    }
+  };
+  await Promise.all(Array.from({ length: nodesAskedAtOnce }, work));
+  if (output.interactive) output.transient("\r\u001b[2K");
+  if (signal.aborted) throw new HeadpondError("cancelled", "interrupted before all nodes had answered");
+  return answers;
+}
+
+/** If the masters issue no ticket for another reason than a refusal, that error becomes every worker's answer. */
+async function workerAccess(
+  context: Context,
+  { workers }: Nodes,
+  change: LogLevelChange | undefined,
+): Promise<(worker: WorkerStatus) => DiagnosedNode> {
+  try {
+    // Without workers, this only checks the permission, and the audit log should show no change for them.
+    return await context.client().diagnoseWorkers(workers.length > 0 ? change : undefined, { signal: context.signal });
+  } catch (error) {
+    if (isHeadpondError(error, "denied", "unauthenticated")) throw error;
+    return () => {
+      throw new HeadpondError("unavailable", `the master did not authorize the request: ${explained(error).message}`);
+    };
+  }
+}
+
+function explained(thrown: unknown): HeadpondError {
+  const error = toHeadpondError(thrown);
+  if (error.code !== "unsupported") return error;
+  return new HeadpondError("unsupported", "it runs a release before 0.3.0: upgrade it");
+}
