@@ -211,6 +211,17 @@ asks("a write of which nobody can tell whether it happened has an unknown outcom
   }
 });
 
+asks("a store that drops metadata is named as the cause, and nothing is published", async (server, store) => {
+  const staging = store.staging ?? assert.fail("no staging");
+  const handle = await staging.begin("slot");
+  const withoutMark: ScriptedAnswer = (asked) => (asked.at(-1)?.url.includes(handle) ? stored() : absent);
+  server.answer(created, withoutMark, withoutMark);
+  const { receipt } = await staging.stage("slot", handle, { body: bodyOf("mine") });
+  const error = await rejectsWith("unsupported", staging.publish("slot", handle, { receipt }));
+  assert.match(error.message, /drops the metadata/);
+  assert.equal(server.asked.filter(({ method }) => method === "PUT").length, 1);
+});
+
 const large = (): AsyncIterable<Uint8Array> => bodyOf(new Uint8Array(100 * KiB), 10_000);
 
 asks("blocks that another write of the blob threw away end as what became of the blob", async (server, store) => {

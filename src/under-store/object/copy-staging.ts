@@ -26,6 +26,13 @@ function conditionFailure(
   return new HeadpondError("version-mismatch", `${objectKey} is ${current?.etag ?? "absent"}, not ${ifEtag}`);
 }
 
+function metadataDropped(): HeadpondError {
+  return new HeadpondError(
+    "unsupported",
+    "the store drops the metadata of objects, which writes depend on: check that no proxy removes metadata headers",
+  );
+}
+
 /** `rootKey` turns a name at the root of the mount into an object key. */
 export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) => string): ProtocolStaging {
   const stagedKey = (handle: string): string => rootKey(checkStagedName(handle));
@@ -54,11 +61,12 @@ export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) =>
     stage: async (_objectKey, handle, options) => {
       const { sizeBytes, mark } = await protocol.write(stagedKey(handle), options);
       if (mark !== undefined) return { sizeBytes, receipt: mark };
-      throw new HeadpondError("unsupported", "the store drops the metadata of objects, which writes depend on");
+      throw metadataDropped();
     },
     publish: async (objectKey, handle, options) => {
       const { receipt, signal } = options;
       const [source, before] = await Promise.all([head(stagedKey(handle), signal), head(objectKey, signal)]);
+      if (source !== undefined && source.mark === undefined) throw metadataDropped();
       // Some emulators and proxies ignore the conditions of a copy.
       let refusal =
         source?.mark === receipt ? conditionFailure(objectKey, before, options) : stagedObjectGone(objectKey);
