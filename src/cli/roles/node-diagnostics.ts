@@ -1,4 +1,4 @@
-/** What a master or worker answers to `headpond logs level` and `headpond report`. Secrets do not leave the process. */
+/** Answers `headpond logs level` and `headpond report` on a master or worker. Secrets do not leave the process. */
 
 import { availableParallelism, release, totalmem } from "node:os";
 import { setImmediate } from "node:timers/promises";
