@@ -382,7 +382,10 @@ export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdat
     if (known === undefined) throw closedError();
     known.client ??= counterpartOf(known.options);
     const goesOn = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
-    return serveExchange(await known.client.request(Object.assign(request, { signal: call.signal, goesOn })), call);
+    // The SDK includes this file and must load with `require`, but the hash modules use top-level await.
+    const { receiveRun } = await import("./receive-run.ts");
+    const response = await known.client.request(Object.assign(request, { signal: call.signal, goesOn }));
+    return serveExchange(response, call, receiveRun);
   },
 };
 

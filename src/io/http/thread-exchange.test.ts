@@ -13,9 +13,9 @@ import { Ring } from "../ring/ring.ts";
 import { sharedBuffer } from "../system/shared-buffers.ts";
 import { HttpClient } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
+import { receiveBody } from "./receive-body.ts";
 import type { ReceiveOrder, ReceiveOutcome } from "./receive-run.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
-import { receiveBody } from "./thread-exchange.ts";
 
 const clock = new NodeClock();
 const seed = Date.now() >>> 0;

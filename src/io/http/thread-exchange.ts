@@ -5,9 +5,9 @@
 
 import { present } from "../../base/assert.ts";
 import { KiB } from "../../base/units.ts";
-import { type Call, type CallOptions, runInline } from "../io-threads.ts";
+import type { Call, CallOptions } from "../io-threads.ts";
 import { HttpClientResponse } from "./client-response.ts";
-import { type ReceiveOrder, type ReceiveOutcome, receiveRun } from "./receive-run.ts";
+import type { ReceiveOrder, ReceiveOutcome, receiveRun } from "./receive-run.ts";
 
 type Fields = Readonly<Record<string, string>>;
 
@@ -30,27 +30,15 @@ const pieceBytes = 256 * KiB;
 /** Responses whose whole body is still on an I/O thread. */
 const exchanges = new WeakMap<HttpClientResponse, ThreadExchange>();
 
-/** `receiveRun` for any response, on the thread that has it. `order` makes the order for this or for another thread. */
-export function receiveBody(
-  response: HttpClientResponse,
-  order: (isPosted: boolean) => ReceiveOrder,
-  options: CallOptions<number, unknown>,
-): Promise<ReceiveOutcome> {
-  const exchange = exchanges.get(response);
-  const posted = exchange === undefined ? undefined : order(true);
-  if (exchange !== undefined && posted !== undefined && canPost(posted)) return exchange.receive(posted, options);
-  const run = (given: ReceiveOrder, call: Call<number, unknown>) => receiveRun(response, given, call);
-  return runInline({ name: "receive-run", run }, order(false), options);
-}
-
-function canPost({ ring, target }: ReceiveOrder): boolean {
-  return !(ring.slots[0] instanceof Uint8Array) && typeof target?.file !== "object";
+export function exchangeOf(response: HttpClientResponse): ThreadExchange | undefined {
+  return exchanges.get(response);
 }
 
 /** The I/O thread's side. */
 export async function serveExchange(
   response: HttpClientResponse,
   call: Call<ExchangeUpdate, unknown>,
+  receive: typeof receiveRun,
 ): Promise<ExchangeResult> {
   response.onLost = (bytes) => call.notify({ kind: "lost", bytes });
   try {
@@ -61,7 +49,7 @@ export async function serveExchange(
       if (piece.length === 0) return { trailers: response.trailers };
       command = (await call.ask({ kind: "piece", piece }, [piece.buffer])) as Command;
     }
-    return { outcome: await receiveRun(response, command, call), trailers: response.trailers };
+    return { outcome: await receive(response, command, call), trailers: response.trailers };
   } finally {
     response.destroy();
   }
