@@ -46,7 +46,8 @@ test("a store that gives little on each connection is asked on more of them", { 
       assert.equal(job.state, "succeeded", JSON.stringify(job.failed));
       const { activeMax, payloadBytes } = await origin.count();
       assert.ok(activeMax > claimLimits.claimsMax, `${activeMax} connections at once`);
-      assert.ok(payloadBytes <= 480 * MiB + startledBlocksMax * blockBytes, `${payloadBytes} bytes`);
+      // A whole run is reassigned, and at this rate a run has up to three blocks.
+      assert.ok(payloadBytes <= 480 * MiB + startledBlocksMax * 3 * blockBytes, `${payloadBytes} bytes`);
       const [file] = await origin.files();
       const response = await fetch(`${cluster.workers[1]?.ready.endpoints["files"]}/store/${file?.name}`);
       assert.equal(sha256(new Uint8Array(await response.arrayBuffer())), file?.sha256);
