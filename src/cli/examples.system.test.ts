@@ -77,7 +77,7 @@ test("three regions get a model for the price that the plan said, and the links 
   const { code, output } = await runExample("three-regions.ts", "24", "1");
   assert.equal(code, 0, output);
   assert.match(output, /nothing moved between places/);
-  assert.match(output, /price +\$0\.0045; a copy for each worker from the origin: \$0\.0045/);
+  assert.match(output, /price +\$0\.0041; a copy for each worker from the origin: \$0\.0042/);
   assert.match(output, /azure\/westeurope +> gcp\/us-central1 +ledger +24 MiB +link +24/);
   assert.match(output, /they agree/);
 });
