@@ -102,7 +102,12 @@ function deafClient(context: TestContext, port: number, path: string): net.Socke
   return socket;
 }
 
-const openDescriptors = (): number => fs.readdirSync("/proc/self/fd").length;
+/** Without `/dev/null`, which libuv opens once per event loop, at a time of its own choosing. */
+function openDescriptors(): number {
+  const paths = fs.readdirSync("/proc/self/fd").map((fd) => `/proc/self/fd/${fd}`);
+  const { rdev } = fs.statSync("/dev/null");
+  return paths.filter((path) => fs.statSync(path, { throwIfNoEntry: false })?.rdev !== rdev).length;
+}
 
 test("parts of a file arrive byte for byte, one after another on one kept connection", { skip }, async (context) => {
   const seed = Date.now() >>> 0;
