@@ -135,6 +135,8 @@ export class Reader {
     const end = position + length;
     const pieces = new PiecesUnderWay();
     const spare: Uint8Array[] = [];
+    // A client resumes a whole-file read that failed its digest with a range.
+    if (!isWhole && digests.hasFailed(file)) await digests.verify(file, signal);
     // A pass-through file is hashed as it streams, which is impossible from the middle.
     const passing = isWhole && file.isPassing ? digests.follow(file) : undefined;
     if (passing !== undefined && from > 0) throw noSpaceMidRead(file);

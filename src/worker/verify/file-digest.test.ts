@@ -171,6 +171,21 @@ test("when the origin sends wrong bytes, no worker of the region accepts the fil
   });
 });
 
+test("a read that failed its digest cannot be resumed with a range", async () => {
+  await withCluster(async (cluster) => {
+    const { reader } = await cluster.addWorker("w1");
+    const file = {
+      ...cluster.addFile(fileBytes).file,
+      digest: { algorithm: "sha256", value: "0".repeat(64) } as const,
+    };
+    cluster.master.descriptors.set(file.id, file);
+    for (const position of [0, testBlockBytes, 2 * testBlockBytes]) {
+      const reading = reader.read(file, { position, length: fileBytes - position }, { write: async () => {} });
+      await assert.rejects(reading, { code: "corrupt" }, `from byte ${position}`);
+    }
+  });
+});
+
 test("a block that is damaged on disk is fetched again without condemning the file", async () => {
   await withCluster(async (cluster) => {
     const [node] = (await addNodes(cluster, [{}])) as [Node];

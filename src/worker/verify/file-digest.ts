@@ -91,6 +91,14 @@ export class FileDigests {
     };
   }
 
+  /** Whether the file's last check failed, so that even a range of it must wait for the next one. Throws `corrupt`. */
+  hasFailed(file: CachedFile): boolean {
+    if (!this.#mismatches.has(file.id) || !this.isPending(file)) return false;
+    this.#throwIfRefused(file);
+    // A pass-through file cannot be checked from the middle.
+    return !file.isPassing;
+  }
+
   /** The CRC to compute for the file's blocks as they arrive, if this worker needs one. */
   crcFor(file: CachedFile): CrcAlgorithm | undefined {
     const algorithm = file.descriptor.digest?.algorithm;
