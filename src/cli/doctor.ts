@@ -75,7 +75,8 @@ async function checkCluster(context: Context): Promise<Finding[]> {
   try {
     const status = await askMasters(context);
     for (const master of status.masters) findings.push(...(await checkMaster(context, master, status.masters.length)));
-    if (!status.masters.some(({ role, reachable }) => role === "leader" && reachable !== false)) {
+    const hasLeader = status.masters.some(({ role, reachable }) => role === "leader" && reachable !== false);
+    if (!hasLeader) {
       findings.push({ check: "leader", state: "problem", message: "there is no leader: nothing can be changed" });
     }
     // A shared journal needs only one master; Raft needs a majority.
@@ -93,9 +94,9 @@ async function checkCluster(context: Context): Promise<Finding[]> {
     for (const message of status.warnings ?? []) findings.push({ check: "open ports", state: "warning", message });
     for (const message of status.hubWarnings ?? []) findings.push({ check: "hub", state: "warning", message });
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
-    findings.push(...(await checkPolicies(context)));
-    findings.push(...(await checkHooks(context)));
-    findings.push(...(await checkBudgets(context)), ...(await checkPrices(context)));
+    // Without a leader, each of these would wait a minute for one.
+    const leaderChecks = hasLeader ? [checkPolicies, checkHooks, checkBudgets, checkPrices] : [];
+    for (const check of leaderChecks) findings.push(...(await check(context)));
     for (const worker of status.workers) {
       for (const problem of worker.problems)
         findings.push({ check: `worker ${worker.id}`, state: "problem", message: problem });
