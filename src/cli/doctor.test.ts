@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterStatus } from "../base/cluster.ts";
-import type { ServerInfo } from "../rpc/master-service.ts";
+import type { ServerInfo } from "../rpc/master/administration.ts";
 import { checkStamps, checkUpgrade } from "./doctor.ts";
 
 const dayMs = 86_400_000;

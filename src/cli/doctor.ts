@@ -12,7 +12,7 @@ import { daysLeft, fetchPeerCertificate, isOverdue } from "../io/tls/expiry.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { JournalStatus } from "../journal/journal.ts";
 import { slewRatio } from "../master/state/leader-clock.ts";
-import type { ServerInfo } from "../rpc/master-service.ts";
+import type { ServerInfo } from "../rpc/master/administration.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";

@@ -17,7 +17,8 @@ import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { TlsOptions } from "../io/tls/options.ts";
 import { ClusterClient } from "../rpc/cluster-client.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { type ClientParts, HeadpondClient } from "./client.ts";
+import type { ClientParts } from "./api/core.ts";
+import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader } from "./local-data-port.ts";
 import { withCheckedPaths } from "./master-calls.ts";
@@ -83,31 +84,28 @@ export type { HookStatus, HookTest, NewHook } from "../rpc/hook-schemas.ts";
 export type { BackupItem, JournalMove, JournalStatus, MoveReport } from "../rpc/journal-schemas.ts";
 export type {
   BackupRequest,
-  ChangeEvent,
   CheckpointResult,
-  Consistency,
-  CreatedFile,
-  FileLocation,
-  FreedBytes,
-  InodeRef,
   JournalVerification,
   MemberList,
-  ReadInfo,
   ServerInfo,
-  SyncProgress,
-} from "../rpc/master-service.ts";
+} from "../rpc/master/administration.ts";
+export type { Consistency, ReadInfo } from "../rpc/master/fields.ts";
+export type { FreedBytes } from "../rpc/master/jobs.ts";
+export type { FileLocation } from "../rpc/master/locations.ts";
+export type { CreatedFile, InodeRef } from "../rpc/master/namespace-changes.ts";
+export type { ChangeEvent, SyncProgress } from "../rpc/master/namespace-reads.ts";
 export type { PriceChange, PriceState } from "../rpc/price-schemas.ts";
 export type { Aliases, SetAliasOptions } from "./aliases.ts";
+export type { LoadOptions } from "./api/models.ts";
 export type {
   AttributeChanges,
-  ChangeOptions,
   CreateOptions,
   ListOptions,
-  LoadOptions,
   MakeDirectoryOptions,
   MountOptions,
   RemoveOptions,
-} from "./client.ts";
+} from "./api/namespace.ts";
+export type { ChangeOptions } from "./api/request-fields.ts";
 export { HeadpondClient } from "./client.ts";
 export type { ByteSink, FileRange } from "./data-port.ts";
 export type { Egress, EgressQuestion } from "./egress.ts";

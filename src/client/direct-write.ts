@@ -8,7 +8,8 @@ import { etagMismatch, metadataAttributes } from "../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { fileVersionId } from "../base/ids.ts";
-import { type CreatedFile, masterService } from "../rpc/master-service.ts";
+import type { CreatedFile } from "../rpc/master/namespace-changes.ts";
+import { masterService } from "../rpc/master-service.ts";
 import type { WrittenObject } from "./data-port.ts";
 import {
   asUnwritten,

@@ -6,12 +6,8 @@
 import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
 import type { FeatureLevelChange } from "../base/cluster.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
-import {
-  type MemberList,
-  masterService,
-  type SecretKeysReport,
-  type SecretKeysRequest,
-} from "../rpc/master-service.ts";
+import type { MemberList, SecretKeysReport, SecretKeysRequest } from "../rpc/master/administration.ts";
+import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
 const methods = masterService.methods;

@@ -1,7 +1,7 @@
 /** Consistency and routing options of metadata reads. */
 
 import type { ReadFrom } from "../base/masters.ts";
-import type { Consistency, ReadInfo } from "../rpc/master-service.ts";
+import type { Consistency, ReadInfo } from "../rpc/master/fields.ts";
 import type { CallOptions } from "./master-calls.ts";
 
 /** Options of every namespace read. */

@@ -6,7 +6,8 @@
 import { toHeadpondError } from "../base/errors.ts";
 import type { ReadFrom } from "../base/masters.ts";
 import type { Clock } from "../io/clock.ts";
-import { type ChangeEvent, masterService } from "../rpc/master-service.ts";
+import type { ChangeEvent } from "../rpc/master/namespace-reads.ts";
+import { masterService } from "../rpc/master-service.ts";
 import type { MasterCalls } from "./master-calls.ts";
 
 /** Options of `watch`. */

@@ -6,7 +6,7 @@ import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
-import type { InodeRef } from "../rpc/master-service.ts";
+import type { InodeRef } from "../rpc/master/namespace-changes.ts";
 import type { DataPort } from "./data-port.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 import type { Session } from "./session.ts";

@@ -8,7 +8,8 @@ import { silentLogger } from "../io/logger.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { ClusterClient } from "../rpc/cluster-client.ts";
-import { masterService, type Origin } from "../rpc/master-service.ts";
+import type { Origin } from "../rpc/master/fields.ts";
+import { masterService } from "../rpc/master-service.ts";
 import { withCluster } from "../testing/processes/cluster.ts";
 
 const { methods } = masterService;

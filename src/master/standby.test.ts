@@ -16,7 +16,7 @@ import type { Command, CommandResult } from "../namespace/command.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { MemoryStore } from "../namespace/store/memory-store.ts";
-import type { ChangeEvent } from "../rpc/master-service.ts";
+import type { ChangeEvent } from "../rpc/master/namespace-reads.ts";
 import type { RequestContext } from "../rpc/server.ts";
 import type { CommandFields } from "../testing/namespace-harness.ts";
 import { Master } from "./master.ts";

@@ -38,6 +38,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 const layers: Readonly<Record<string, readonly string[]>> = {
   base: ["models", "egress", "auth", "status"],
   io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "fuse", "memory"],
+  rpc: ["master"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
@@ -49,6 +50,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
     ...["verify", "masters", "loads", "writes", "bench", "serve"],
   ],
+  client: ["api"],
   gateway: ["hub", "s3", "fuse"],
   kubernetes: ["controller", "csi"],
   cli: [

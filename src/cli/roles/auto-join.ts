@@ -17,7 +17,7 @@ import { type ClusterId, type MasterId, parseClusterId } from "../../base/ids.ts
 import { connect } from "../../client/connect.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
 import { type RaftIdentityFile, readIdentity } from "../../journal/raft/identity.ts";
-import type { MemberList } from "../../rpc/master-service.ts";
+import type { MemberList } from "../../rpc/master/administration.ts";
 import { answerProbes, probe, type WaitingMaster } from "./bootstrap-probe.ts";
 import { journalToFormat } from "./founding.ts";
 import { Joining, journalAddress } from "./joining.ts";

@@ -7,7 +7,7 @@
 import type { Command } from "commander";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { SecretKeysReport } from "../../rpc/master-service.ts";
+import type { SecretKeysReport } from "../../rpc/master/administration.ts";
 import { askMasters } from "../core/ask-masters.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";

@@ -12,7 +12,7 @@ import type { Journal } from "../../journal/journal.ts";
 import type { CommandResult, Origin, Stamp } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { MountRow } from "../../namespace/registry.ts";
-import type { ReadOptions } from "../../rpc/master-service.ts";
+import type { ReadOptions } from "../../rpc/master/fields.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { MetadataSync } from "../sync/sync.ts";
 import type { Intents } from "./intents.ts";

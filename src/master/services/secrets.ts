@@ -8,7 +8,7 @@ import { keyOfSealed } from "../../base/auth/sealed.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { newSecretKey, parseSecretKeys, type SecretKey, type SecretKeys, secretKeyId } from "../../io/crypto/seal.ts";
 import { pack, Receiver } from "../../io/crypto/wrapped-key.ts";
-import type { SecretKeysReport, SecretKeysRequest } from "../../rpc/master-service.ts";
+import type { SecretKeysReport, SecretKeysRequest } from "../../rpc/master/administration.ts";
 import { accessKeyContext } from "../auth/access.ts";
 import type { HookStore } from "../hooks/hook-store.ts";
 import type { Leadership } from "../leader/leadership.ts";

@@ -6,7 +6,7 @@
 
 import type { InodeId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import type { ChangeEvent } from "../../rpc/master-service.ts";
+import type { ChangeEvent } from "../../rpc/master/namespace-reads.ts";
 
 const firstTextBytes = 64 * 1024;
 

@@ -10,7 +10,7 @@ import { isWithin, type Path } from "../../base/path.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intent } from "../../namespace/registry.ts";
-import type { ChangeEvent } from "../../rpc/master-service.ts";
+import type { ChangeEvent } from "../../rpc/master/namespace-reads.ts";
 import { ChangeRing } from "./change-ring.ts";
 import { PushQueue } from "./push-queue.ts";
 import { countWrite, type WriteCounts } from "./write-counts.ts";

@@ -9,7 +9,7 @@ import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { SyncProgress } from "../../rpc/master-service.ts";
+import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import { MetadataSync, type MetadataSyncDependencies, type TreeAge } from "./sync.ts";
 import type { Tree } from "./tree-sync.ts";

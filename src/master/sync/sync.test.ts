@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
-import { masterService, type SyncProgress } from "../../rpc/master-service.ts";
+import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
+import { masterService } from "../../rpc/master-service.ts";
 import { eventually, TestMaster } from "../master.test-support.ts";
 
 const { methods } = masterService;

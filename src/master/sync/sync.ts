@@ -15,7 +15,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { keyOf } from "../../namespace/registry.ts";
-import type { SyncProgress } from "../../rpc/master-service.ts";
+import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { isWithdrawn, type ListEntry, type UnderStore } from "../../under-store/under-store.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";

@@ -5,7 +5,7 @@
 
 import type { InodeId } from "../../base/ids.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
-import type { SyncProgress } from "../../rpc/master-service.ts";
+import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type DirectorySync, noCounts } from "./directory-sync.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";

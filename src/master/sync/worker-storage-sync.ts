@@ -3,7 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
-import type { SyncProgress } from "../../rpc/master-service.ts";
+import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { noCounts } from "./directory-sync.ts";
 import { RootedSync, type RootedSyncDependencies } from "./rooted-sync.ts";
 import type { TreeAge } from "./sync.ts";

@@ -13,7 +13,7 @@ import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
-import type { FileLocation } from "../../rpc/master-service.ts";
+import type { FileLocation } from "../../rpc/master/locations.ts";
 import { handOver, type ReadOptions } from "../under-store.ts";
 import type { HeadpondBlocks, Holder } from "./blocks.ts";
 

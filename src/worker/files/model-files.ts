@@ -21,7 +21,7 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { Logger } from "../../io/logger.ts";
-import { shownModelsMax } from "../../rpc/master-service.ts";
+import { shownModelsMax } from "../../rpc/master/workers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { CacheExports } from "../cache/space.ts";

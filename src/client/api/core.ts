@@ -1,0 +1,89 @@
+/** The connection, session and caches that all methods of a client share. */
+
+import type { WorkerAddress } from "../../base/cluster.ts";
+import { isHeadpondError } from "../../base/errors.ts";
+import type { Place } from "../../base/place.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
+import type { Method, ReplyOf } from "../../rpc/method.ts";
+import type { DataPort } from "../data-port.ts";
+import type { MasterCallOptions, MasterCalls } from "../master-calls.ts";
+import { MetadataCache } from "../metadata-cache.ts";
+import { LeasedCache } from "../read-leases.ts";
+import type { ReadOptions } from "../read-options.ts";
+import { Session } from "../session.ts";
+import { defined } from "./request-fields.ts";
+
+/**
+ * The client's dependencies, supplied by `connect`.
+ * @internal
+ */
+export type ClientParts = {
+  readonly masters: MasterCalls;
+  readonly dataPort: DataPort;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly place?: Place | undefined;
+  /** The worker to try first, and the fallback when no master lists any. A gateway passes its own worker. */
+  readonly preferredWorker?: WorkerAddress | undefined;
+  readonly staleOnUnavailable?: boolean | undefined;
+  readonly readLeases?: boolean | undefined;
+  readonly clientName?: string | undefined;
+};
+
+/** The reply to `open`, as a read lease caches it. */
+export type Opened = Omit<ReplyOf<MasterMethods["open"]>, "workersTag" | "leaseMs">;
+
+const reachTimeoutMs = 1000;
+const readOnly: MasterCallOptions = Object.freeze({ readOnly: true });
+
+export class ClientCore {
+  readonly parts: ClientParts;
+  readonly masters: MasterCalls;
+  readonly session: Session;
+  readonly metadataCache: MetadataCache | undefined;
+  readonly leased: LeasedCache<Opened> | undefined;
+
+  constructor(parts: ClientParts) {
+    this.parts = parts;
+    this.masters = parts.masters;
+    this.session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
+    if (parts.readLeases === true) this.leased = new LeasedCache(parts);
+    if (parts.staleOnUnavailable === true) {
+      this.metadataCache = new MetadataCache({ clock: parts.clock, reachesMasters: () => this.#reachesMasters() });
+    }
+  }
+
+  /** Sends a request that changes nothing. */
+  read<Request, Reply>(
+    method: Method<Request, Reply>,
+    request: NoInfer<Request>,
+    options: ReadOptions,
+  ): Promise<Reply> {
+    const { signal, timeoutMs, from, isLong } = options;
+    const isPlain = signal === undefined && timeoutMs === undefined && from === undefined;
+    const callOptions = isPlain ? readOnly : { ...defined({ signal, timeoutMs, from, isLong }), readOnly: true };
+    return this.masters.call(method, request, callOptions);
+  }
+
+  /** Calls `ask`. With `staleOnUnavailable`, returns its last result for `key` while no master responds. */
+  lastKnown<T>(key: string, ask: (last: T | undefined) => Promise<T>, weigh?: (value: T) => number): Promise<T> {
+    return this.metadataCache === undefined ? ask(undefined) : this.metadataCache.answer(key, ask, weigh);
+  }
+
+  async close(): Promise<void> {
+    await this.leased?.close();
+    await this.session.close();
+    await Promise.all([this.parts.dataPort.close(), this.masters.close()]);
+  }
+
+  async #reachesMasters(): Promise<boolean> {
+    try {
+      await this.read(masterService.methods.stat, { path: "/" }, { timeoutMs: reachTimeoutMs });
+      return true;
+    } catch (error) {
+      return !isHeadpondError(error, "unavailable", "not-leader", "timeout");
+    }
+  }
+}

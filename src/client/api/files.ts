@@ -1,0 +1,192 @@
+/** SDK methods that open and write files, and the list of workers that they use. */
+
+import type { WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { FileLocation } from "../../rpc/master/locations.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { HeadpondFile } from "../file.ts";
+import { type FileLocations, FileSource } from "../file-source.ts";
+import type { CallOptions } from "../master-calls.ts";
+import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
+import { chooseWorkers } from "../worker-choice.ts";
+import { WorkerHealth } from "../worker-health.ts";
+import type { WriteBody, WriteOptions, WrittenFile } from "../write-request.ts";
+import { writeFile } from "../writer.ts";
+import { ClientCore, type Opened } from "./core.ts";
+import { NamespaceApi } from "./namespace.ts";
+import { defined } from "./request-fields.ts";
+
+const methods = masterService.methods;
+
+/** The last worker list received from a master, with that master's tag for it. */
+type KnownWorkers = { readonly list: WorkerList; readonly tag?: string | undefined };
+
+/** Timeout of auxiliary requests, whose failure does not stop the main operation. */
+const locateTimeoutMs = 3000;
+
+/** The methods of `HeadpondClient` that read and write file contents. */
+export abstract class FilesApi extends NamespaceApi {
+  readonly #core: ClientCore;
+  readonly #health: WorkerHealth;
+  #workers: KnownWorkers = { list: { version: 0, workers: [] } };
+
+  /** @internal */
+  constructor(core: ClientCore) {
+    super(core);
+    this.#core = core;
+    this.#health = new WorkerHealth(core.parts);
+  }
+
+  /**
+   * Opens the current version of a file. The result keeps reading that version if the path is replaced later. Throws
+   * `not-found` or `is-a-directory`.
+   *
+   * @example
+   * await using file = await client.open("/models/acme/tiny/model.safetensors");
+   * for await (const chunk of file.stream()) use(chunk);
+   */
+  async open(path: string, options: ReadOptions = {}): Promise<HeadpondFile> {
+    const leased = options.consistency === undefined ? this.#core.leased : undefined;
+    const { file, holders, workers, ticket, metadata } =
+      leased?.get(path) ??
+      (await this.#core.lastKnown(`open ${path}`, async () =>
+        leased === undefined
+          ? (
+              await this.#open(path, options, undefined)
+            ).value
+          : leased.fill(path, (holder) => this.#open(path, options, holder)),
+      ));
+    return this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
+  }
+
+  async #open(path: string, options: ReadOptions, leaseHolder: string | undefined) {
+    const known = this.#workers;
+    const request = { path, ...readFields(options), ...defined({ workersTag: known.tag, leaseHolder }) };
+    const { workersTag, leaseMs, ...reply } = reportReadInfo(
+      await this.#core.read(methods.open, request, options),
+      options,
+    );
+    const value: Opened = { ...reply, workers: this.#learn(known, reply.workers, workersTag) };
+    return { value, leaseMs };
+  }
+
+  /**
+   * Opens a known file version, e.g. from `revision`. Contacts no master as long as a worker can serve it.
+   *
+   * @example
+   * const { files } = await client.revision("/models/acme/tiny");
+   * const opened = files.map(({ file }) => client.openVersion(file));
+   */
+  openVersion(file: FileDescriptor): HeadpondFile {
+    return this.#file(file, { holders: [], workers: this.#workers.list.workers });
+  }
+
+  /**
+   * Returns the live workers that cache any block of this file version. Throws `not-found` if the masters no longer
+   * know the version.
+   *
+   * @example
+   * const workers = await client.holders(file.descriptor.id);
+   */
+  async holders(id: FileVersionId, options: CallOptions = {}): Promise<readonly WorkerId[]> {
+    const reply = await this.#core.lastKnown(`describe ${id}`, () =>
+      this.#core.read(methods.describe, { id }, options),
+    );
+    return reply.holders;
+  }
+
+  /**
+   * Writes a file. The content is invisible until one atomic commit, which evaluates the conditions; of concurrent
+   * writes, the last commit wins. A failed write never takes effect, unless its error has `outcome: "unknown"`. Throws
+   * `no-mount` if the path is not below a mount, `read-only`, and `no-space`.
+   *
+   * @example
+   * await client.write("/models/acme/new/config.json", Buffer.from("{}"));
+   */
+  write(path: string, body: WriteBody, options: WriteOptions = {}): Promise<WrittenFile> {
+    const { masters, dataPort, clock, logger } = this.#core.parts;
+    const parts = { masters, dataPort, clock, logger, session: this.#core.session, health: this.#health };
+    return writeFile({ ...parts, workers: (...given) => this.#workersFor(...given) }, path, body, options);
+  }
+
+  /**
+   * Returns a file's current version, and how much of it each worker caches.
+   *
+   * @example
+   * const { holders } = await client.location("/models/acme/tiny/model.safetensors");
+   */
+  async location(path: string, options: ReadOptions = {}): Promise<FileLocation> {
+    return reportReadInfo(await this.#core.read(methods.location, { path, ...readFields(options) }, options), options);
+  }
+
+  /**
+   * Lists the live workers with their addresses and locations.
+   *
+   * @example
+   * const { workers } = await client.workers();
+   */
+  async workers(options: CallOptions = {}): Promise<WorkerList> {
+    const known = this.#workers;
+    const { workersTag, ...list } = await this.#core.read(methods.workers, defined({ workersTag: known.tag }), options);
+    return this.#learn(known, list, workersTag);
+  }
+
+  #file(file: FileDescriptor, locations: FileLocations, metadata?: HeadpondFile["metadata"]): HeadpondFile {
+    const { dataPort, clock, place, preferredWorker } = this.#core.parts;
+    const source = new FileSource({
+      file,
+      locations,
+      locate: (signal) => this.#locate(file.id, signal),
+      gone: () => this.#resync(file.path),
+      dataPort,
+      health: this.#health,
+      clock,
+      place,
+      preferred: preferredWorker,
+    });
+    return new HeadpondFile(source, metadata);
+  }
+
+  /** The file changed in its under store: makes the masters sync it now instead of at the next interval. */
+  async #resync(path: string): Promise<void> {
+    const signal = AbortSignal.timeout(locateTimeoutMs);
+    try {
+      for await (const _ of this.sync(path, { timeoutMs: locateTimeoutMs, signal }));
+    } catch (error) {
+      this.#core.parts.logger.debug("failed to sync a changed file", { path, error });
+    }
+  }
+
+  async #locate(id: FileVersionId, signal: AbortSignal | undefined): Promise<FileLocations> {
+    const options = { timeoutMs: locateTimeoutMs, ...defined({ signal }) };
+    const [{ holders, ticket }, { workers }] = await Promise.all([
+      this.#core.read(methods.describe, { id }, options),
+      this.workers(options),
+    ]);
+    return { holders, workers, ticket };
+  }
+
+  async #workersFor(
+    file: FileVersionId,
+    holders: readonly WorkerId[],
+    signal: AbortSignal | undefined,
+  ): Promise<readonly WorkerAddress[]> {
+    const { workers } = await this.workers(defined({ signal }));
+    return chooseWorkers({
+      file,
+      holders,
+      workers,
+      place: this.#core.parts.place,
+      preferred: this.#core.parts.preferredWorker?.id,
+      isAvoided: (worker) => this.#health.isAvoided(worker),
+    });
+  }
+
+  /** `known` is the list whose tag was in the request. If it is still current, the master omits the workers. */
+  #learn(known: KnownWorkers, list: WorkerList, tag: string | undefined): WorkerList {
+    const isKnown = tag !== undefined && tag === known.tag;
+    this.#workers = { list: isKnown ? { ...list, workers: known.list.workers } : list, tag };
+    return this.#workers.list;
+  }
+}

@@ -1,0 +1,303 @@
+/** SDK methods for models, load jobs and drains. */
+
+import type { DrainStatus, JobStatus, LoadPlan, ModelStatus, Revision } from "../../base/cluster.ts";
+import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { LoadEstimate } from "../../base/models/estimate.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Wait } from "../../base/status/waits.ts";
+import type { FreedBytes } from "../../rpc/master/jobs.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { Aliases } from "../aliases.ts";
+import { LoadJob, watchJob } from "../job.ts";
+import type { CallOptions } from "../master-calls.ts";
+import { Policies } from "../policies.ts";
+import { ClientCore } from "./core.ts";
+import { FilesApi } from "./files.ts";
+import { type ChangeOptions, defined, requested } from "./request-fields.ts";
+
+const methods = masterService.methods;
+
+/** Options of `load` and `planLoad`. */
+export type LoadOptions = ChangeOptions & {
+  /** Target workers: `all` (default), a count, a location selector such as `zone=a`, or `worker=w1|w2`. */
+  readonly to?: string;
+  /** 0 (lowest) to 9 (highest). Default 5. */
+  readonly priority?: number;
+  /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. Masters before 0.3.0 ignore it. */
+  readonly selection?: FileSelection;
+  /** Protect the loaded files from eviction. Default false. */
+  readonly pin?: boolean;
+};
+
+/** The methods of `HeadpondClient` for models, load jobs and drains. */
+export abstract class ModelsApi extends FilesApi {
+  readonly #core: ClientCore;
+
+  /** @internal */
+  constructor(core: ClientCore) {
+    super(core);
+    this.#core = core;
+  }
+
+  /**
+   * Returns the plan of a `load` without starting it. `boundSeconds` is the minimum load time.
+   *
+   * @example
+   * const { originBytes, boundSeconds, problems } = await client.planLoad("/models/acme/tiny");
+   */
+  planLoad(path: string, options: LoadOptions = {}): Promise<LoadPlan> {
+    const { to = "all", priority, pin, selection } = options;
+    return this.#core.read(methods.planLoad, { path, to, ...defined({ priority, pin, selection }) }, options);
+  }
+
+  /**
+   * Estimates the seconds and dollars until a model is READY on each worker and in each region, without loading it.
+   * With `replicas`, also chooses the workers where that many copies can be READY soonest.
+   *
+   * @example
+   * const { regions, replicas } = await client.estimate("/models/acme/tiny", { replicas: 2 });
+   */
+  estimate(
+    path: string,
+    options: CallOptions & Pick<LoadOptions, "to" | "selection"> & { readonly replicas?: number } = {},
+  ): Promise<LoadEstimate> {
+    const { to, selection, replicas } = options;
+    return this.#core.read(methods.estimate, { path, ...defined({ to, selection, replicas }) }, options);
+  }
+
+  /**
+   * Explains why loads and rollouts are waiting, most urgent first: all of them, or those of a path, a worker (by id,
+   * host or address) or a job. Throws `not-found` for an unknown worker or job.
+   *
+   * @example
+   * for (const { cause, message } of await client.why({ path: "/models/acme/tiny" })) console.log(cause, message);
+   */
+  async why(
+    options: CallOptions & {
+      readonly path?: string;
+      readonly worker?: string;
+      readonly job?: JobId;
+      readonly limit?: number;
+    } = {},
+  ): Promise<readonly Wait[]> {
+    const { path, worker, job, limit } = options;
+    return (await this.#core.read(methods.why, defined({ path, worker, job, limit }), options)).waits;
+  }
+
+  /**
+   * Starts a job that loads a file or tree into worker caches; follow it with `job.progress()`. The problems that
+   * `planLoad` reports are thrown here: `not-found`, `unavailable` (no matching workers) or `no-space`.
+   *
+   * @example
+   * const job = await client.load("/models/acme/tiny", { to: "zone=a" });
+   * const { state } = await job.done();
+   */
+  async load(path: string, options: LoadOptions = {}): Promise<LoadJob> {
+    const { to = "all", priority, pin, selection } = options;
+    const fields = defined({ priority, pin, selection });
+    const reply = await this.#core.session.change(
+      methods.load,
+      { path, to, ...fields, ...requested(options) },
+      options,
+    );
+    return new LoadJob(this.#core.masters, reply.job, reply.plan);
+  }
+
+  /**
+   * Evicts a file or tree from all workers, except pinned files. The files remain in the namespace.
+   *
+   * @example
+   * const { bytes } = await client.free("/models/acme/old");
+   */
+  free(path: string, options: CallOptions = {}): Promise<FreedBytes> {
+    // Idempotent, so it is safe to retry.
+    return this.#core.masters.call(methods.free, { path }, { ...options, retryUnknown: true });
+  }
+
+  /**
+   * Lists running and finished load jobs, newest first.
+   *
+   * @example
+   * const [newest] = await client.jobs({ limit: 1 });
+   */
+  async jobs(options: CallOptions & { readonly limit?: number } = {}): Promise<readonly JobStatus[]> {
+    return (await this.#core.read(methods.jobs, defined({ limit: options.limit }), options)).jobs;
+  }
+
+  /**
+   * Returns a job's status. Throws `not-found` if the masters no longer retain the job.
+   *
+   * @example
+   * const { state, bytesDone } = await client.job(job.id);
+   */
+  job(id: JobId, options: CallOptions = {}): Promise<JobStatus> {
+    return this.#core.read(methods.job, { id }, options);
+  }
+
+  /**
+   * Yields a job's status about every `intervalMs` until the job ends. The last item is the final status.
+   *
+   * @example
+   * for await (const { bytesDone, bytesTotal } of client.watchJob(job.id)) console.log(bytesDone / bytesTotal);
+   */
+  watchJob(
+    id: JobId,
+    options: { readonly intervalMs?: number; readonly signal?: AbortSignal } = {},
+  ): AsyncGenerator<JobStatus> {
+    return watchJob(this.#core.masters, id, options);
+  }
+
+  /**
+   * Cancels a job. Data that it has already loaded stays cached.
+   *
+   * @example
+   * await client.cancelJob(job.id);
+   */
+  cancelJob(id: JobId, options: CallOptions = {}): Promise<JobStatus> {
+    return this.#core.masters.call(methods.cancelJob, { id }, { ...options, retryUnknown: true });
+  }
+
+  /**
+   * Restarts a job that failed completely or partly.
+   *
+   * @example
+   * await client.retryJob(job.id);
+   */
+  retryJob(id: JobId, options: CallOptions = {}): Promise<JobStatus> {
+    return this.#core.masters.call(methods.retryJob, { id }, { ...options, retryUnknown: true });
+  }
+
+  /**
+   * Drains a worker: copies files that are cached only there to other workers. Call it again to get the progress.
+   * `cancel` returns the worker to service.
+   *
+   * @example
+   * const { state } = await client.drain("worker-3");
+   */
+  drain(worker: string, options: CallOptions & { readonly cancel?: boolean } = {}): Promise<DrainStatus> {
+    const { cancel } = options;
+    return this.#core.masters.call(
+      methods.drain,
+      { worker: worker as WorkerId, ...defined({ cancel }) },
+      { ...options, retryUnknown: true },
+    );
+  }
+
+  /**
+   * Declares a worker gone for good. Once it stops responding, it is removed instead of being reported as lost. Returns
+   * false if there is no such worker.
+   *
+   * @example
+   * await client.forgetWorker("worker-3");
+   */
+  async forgetWorker(worker: string, options: CallOptions = {}): Promise<boolean> {
+    const request = { worker: worker as WorkerId };
+    return (await this.#core.masters.call(methods.forgetWorker, request, { ...options, retryUnknown: true })).wasKnown;
+  }
+
+  /**
+   * Lists the workers that are draining or drained.
+   *
+   * @example
+   * const busy = (await client.drains()).filter(({ state }) => state === "draining");
+   */
+  async drains(options: CallOptions = {}): Promise<readonly DrainStatus[]> {
+    return (await this.#core.read(methods.drains, {}, options)).drains;
+  }
+
+  /**
+   * Lists all models (directories with weights), or those below `path`, with the workers that cache them. `readyOn`
+   * selects the models that are READY on that worker. With `selection`, sizes, states and directories refer to the
+   * selected files, and the call throws `not-found` if no model has such weights.
+   *
+   * @example
+   * const ready = (await client.models()).filter((model) => model.places.some(({ state }) => state === "READY"));
+   */
+  async models(
+    options: CallOptions & {
+      readonly path?: string;
+      readonly limit?: number;
+      readonly readyOn?: WorkerId;
+      readonly selection?: FileSelection;
+    } = {},
+  ): Promise<readonly ModelStatus[]> {
+    const { path, limit, readyOn, selection } = options;
+    return this.#core.lastKnown(
+      `models ${path ?? ""} ${limit ?? ""} ${readyOn ?? ""} ${JSON.stringify(selection)}`,
+      async () => (await this.#core.read(methods.models, defined({ path, limit, readyOn, selection }), options)).models,
+      (models) => models.length,
+    );
+  }
+
+  /**
+   * Returns the files of a tree, currently (`main`) or at a commit. Throws `not-found` for an unknown commit.
+   * `selection` limits the list to the selected files.
+   *
+   * @example
+   * const { commit, files } = await client.revision("/models/acme/tiny");
+   */
+  async revision(
+    path: string,
+    revision = "main",
+    options: CallOptions & { readonly selection?: FileSelection } = {},
+  ): Promise<Revision> {
+    const { selection } = options;
+    return this.#core.lastKnown(
+      `revision ${revision} ${JSON.stringify(selection)} ${path}`,
+      async (last) => {
+        const request = { path, revision, ...defined({ known: last?.commit, selection }) };
+        const { unchanged, ...answer } = await this.#core.read(methods.revision, request, options);
+        return unchanged === true && last !== undefined ? last : answer;
+      },
+      (answer) => answer.files.length,
+    );
+  }
+
+  /**
+   * Aliases: names such as `/models/acme/chat@prod` that point to a model version on all gateways.
+   *
+   * @example
+   * await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat/v12");
+   */
+  get aliases(): Aliases {
+    return new Aliases(this.#core.masters);
+  }
+
+  /**
+   * Policies: rules that load, alias and retire published model versions automatically.
+   *
+   * @example
+   * await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
+   */
+  get policies(): Policies {
+    return new Policies(this.#core.masters);
+  }
+
+  /**
+   * Checks whether the under store lets the holder of `token` list (`names`) or read (`bytes`) a path. Returns the
+   * store's notes on the path, e.g. its licence. Throws `unauthenticated`, `denied` or `not-found`. With `orMount`, the
+   * mount's own token suffices too.
+   *
+   * @example
+   * const { license } = await client.authorize("/hub/models--acme--tiny", { to: "bytes", token: "hf_..." });
+   */
+  async authorize(
+    path: string,
+    access: CallOptions & { readonly to: "names" | "bytes"; readonly token?: string; readonly orMount?: boolean },
+  ): Promise<Readonly<Record<string, string>>> {
+    const { to, token, orMount } = access;
+    return (await this.#core.read(methods.authorize, { path, to, ...defined({ token, orMount }) }, access)).notes;
+  }
+
+  /**
+   * Lists the branches and tags of the Hub repository that contains `path`.
+   * @internal
+   */
+  async hubRefs(
+    path: string,
+    options: CallOptions & { readonly token?: string | undefined },
+  ): Promise<readonly { readonly ref: string; readonly commit: string }[]> {
+    const request = { path, to: "names", withRefs: true, ...defined({ token: options.token }) } as const;
+    return (await this.#core.read(methods.authorize, request, options)).refs ?? [];
+  }
+}

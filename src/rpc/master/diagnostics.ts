@@ -1,0 +1,22 @@
+/** Methods behind `headpond bench`, log levels and support reports. */
+
+import { Type } from "../../base/schema.ts";
+import { LogLevelChange, LogLevelStatus, NodeReport, WantedLogLevel } from "../diagnostics-schemas.ts";
+import { unary } from "../method.ts";
+import { Empty, ticket } from "./fields.ts";
+
+export const diagnosticsMethods = {
+  /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
+  prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
+
+  // Diagnostics of the responding master, which need not be the leader.
+  logLevel: unary("logLevel", Empty, LogLevelStatus),
+  setLogLevel: unary("setLogLevel", LogLevelChange, LogLevelStatus),
+  nodeReport: unary("nodeReport", Empty, NodeReport),
+  /** Returns the ticket with which workers set `level`, or without one, show their level and report. */
+  prepareDiagnostics: unary(
+    "prepareDiagnostics",
+    Type.Object({ level: Type.Optional(WantedLogLevel) }),
+    Type.Object({ ...ticket, level: Type.Optional(WantedLogLevel) }),
+  ),
+};

@@ -1,0 +1,126 @@
+/** Methods for load jobs, drains, the state of models, and leases on exported models. */
+
+import type { Static } from "typebox";
+import { DrainStatus, JobStatus, LoadPlan, ModelStatus } from "../../base/cluster.ts";
+import { LoadEstimate } from "../../base/models/estimate.ts";
+import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
+import { Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
+import { ClusterEvent, ModelSummary, ThroughputSample } from "../../base/status/summaries.ts";
+import { Wait } from "../../base/status/waits.ts";
+import { stream, unary } from "../method.ts";
+import { Empty, mutation, PathText, selection, ticket } from "./fields.ts";
+
+/** Messages are positional, so `selection` comes after the other fields of each. */
+const firstLoadFields = {
+  path: PathText,
+  /** `all`, a number of workers, or a location selector. */
+  to: Type.String({ minLength: 1, maxLength: 256 }),
+  priority: Type.Optional(Type.Integer({ minimum: 0, maximum: 9 })),
+  pin: Type.Optional(Type.Boolean()),
+};
+export const LoadRequest = Type.Object({ ...firstLoadFields, selection });
+export type LoadRequest = Static<typeof LoadRequest>;
+
+/** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
+export const FreedBytes = Type.Object({
+  files: Count,
+  bytes: Count,
+  skippedPinned: Count,
+  skippedLoading: Type.Optional(Count),
+  /** Files that a program has open or has hard-linked on a worker. They are freed when that use ends. */
+  skippedInUse: Type.Optional(Count),
+  /** Files of models that are leased on a worker. They are freed when the last lease ends. */
+  skippedLeased: Type.Optional(Count),
+});
+export type FreedBytes = Static<typeof FreedBytes>;
+
+export const jobMethods = {
+  planLoad: unary("planLoad", LoadRequest, LoadPlan),
+  /** The time and cost until a model is READY, per worker and region. */
+  estimate: unary(
+    "estimate",
+    Type.Object({
+      path: PathText,
+      to: Type.Optional(firstLoadFields.to),
+      selection,
+      replicas: Type.Optional(Type.Integer({ minimum: 1, maximum: 1_000_000 })),
+    }),
+    LoadEstimate,
+  ),
+  load: unary(
+    "load",
+    Type.Object({ ...firstLoadFields, ...mutation, selection }),
+    Type.Object({ job: JobStatus, plan: LoadPlan }),
+  ),
+  /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */
+  modelPaths: unary(
+    "modelPaths",
+    Type.Object({ search: Type.Optional(Type.String({ maxLength: 4096 })) }),
+    Type.Object({ paths: Type.Array(PathText) }),
+  ),
+  /** The state of some models, counted per region. Any master answers. */
+  modelSummaries: unary(
+    "modelSummaries",
+    Type.Object({ paths: Type.Array(PathText, { maxItems: 100 }), withWorkers: Type.Optional(Type.Boolean()) }),
+    Type.Object({ models: Type.Array(ModelSummary) }),
+  ),
+  /** This master's last hour of throughput, oldest first, and its latest events, newest first. */
+  activity: unary(
+    "activity",
+    Empty,
+    Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
+  ),
+  /** Why loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
+  why: unary(
+    "why",
+    Type.Object({
+      path: Type.Optional(PathText),
+      worker: Type.Optional(Type.String({ maxLength: 300 })),
+      job: Type.Optional(JobIdSchema),
+      limit: Type.Optional(Count),
+    }),
+    Type.Object({ waits: Type.Array(Wait) }),
+  ),
+  free: unary("free", Type.Object({ path: PathText }), FreedBytes),
+  jobs: unary("jobs", Type.Object({ limit: Type.Optional(Count) }), Type.Object({ jobs: Type.Array(JobStatus) })),
+  job: unary("job", Type.Object({ id: JobIdSchema }), JobStatus),
+  watchJob: stream("watchJob", Type.Object({ id: JobIdSchema, intervalMs: Type.Optional(Count) }), JobStatus),
+  cancelJob: unary("cancelJob", Type.Object({ id: JobIdSchema }), JobStatus),
+  retryJob: unary("retryJob", Type.Object({ id: JobIdSchema }), JobStatus),
+  /** Drains a worker, or returns it to service (`cancel`). Calling it again reports progress. */
+  drain: unary("drain", Type.Object({ worker: WorkerIdSchema, cancel: Type.Optional(Type.Boolean()) }), DrainStatus),
+  /** Declares a worker gone for good: once it stops responding, it is removed instead of being listed as lost. */
+  forgetWorker: unary(
+    "forgetWorker",
+    Type.Object({ worker: WorkerIdSchema }),
+    Type.Object({ wasKnown: Type.Boolean() }),
+  ),
+  drains: unary("drains", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
+  models: unary(
+    "models",
+    Type.Object({
+      path: Type.Optional(PathText),
+      limit: Type.Optional(Count),
+      /** Only models that are READY on this worker, with only this worker's entry. */
+      readyOn: Type.Optional(WorkerIdSchema),
+      /** Sizes, states and directories refer to the selected files. */
+      selection,
+    }),
+    Type.Object({ models: Type.Array(ModelStatus) }),
+  ),
+
+  // Leases on exported models (docs/formats/leases.md).
+  leases: unary(
+    "leases",
+    Type.Object({ path: Type.Optional(PathText), worker: Type.Optional(WorkerIdSchema) }),
+    Type.Object({ leases: Type.Array(LeaseStatus) }),
+  ),
+  /** Returns what the worker's `acquireLease` needs: its data port, the path with aliases resolved, and a ticket. */
+  prepareLease: unary(
+    "prepareLease",
+    Type.Object({ path: PathText, worker: WorkerIdSchema, isPermanent: Type.Boolean() }),
+    Type.Object({ path: PathSchema, address: Type.String(), isPermanent: Type.Boolean(), ...ticket }),
+  ),
+  /** Replies when the worker has ended the lease. */
+  revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),
+};

@@ -1,0 +1,127 @@
+/** Methods that resolve a path to its content, and a content to the workers that cache it. */
+
+import type { Static } from "typebox";
+import { Revision, WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import { Attributes, FileDescriptor } from "../../base/file.ts";
+import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
+import { stream, unary } from "../method.ts";
+import { Empty, PathText, read, readInfo, selection, ticket } from "./fields.ts";
+
+/** Identifies a worker list. If the request's tag is still current, the reply repeats it and sends an empty list. */
+const workersTag = { workersTag: Type.Optional(Type.String({ maxLength: 256 })) };
+
+/** The current content of a file, and the live workers that cache blocks of it. */
+export const FileLocation = Type.Object({
+  file: FileDescriptor,
+  holders: Type.Array(Type.Object({ worker: WorkerAddress, blocks: Count, bytes: Count, complete: Type.Boolean() })),
+  ...readInfo,
+});
+export type FileLocation = Static<typeof FileLocation>;
+
+const LeaseHolder = Type.String({ minLength: 1, maxLength: 200 });
+
+export const locationMethods = {
+  open: unary(
+    "open",
+    Type.Object({
+      path: PathText,
+      ...read,
+      ...workersTag,
+      /** Asks for a read lease for this holder of `readLeaseRecalls`. */
+      leaseHolder: Type.Optional(LeaseHolder),
+    }),
+    Type.Object({
+      file: FileDescriptor,
+      holders: Type.Array(WorkerIdSchema),
+      workers: WorkerList,
+      ...readInfo,
+      ...workersTag,
+      ...ticket,
+      /** Of the file that has this content, as in its status. */
+      metadata: Type.Optional(Type.Object({ attributes: Attributes, contentVersion: Count })),
+      /** The reply may be cached for this long after the request was sent, or until it is recalled. */
+      leaseMs: Type.Optional(Count),
+    }),
+  ),
+  /**
+   * Registers a holder of read leases with the leader. The first item assigns its id, and each later one lists opened
+   * paths whose cached replies it must drop. `replaces` is its previous id, all of whose replies it has dropped.
+   */
+  readLeaseRecalls: stream(
+    "readLeaseRecalls",
+    Type.Object({ replaces: Type.Optional(LeaseHolder) }),
+    Type.Object({ holder: LeaseHolder, sequence: Count, paths: Type.Array(PathText) }),
+  ),
+  /** Confirms the recalls up to `sequence`. */
+  releaseReadLeases: unary("releaseReadLeases", Type.Object({ holder: LeaseHolder, sequence: Count }), Empty),
+  describe: unary(
+    "describe",
+    Type.Object({ id: FileVersionIdSchema, ...read }),
+    withHeldPosition(
+      Type.Object({
+        file: FileDescriptor,
+        holders: Type.Array(WorkerIdSchema),
+        ...readInfo,
+        ...ticket,
+        /** Other sources of the same bytes. */
+        places: Type.Optional(Type.Array(FileDescriptor)),
+      }),
+      2,
+      {},
+    ),
+  ),
+  /** The workers that cache any part of each version. Uncached versions are omitted. */
+  holders: unary(
+    "holders",
+    Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: 1000 }), ...read }),
+    Type.Object({
+      held: Type.Array(Type.Object({ id: FileVersionIdSchema, workers: Type.Array(WorkerIdSchema) })),
+      ...readInfo,
+    }),
+  ),
+  location: unary("location", Type.Object({ path: PathText, ...read }), FileLocation),
+  workers: unary("workers", Type.Object(workersTag), Type.Object({ ...WorkerList.properties, ...workersTag })),
+  /**
+   * Asks the mount's under store whether `token` may list or read a path. Throws `unauthenticated`, `denied` or
+   * `not-found`. `notes` holds the store's metadata about the path.
+   */
+  authorize: unary(
+    "authorize",
+    Type.Object({
+      path: PathText,
+      token: Type.Optional(Type.String({ maxLength: 4096 })),
+      to: oneOf("names", "bytes"),
+      /** The mount's own token suffices too, as it does for loads. Since 0.3.0. */
+      orMount: Type.Optional(Type.Boolean()),
+      /** Also return the branches and tags of a Hub repository. Since 0.3.0. */
+      withRefs: Type.Optional(Type.Boolean()),
+    }),
+    Type.Object({
+      notes: Type.Record(Type.String(), Type.String()),
+      refs: Type.Optional(Type.Array(Type.Object({ ref: Type.String(), commit: Type.String() }))),
+    }),
+  ),
+  /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */
+  confirm: unary(
+    "confirm",
+    Type.Object({ path: PathText, etag: Type.String({ maxLength: 1024 }) }),
+    Type.Object({ isThere: Type.Boolean() }),
+  ),
+  /** The files of a tree now (`main`, `HEAD`) or at a retained commit. Throws `not-found` otherwise. */
+  revision: unary(
+    "revision",
+    Type.Object({
+      path: PathText,
+      revision: Type.String({ maxLength: 256 }),
+      /** A commit whose file list the client already has. */
+      known: Type.Optional(Type.String({ maxLength: 256 })),
+      /** Lists only the selected files. The commit is that of the whole tree. */
+      selection,
+    }),
+    Type.Object({
+      ...Revision.properties,
+      /** The commit equals `known`, and `files` is empty. */
+      unchanged: Type.Optional(Type.Boolean()),
+    }),
+  ),
+};

@@ -1,0 +1,235 @@
+/** Methods that change the namespace, and the sessions that make each change apply once. */
+
+import type { Static } from "typebox";
+import { ClusterLink } from "../../base/cluster-chain.ts";
+import { Attributes, ContentDigest, FileKind, MountInfo, TtlAction } from "../../base/file.ts";
+import {
+  Count,
+  FileVersionIdSchema,
+  InodeIdSchema,
+  MountIdSchema,
+  SessionIdSchema,
+  TimeMs,
+  Type,
+  WorkerIdSchema,
+} from "../../base/schema.ts";
+import { unary } from "../method.ts";
+import { Empty, mutation, PathText, ticket } from "./fields.ts";
+
+/** The inode that a mutation created or changed. */
+export const InodeRef = Type.Object({ inodeId: InodeIdSchema, version: Count, contentVersion: Count });
+export type InodeRef = Static<typeof InodeRef>;
+
+const writeTarget = {
+  path: PathText,
+  /** Creates missing parents. Default true. */
+  recursive: Type.Optional(Type.Boolean()),
+  /** Fails with `already-exists` if the file exists. */
+  exclusive: Type.Optional(Type.Boolean()),
+  /** Fails with `version-mismatch` unless the file has this etag or entity tag; `*` matches any file. */
+  ifEtag: Type.Optional(Type.String({ maxLength: 1024 })),
+  /** An ancestor that the write does not create. Fails with `not-found` if it is missing. */
+  within: Type.Optional(PathText),
+};
+const StagedWriteRef = Type.Object({ path: PathText, id: FileVersionIdSchema });
+
+/** The file that `create` created or found. */
+export const CreatedFile = Type.Object({
+  inodeId: InodeIdSchema,
+  version: Count,
+  contentVersion: Count,
+  /** False: it existed (and `exclusive` was not asked for). */
+  created: Type.Boolean(),
+  /** For writing: where the bytes go. */
+  target: Type.Optional(
+    Type.Object({
+      mountId: MountIdSchema,
+      key: Type.String(),
+      ticket: Type.Optional(Type.String()),
+      /** The mount has no under store: uploaded bytes become visible only through `complete`. */
+      hasNoStore: Type.Optional(Type.Boolean()),
+    }),
+  ),
+});
+export type CreatedFile = Static<typeof CreatedFile>;
+
+export const namespaceChangeMethods = {
+  // Sessions.
+  openSession: unary(
+    "openSession",
+    Type.Object({ client: Type.String({ maxLength: 256 }) }),
+    Type.Object({ sessionId: SessionIdSchema, expiresAfterMs: Count }),
+  ),
+  keepSession: unary(
+    "keepSession",
+    Type.Object({ sessionId: SessionIdSchema, acknowledged: Count }),
+    Type.Object({ expiresAfterMs: Count }),
+  ),
+  closeSession: unary("closeSession", Type.Object({ sessionId: SessionIdSchema }), Empty),
+
+  // Namespace changes.
+  create: unary(
+    "create",
+    Type.Object({
+      path: PathText,
+      /** Fail with `already-exists` if the file exists. */
+      exclusive: Type.Optional(Type.Boolean()),
+      /** Create missing parents. */
+      recursive: Type.Optional(Type.Boolean()),
+      mode: Type.Optional(Count),
+      attributes: Type.Optional(Attributes),
+      /** Under a mount: data follows, and the file stays incomplete until `complete`. Absent: an empty file. */
+      forWriting: Type.Optional(Type.Boolean()),
+      ...mutation,
+    }),
+    CreatedFile,
+  ),
+  complete: unary(
+    "complete",
+    Type.Object({
+      inodeId: InodeIdSchema,
+      contentVersion: Count,
+      sizeBytes: Count,
+      etag: Type.String({ maxLength: 1024 }),
+      modifiedMs: TimeMs,
+      digest: Type.Optional(ContentDigest),
+      ...mutation,
+    }),
+    InodeRef,
+  ),
+  /**
+   * Undoes a `create` for writing. The caller guarantees that none of its bytes can still reach the under store.
+   * Idempotent; has no effect once the content is complete.
+   */
+  abandon: unary("abandon", Type.Object({ inodeId: InodeIdSchema, contentVersion: Count }), Empty),
+  /**
+   * Begins a staged write (docs/internals/writes.md). The conditions only let it fail early. Throws `unsupported` if the
+   * client must use `create` and `complete` instead. A repeated request begins another write; the unused one expires.
+   */
+  beginWrite: unary(
+    "beginWrite",
+    Type.Object({ ...writeTarget, sizeBytes: Type.Optional(Count) }),
+    Type.Object({
+      id: FileVersionIdSchema,
+      mountId: MountIdSchema,
+      key: Type.String(),
+      /** The write is aborted unless it is renewed within this time. */
+      leaseMs: Count,
+      /** Names the staged object in the under store; absent for `workers://`. */
+      handle: Type.Optional(Type.String()),
+      ...ticket,
+      /** For `workers://`, if some workers are too full for the file: some that are not. */
+      workersWithSpace: Type.Optional(Type.Array(WorkerIdSchema)),
+    }),
+  ),
+  /** `isOpen` is false if the write was aborted or has ended. */
+  renewWrite: unary("renewWrite", StagedWriteRef, Type.Object({ isOpen: Type.Boolean() })),
+  /** Atomically evaluates the conditions and replaces the content. Repeats the fields of the worker's response. */
+  commitWrite: unary(
+    "commitWrite",
+    Type.Object({
+      id: FileVersionIdSchema,
+      sizeBytes: Count,
+      sha256: Type.String({ pattern: "^[0-9a-f]{64}$" }),
+      etag: Type.String({ maxLength: 1024 }),
+      modifiedMs: TimeMs,
+      ...writeTarget,
+      receipt: Type.Optional(Type.String({ maxLength: 768 * 1024 })),
+      /** Stored with the content (base/content-metadata.ts). */
+      metadata: Type.Optional(Type.Record(Type.String(), Attributes)),
+      ...mutation,
+    }),
+    Type.Object({ ...InodeRef.properties, sizeBytes: Count, etag: Type.String() }),
+  ),
+  /** No effect if the write is committed or being published. Can be repeated. */
+  abortWrite: unary("abortWrite", StagedWriteRef, Empty),
+  mkdir: unary(
+    "mkdir",
+    Type.Object({
+      path: PathText,
+      recursive: Type.Optional(Type.Boolean()),
+      mode: Type.Optional(Count),
+      attributes: Type.Optional(Attributes),
+      ...mutation,
+    }),
+    InodeRef,
+  ),
+  remove: unary(
+    "remove",
+    Type.Object({
+      path: PathText,
+      recursive: Type.Optional(Type.Boolean()),
+      ...mutation,
+      /** Refuse anything else: `is-a-directory`, `not-a-directory`. */
+      expect: Type.Optional(FileKind),
+      ifVersion: Type.Optional(Count),
+      /** Refuse a directory that was created explicitly or has settings: `version-mismatch`. */
+      ifImplicit: Type.Optional(Type.Boolean()),
+    }),
+    Empty,
+  ),
+  rename: unary(
+    "rename",
+    Type.Object({
+      from: PathText,
+      to: PathText,
+      /** Default true. */
+      replace: Type.Optional(Type.Boolean()),
+      ...mutation,
+    }),
+    InodeRef,
+  ),
+  setAttributes: unary(
+    "setAttributes",
+    Type.Object({
+      path: PathText,
+      set: Type.Optional(Attributes),
+      remove: Type.Optional(Type.Array(Type.String(), { maxItems: 1000 })),
+      mode: Type.Optional(Count),
+      owner: Type.Optional(Type.String({ maxLength: 256 })),
+      group: Type.Optional(Type.String({ maxLength: 256 })),
+      modifiedMs: Type.Optional(TimeMs),
+      ifVersion: Type.Optional(Count),
+      ...mutation,
+    }),
+    InodeRef,
+  ),
+  pin: unary("pin", Type.Object({ path: PathText, pinned: Type.Boolean(), ...mutation }), InodeRef),
+  ttl: unary(
+    "ttl",
+    Type.Object({
+      path: PathText,
+      /** Counted from now. Absent: remove the TTL. */
+      ttlMs: Type.Optional(Count),
+      action: Type.Optional(TtlAction),
+      ...mutation,
+    }),
+    InodeRef,
+  ),
+  replicas: unary("replicas", Type.Object({ path: PathText, min: Count, max: Count, ...mutation }), InodeRef),
+  mount: unary(
+    "mount",
+    Type.Object({
+      path: PathText,
+      uri: Type.String({ minLength: 1, maxLength: 4096 }),
+      readOnly: Type.Optional(Type.Boolean()),
+      options: Type.Optional(Type.Record(Type.String(), Type.String())),
+      ...mutation,
+      /** Replace the options of the automatic Hub mount, unless the masters' settings define them. Since 0.3.0. */
+      replaces: Type.Optional(Type.Boolean()),
+    }),
+    MountInfo,
+  ),
+  /** `force`: unmount even if files below it have no other copy or are being changed. */
+  unmount: unary("unmount", Type.Object({ path: PathText, ...mutation, force: Type.Optional(Type.Boolean()) }), Empty),
+  /**
+   * Detects mount cycles. A cluster that mounts `path` of this one calls it, and it follows further cluster mounts
+   * there. Returns this cluster's identity. Throws `invalid` with `details.clusters` if the chain leads back to a
+   * cluster in `passed` or is too long.
+   */
+  checkChain: unary(
+    "checkChain",
+    Type.Object({ path: PathText, passed: Type.Array(ClusterLink, { maxItems: 64 }) }),
+    ClusterLink,
+  ),
+};

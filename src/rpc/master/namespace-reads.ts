@@ -1,0 +1,58 @@
+/** Methods that read, watch and sync the namespace. */
+
+import type { Static } from "typebox";
+import { FileStatus, MountInfo } from "../../base/file.ts";
+import { Count, InodeIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
+import { stream, unary } from "../method.ts";
+import { PathText, read, readInfo } from "./fields.ts";
+
+/** Progress of an under store scan. `done` marks the final message. */
+export const SyncProgress = Type.Object({
+  directories: Count,
+  files: Count,
+  added: Count,
+  changed: Count,
+  removed: Count,
+  /** Names that the namespace cannot express, e.g. `a//b`. */
+  skipped: Count,
+  done: Type.Boolean(),
+});
+export type SyncProgress = Static<typeof SyncProgress>;
+
+/** One applied change, for watchers. */
+export const ChangeEvent = Type.Object({
+  /** Index of the log entry; `watch` can resume from it. */
+  index: Count,
+  timeMs: TimeMs,
+  /** `created`, `completed`, `changed`, `removed`, `renamed`, `mounted`, `unmounted`. */
+  kind: Type.String(),
+  path: PathSchema,
+  /** For `renamed`: the new path. */
+  to: Type.Optional(PathSchema),
+  inodeId: Type.Optional(InodeIdSchema),
+});
+export type ChangeEvent = Static<typeof ChangeEvent>;
+
+export const namespaceReadMethods = {
+  stat: unary("stat", Type.Object({ path: PathText, ...read }), Type.Object({ status: FileStatus, ...readInfo })),
+  /** Children in UTF-8 name order, or the whole tree depth first. Paged by the stream's flow control. */
+  list: stream(
+    "list",
+    Type.Object({
+      path: PathText,
+      recursive: Type.Optional(Type.Boolean()),
+      afterName: Type.Optional(Type.String()),
+      limit: Type.Optional(Count),
+      ...read,
+    }),
+    Type.Object({ entries: Type.Array(FileStatus), ...readInfo }),
+  ),
+  mounts: unary("mounts", Type.Object(read), Type.Object({ mounts: Type.Array(MountInfo), ...readInfo })),
+  /** Any master. Namespace changes from `fromIndex` (default: now). Throws `compacted` if they are gone. */
+  watch: stream(
+    "watch",
+    Type.Object({ path: PathText, fromIndex: Type.Optional(Count) }),
+    Type.Object({ events: Type.Array(ChangeEvent), index: Count }),
+  ),
+  sync: stream("sync", Type.Object({ path: PathText, recursive: Type.Optional(Type.Boolean()) }), SyncProgress),
+};

@@ -1,0 +1,198 @@
+/** Methods that only workers call: registration, cache reports, heartbeats, quotas and replica placement. */
+
+import { Holding, ShownModel, WorkerAddress, WorkerLimit, WorkerOrder, WorkerStatus } from "../../base/cluster.ts";
+import { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
+import { EgressReport } from "../../base/egress/egress.ts";
+import { LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
+import { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
+import {
+  BytesSchema,
+  Count,
+  FileVersionIdSchema,
+  JobIdSchema,
+  MountIdSchema,
+  TimeMs,
+  Type,
+  WorkerIdSchema,
+} from "../../base/schema.ts";
+import { StagedUploads } from "../../base/staged-uploads.ts";
+import { AccessUpdates } from "../access-updates.ts";
+import { bytes, stream, unary } from "../method.ts";
+import { PriceTableSchema } from "../price-schemas.ts";
+import { Empty } from "./fields.ts";
+
+/** Maximum number of models that a worker reports as exported files. */
+export const shownModelsMax = 10_000;
+
+export const workerMethods = {
+  /** Registers the worker and streams orders to it. The worker counts as lost some time after the stream breaks. */
+  attachWorker: stream(
+    "attachWorker",
+    Type.Object({
+      address: WorkerAddress,
+      /** Random; changes with each start of the process. */
+      incarnation: Type.String({ minLength: 8, maxLength: 64 }),
+      capacityBytes: Count,
+      version: Type.String({ maxLength: 64 }),
+      /** The worker understands `workers-changed`. Otherwise it gets the full worker list on each change. */
+      takesChanges: Type.Optional(Type.Boolean()),
+      /** The worker can store `workers://` files, and reports whether each cached file is pinned. */
+      keeps: Type.Optional(Type.Boolean()),
+      /** The worker understands `zoned` in the worker list. */
+      takesZones: Type.Optional(Type.Boolean()),
+      labels: WorkerStatus.properties.labels,
+    }),
+    WorkerOrder,
+  ),
+  /**
+   * Reports cached blocks in batches of at most 1,000 versions: first a full report (ended by `last`), then changes. If
+   * a worker reattaches to a master that still has its report (`nextSequence` of `welcome`), it continues with changes
+   * and signals this by setting `last` on the first batch.
+   */
+  reportHoldings: unary(
+    "reportHoldings",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      /** Starts at 0 in each full report. A gap triggers the order `report-all`. */
+      sequence: Count,
+      full: Type.Boolean(),
+      last: Type.Boolean(),
+      holdings: Type.Array(Holding, { maxItems: 1000 }),
+    }),
+    Empty,
+  ),
+  heartbeat: unary(
+    "heartbeat",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      usedBytes: Count,
+      capacityBytes: Count,
+      /** Cache bytes that cannot be evicted now: pinned, being read or being loaded. */
+      keptBytes: Type.Optional(Count),
+      /** The largest file that fits. A file is stored in a single cache directory. */
+      fileBytesMax: Type.Optional(Count),
+      originBytes: Count,
+      /** Recent throughput from under stores and from peers, in bytes per second; 0 if not measured. */
+      originRate: Type.Number(),
+      peerRate: Type.Number(),
+      problems: Type.Array(Type.String(), { maxItems: 100 }),
+      /** The worker's wall clock. */
+      wallMs: Type.Optional(TimeMs),
+      /** Bytes received for blocks that are not complete yet. */
+      arriving: Type.Optional(Type.Array(Type.Object({ id: FileVersionIdSchema, bytes: Count }), { maxItems: 100 })),
+      /** All models that the worker exports as ordinary files. Absent: unchanged. */
+      shown: Type.Optional(Type.Array(ShownModel, { maxItems: shownModelsMax })),
+      limit: Type.Optional(WorkerLimit),
+      /** Version of the worker's price table. */
+      pricesVersion: Type.Optional(Count),
+      uploads: Type.Optional(StagedUploads),
+      /** All leases on the worker. Absent: unchanged. */
+      leases: Type.Optional(Type.Array(LeaseStatus, { maxItems: workerLeasesMax })),
+    }),
+    Type.Object({
+      workersVersion: Count,
+      /** Delay before the next heartbeat (default 1 s). Limits the load from thousands of workers. */
+      nextMs: Type.Optional(Count),
+      access: Type.Optional(AccessUpdates),
+      /** Sent by the leader when the worker's table is out of date. */
+      prices: Type.Optional(PriceTableSchema),
+      /** Changes whenever an alias is switched or a Hub ref may have moved. */
+      aliases: Type.Optional(Type.String()),
+    }),
+  ),
+  /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */
+  leaseOrigins: unary(
+    "leaseOrigins",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      demands: Type.Array(OriginDemand, { maxItems: 1000 }),
+    }),
+    Type.Object({ leases: Type.Array(OriginLease) }),
+  ),
+  /** Leader only. Reports metered traffic, which is in the ledger when the call returns. Idempotent. */
+  reportEgress: unary(
+    "reportEgress",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      meter: Type.String({ minLength: 1, maxLength: 100 }),
+      /** Absent if there is nothing to report. */
+      report: Type.Optional(EgressReport),
+      demands: Type.Optional(Type.Array(BudgetDemand, { maxItems: 200 })),
+    }),
+    Type.Object({
+      /** One for each demand whose budget exists. */
+      allowances: Type.Optional(Type.Array(BudgetAllowance)),
+      /** Cluster time. */
+      clusterMs: TimeMs,
+      /** Delay before the next report. */
+      nextMs: Type.Optional(Count),
+    }),
+  ),
+  /**
+   * Leader only. Chooses additional workers for a file that is being written through the caller: those that a replica
+   * target or policy requires, if the transfer is free of charge. Each can copy from its predecessor.
+   */
+  copiers: unary(
+    "copiers",
+    Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
+    Type.Object({ workers: Type.Array(WorkerIdSchema) }),
+  ),
+  /**
+   * Leader only. Like `copiers`, for a `workers://` file. `workers` lists candidates, best first. `wanted` of them
+   * should store the file, and the write is acknowledged once `needed` have, in addition to the caller. Throws
+   * `unavailable` if there are too few.
+   */
+  keepers: unary(
+    "keepers",
+    Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
+    Type.Object({ workers: Type.Array(WorkerIdSchema), needed: Count, wanted: Count }),
+  ),
+  /** Leader only. Resolves the download location of a content (`UnderStore.signpost`) once for all workers. */
+  signpost: unary(
+    "signpost",
+    Type.Object({
+      mountId: MountIdSchema,
+      key: Type.String(),
+      etag: Type.String({ maxLength: 1024 }),
+      /** Return these `bytes` instead, if the leader has a caller's token for them. At most one block. Since 0.3.0. */
+      range: Type.Optional(Type.Object({ position: Count, length: Count })),
+    }),
+    Type.Object({ text: Type.Optional(Type.String()), bytes: Type.Optional(bytes()) }),
+  ),
+  reportLoad: unary(
+    "reportLoad",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      jobId: JobIdSchema,
+      files: Type.Array(
+        Type.Object({
+          id: FileVersionIdSchema,
+          ok: Type.Boolean(),
+          code: Type.Optional(Type.String()),
+          message: Type.Optional(Type.String()),
+        }),
+        { maxItems: 1000 },
+      ),
+    }),
+    Empty,
+  ),
+  /** Leader only. The part of the worker list that the caller lacks after a `workers-changed` order. */
+  workerChanges: unary(
+    "workerChanges",
+    Type.Object({
+      /** Checksums of the worker's list (`ListedWorkers.partSums`). Absent: send the full list. */
+      partSums: Type.Optional(BytesSchema),
+    }),
+    Type.Object({
+      version: Count,
+      sum: Type.String(),
+      /** `WorkerListChanges`, encoded and deflated. */
+      changes: BytesSchema,
+    }),
+  ),
+};
