@@ -13,7 +13,7 @@ import { chooseWorkers } from "../worker-choice.ts";
 import { WorkerHealth } from "../worker-health.ts";
 import type { WriteBody, WriteOptions, WrittenFile } from "../write-request.ts";
 import { writeFile } from "../writer.ts";
-import { ClientCore, type Opened } from "./core.ts";
+import type { ClientCore, Opened } from "./core.ts";
 import { NamespaceApi } from "./namespace.ts";
 import { defined } from "./request-fields.ts";
 

@@ -11,7 +11,7 @@ import { Aliases } from "../aliases.ts";
 import { LoadJob, watchJob } from "../job.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { Policies } from "../policies.ts";
-import { ClientCore } from "./core.ts";
+import type { ClientCore } from "./core.ts";
 import { FilesApi } from "./files.ts";
 import { type ChangeOptions, defined, requested } from "./request-fields.ts";
 

@@ -11,7 +11,7 @@ import { listRows } from "../listing.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { type WatchOptions, watchChanges } from "../watch.ts";
-import { ClientCore } from "./core.ts";
+import type { ClientCore } from "./core.ts";
 import { type ChangeOptions, defined, requested } from "./request-fields.ts";
 
 const methods = masterService.methods;

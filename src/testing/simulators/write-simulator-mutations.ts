@@ -60,7 +60,7 @@ export const writeMutations: readonly WriteMutation[] = [
   },
   {
     name: "a conditional delete compares and deletes in two steps",
-    edits: [edit("client/client", "remove(options.ifVersion ?? status.version)", "remove(undefined)")],
+    edits: [edit("client/api/namespace", "remove(options.ifVersion ?? status.version)", "remove(undefined)")],
     profile: { ...calm, mounts: ["disk"], thinkMs: 10 },
   },
   {
