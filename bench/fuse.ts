@@ -22,9 +22,11 @@ async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> 
   const why = whyNoNamespaces() || whyNoFuse();
   if (why !== false) throw new Error(why);
   const all = Object.values(fuseMetrics).flat();
-  if (only !== undefined && !all.includes(only)) throw new Error(`no metric ${only}: there are ${all.join(", ")}`);
+  const wanted = only?.split(",") ?? all;
+  const unknown = wanted.find((name) => !all.includes(name));
+  if (unknown !== undefined) throw new Error(`no metric ${unknown}: there are ${all.join(", ")}`);
   for (const [kind, names] of Object.entries(fuseMetrics)) {
-    const metrics = names.filter((name) => (only ?? name) === name);
+    const metrics = names.filter((name) => wanted.includes(name));
     if (metrics.length === 0) continue;
     const needsPeers = size !== "smoke" && metrics.some((name) => /^(fallback|find)_/.test(name));
     const peers = needsPeers ? await findPeers(note) : {};

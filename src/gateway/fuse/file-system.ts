@@ -110,6 +110,14 @@ export class FileSystem implements Operations {
     this.#parts.expire(parentId, baseName(path));
   }
 
+  /** Gives a file a new node with the same inode number, so that later opens can be read in another way. */
+  renew(node: number): void {
+    const path = this.nodes.find(node)?.path;
+    if (path === undefined || this.nodes.idOf(path) !== node) return;
+    this.noteChange(path, false);
+    this.nodes.retire(node);
+  }
+
   async #lookup({ node: parent, name }: Request<"lookup">, call: CallContext): Promise<Answer> {
     const path = this.#childPath(parent, name);
     const { tree } = this.#parts;

@@ -8,11 +8,12 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
 import { errnoName, type Linux } from "../../io/fuse/linux.ts";
+import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { describeThread } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { ChannelToServer, MountCredentials, MountStatus } from "./messages.ts";
 import { decodeHeader, headerBytes, type MountRecord, RequestSlots } from "./mount-state.ts";
-import { expireEntryNotice } from "./replies.ts";
+import { expireEntryNotice, storeNotice } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
 import { failRequests } from "./unserved.ts";
 
@@ -44,8 +45,9 @@ export class Keeper {
   #reason = "no server has attached yet";
   #backingProblem: string | undefined;
   #sent = { credentials: "", atMs: 0 };
-  /** One notification at a time, since each may block a thread of the pool. */
+  /** One notification of each kind at a time, since each may block a thread of the pool. */
   #expiring: Promise<unknown> = Promise.resolve();
+  #storing: Promise<unknown> = Promise.resolve();
 
   /** Takes ownership of the descriptors. */
   constructor(parts: KeeperParts) {
@@ -66,7 +68,7 @@ export class Keeper {
       await clock.sleep(this.#state === "serving" ? 5 * tickMs : tickMs, signal).catch(() => {});
     }
     this.#channel?.close();
-    await this.#expiring;
+    await Promise.all([this.#expiring, this.#storing]);
     device.close();
     file.close();
   }
@@ -119,7 +121,7 @@ export class Keeper {
   }
 
   #answerServer(channel: ChannelToServer): void {
-    const { device } = this.#parts;
+    const { device, linux } = this.#parts;
     channel.handle({
       openBacking: (_, descriptors) => {
         const id = device.openBacking(descriptors[0] ?? -1);
@@ -133,6 +135,16 @@ export class Keeper {
       },
       expire: async ({ parent, name }) => {
         await (this.#expiring = this.#expiring.then(() => device.writeAsync(expireEntryNotice(parent, name))));
+        return { value: null };
+      },
+      store: async ({ node, position, lengthBytes }, descriptors) => {
+        const notice = storeNotice(node, position, lengthBytes);
+        try {
+          new MemoryFile(linux, descriptors[0] ?? -1).readStart(notice.subarray(notice.length - lengthBytes));
+        } finally {
+          closeAll(descriptors);
+        }
+        await (this.#storing = this.#storing.then(() => device.writeAsync(notice)));
         return { value: null };
       },
       describeThread: (pid) => ({ value: (pid === 0 ? undefined : describeThread(pid)) ?? null }),

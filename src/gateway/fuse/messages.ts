@@ -61,6 +61,8 @@ export type KeeperMethods = {
   readonly openBacking: Call<null, number | null>;
   readonly closeBacking: Call<number>;
   readonly expire: Call<{ readonly parent: number; readonly name: string }>;
+  /** Takes a memory file, and puts its bytes into the node's page cache. */
+  readonly store: Call<{ readonly node: number; readonly position: number; readonly lengthBytes: number }>;
   readonly describeThread: Call<number, ThreadInfo | null>;
 };
 

@@ -65,6 +65,12 @@ export class Nodes {
     return id;
   }
 
+  /** The next lookup of the node's path gets a new node. */
+  retire(id: number): void {
+    const path = this.#nodes.rows.get(id)?.path;
+    if (path !== undefined && this.#byPath.get(path) === id) this.#byPath.delete(path);
+  }
+
   forget(id: number, count: number): void {
     const node = this.#nodes.rows.get(id);
     if (node === undefined || id === rootNodeId) return;

@@ -1,7 +1,7 @@
 /**
  * Files that are open for reading. The kernel requires all handles of a node to be read in one way, so the first open
- * decides: passthrough if the file is complete on this machine, else the page cache. Later opens of a file that has
- * become complete meanwhile share those cached pages, until the last handle is closed.
+ * decides: passthrough if the file is complete on this machine, else the page cache. A file that becomes complete
+ * while it is open therefore needs a new node for passthrough (`FileSystem.renew`).
  */
 
 import type { Path } from "../../base/path.ts";
@@ -21,7 +21,7 @@ export interface Content {
 }
 
 export interface ContentSource {
-  open(opened: Opened, path: Path): Content;
+  open(opened: Opened, path: Path, node: number): Content;
   /** Rejects if it must be repeated. */
   closeBacking(id: number): Promise<void>;
 }
@@ -117,7 +117,7 @@ export class OpenFiles {
   #use(node: number, opened: Opened, path: Path, decide: (content: Content) => OpenNode["backingId"]): OpenNode {
     let open = this.#nodes.get(node);
     if (open === undefined) {
-      const content = this.#source.open(opened, path);
+      const content = this.#source.open(opened, path, node);
       open = { content, backingId: decide(content), users: 0 };
       this.#nodes.set(node, open);
     }

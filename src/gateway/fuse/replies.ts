@@ -175,6 +175,18 @@ export function expireEntryNotice(parent: number, name: string): Buffer {
   return notice;
 }
 
+/** FUSE_NOTIFY_STORE, which puts bytes into a file's page cache. The caller fills its last `lengthBytes`. */
+export function storeNotice(node: number, position: number, lengthBytes: number): Buffer {
+  const headerBytes = replyHeaderBytes + 24;
+  const notice = Buffer.allocUnsafe(headerBytes + lengthBytes).fill(0, 0, headerBytes);
+  notice.writeUInt32LE(notice.length, 0);
+  notice.writeUInt32LE(4, 4);
+  put64(notice, replyHeaderBytes, node);
+  put64(notice, replyHeaderBytes + 8, position);
+  notice.writeUInt32LE(lengthBytes, replyHeaderBytes + 16);
+  return notice;
+}
+
 function recordBytes(nameBytes: number): number {
   return entryBytes + 24 + ((nameBytes + 7) & ~7);
 }

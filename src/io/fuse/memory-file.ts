@@ -41,6 +41,12 @@ export class MemoryFile {
     return bytes;
   }
 
+  /** Fills `target` with the first bytes. Throws if the file is shorter. */
+  readStart(target: Uint8Array): void {
+    const count = fs.readSync(this.descriptor, target, 0, target.length, 0);
+    if (count < target.length) throw new RangeError(`a memory file has ${count} bytes instead of ${target.length}`);
+  }
+
   /** Undefined while another holder has the lock. The kernel releases the lock of a process that dies. */
   tryLock(): LockedMemory | undefined {
     const linux = this.#linux;
