@@ -5,6 +5,7 @@
 
 import { getSystemErrorName } from "node:util";
 import { HeadpondError } from "../../base/errors.ts";
+import { type Call, type CLibrary, lazyBinding } from "../system/c-library.ts";
 
 export type Watch = { close(): void };
 
@@ -54,16 +55,8 @@ const receiveCloseOnExec = 0x40000000;
 const getFlags = 3;
 const setFlags = 4;
 
-let loaded: Promise<Linux | undefined> | undefined;
-
 /** Undefined without `koffi`, or unless on Linux x64 or arm64. */
-export function loadLinux(): Promise<Linux | undefined> {
-  const isSupported = process.platform === "linux" && ["x64", "arm64"].includes(process.arch);
-  loaded ??= isSupported
-    ? import("koffi").then(({ default: koffi }) => bind(koffi)).catch(() => undefined)
-    : Promise.resolve(undefined);
-  return loaded;
-}
+export const loadLinux: () => Promise<Linux | undefined> = lazyBinding(bind);
 
 /** Throws `unsupported`. */
 export async function requireLinux(): Promise<Linux> {
@@ -83,31 +76,16 @@ export function checked(result: number, what: string): number {
   throw Object.assign(new Error(`${what}: ${errnoName(result)}`), { code: errnoName(result) });
 }
 
-function bind(koffi: typeof import("koffi").default): Linux {
-  const library = koffi.load(null);
-  type Call = (...values: readonly unknown[]) => number;
-  const call = (prototype: string): Call => {
-    const raw = library.func(prototype) as unknown as Call;
-    return (...values) => {
-      const result = raw(...values);
-      return result === -1 ? -koffi.errno() : result;
-    };
-  };
+function bind(library: CLibrary): Linux {
+  const { koffi, call, raw, pageBytes, fcntl, ioctl, mmap, munmap, punch, readCached } = library;
   const mount = call("int mount(const char *, const char *, const char *, unsigned long, const char *)");
-  const unmount = library.func("int umount2(const char *, int)");
-  const ioctl = call("int ioctl(int, unsigned long, void *)");
+  const unmount = raw("int umount2(const char *, int)");
   const read = call("int64_t read(int, void *, size_t)");
   const write = call("int64_t write(int, void *, size_t)");
-  koffi.struct("headpond_fuse_iovec", { base: "void *", length: "size_t" });
-  const preadv2 = call("int64_t preadv2(int, headpond_fuse_iovec *, int, int64_t, int)");
-  const fcntl = call("int fcntl(int, int, int)");
   const poll = call("int poll(void *, unsigned long, int)");
   const memfd = call("int memfd_create(const char *, unsigned int)");
   const flock = call("int flock(int, int)");
-  const mmap = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
-  const munmap = call("int munmap(int64_t, size_t)");
   const madvise = call("int madvise(int64_t, size_t, int)");
-  const fallocate = call("int fallocate(int, int, int64_t, int64_t)");
   const socket = call("int socket(int, int, int)");
   const socketPair = call("int socketpair(int, int, int, void *)");
   const bindSocket = call("int bind(int, void *, unsigned int)");
@@ -139,7 +117,7 @@ function bind(koffi: typeof import("koffi").default): Linux {
   };
 
   return {
-    pageBytes: call("int getpagesize()")(),
+    pageBytes,
     mount,
     unmount: (target, flags) =>
       new Promise((resolve) => {
@@ -148,8 +126,7 @@ function bind(koffi: typeof import("koffi").default): Linux {
     ioctl,
     read: (descriptor, buffer) => read(descriptor, buffer, buffer.length),
     write: (descriptor, bytes) => write(descriptor, bytes, bytes.length),
-    // RWF_NOWAIT.
-    readCached: (descriptor, base, position) => preadv2(descriptor, { base, length: base.length }, 1, position, 8),
+    readCached,
     setNonBlocking: (descriptor) => fcntl(descriptor, setFlags, fcntl(descriptor, getFlags, 0) | nonBlocking),
     hasEnded: (descriptor) => {
       const request = Buffer.alloc(8);
@@ -183,8 +160,7 @@ function bind(koffi: typeof import("koffi").default): Linux {
       for (const advice of [10, 16]) madvise(address, lengthBytes, advice);
       return { memory: koffi.view(BigInt(address), lengthBytes), unmap: () => void munmap(address, lengthBytes) };
     },
-    // FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE.
-    punch: (descriptor, position, lengthBytes) => fallocate(descriptor, 3, position, lengthBytes),
+    punch,
     socket: () => socket(unixFamily, packetSocket, 0),
     socketPair: () => {
       const pair = Buffer.alloc(8);

@@ -8,6 +8,7 @@
 
 import fs from "node:fs";
 import { MiB } from "../../base/units.ts";
+import { type CLibrary, keepSize, lazyBinding } from "./c-library.ts";
 
 export type SystemCalls = {
   /** Duplicates a descriptor. */
@@ -59,7 +60,6 @@ const writeLease = 1;
 const noLease = 2;
 /** SIGURG is ignored by default. A lease's default signal would end the process. */
 const harmlessSignal = 23;
-const readNoWait = 8;
 const adviceWillNeed = 3;
 const memoryDontNeed = 4;
 const memoryHugePage = 14;
@@ -70,8 +70,6 @@ const shared = 1;
 const cachestatCall = 451;
 /** Reads aligned to this size can use huge pages. */
 export const hugePageBytes = 2 * MiB;
-const keepSize = 1;
-const punchHole = 2;
 /** MSG_DONTWAIT | MSG_NOSIGNAL. */
 const sendFlags = 0x40 | 0x4000;
 const socketLevel = 1;
@@ -83,24 +81,8 @@ const tcpInfo = 11;
 const lastReceivedAt = 52;
 const receiveSpaceAt = 96;
 
-let loaded: Promise<SystemCalls | undefined> | undefined;
-
 /** Undefined without `koffi`, or unless on Linux x64 or arm64. Loaded once per thread. */
-export function systemCalls(): Promise<SystemCalls | undefined> {
-  loaded ??= load();
-  return loaded;
-}
-
-async function load(): Promise<SystemCalls | undefined> {
-  if (process.platform !== "linux" || !["x64", "arm64"].includes(process.arch)) return undefined;
-  try {
-    const { default: koffi } = await import("koffi");
-    return bind(koffi);
-  } catch {
-    // Not installed, built for another platform, or the C library lacks a function.
-    return undefined;
-  }
-}
+export const systemCalls: () => Promise<SystemCalls | undefined> = lazyBinding(bind);
 
 /** Makes a call in the thread pool. False if it fails, or if `koffi` already has as many such calls as it allows. */
 function inPool(call: { async(...values: unknown[]): unknown }, ...values: readonly number[]): Promise<boolean> {
@@ -109,36 +91,19 @@ function inPool(call: { async(...values: unknown[]): unknown }, ...values: reado
   }).catch(() => false);
 }
 
-function bind(koffi: typeof import("koffi").default): SystemCalls {
-  const library = koffi.load(null);
-  type Call = (...values: readonly unknown[]) => number;
-  const call = (prototype: string): Call => {
-    const raw = library.func(prototype) as unknown as Call;
-    return (...values) => {
-      const result = raw(...values);
-      return result === -1 ? -koffi.errno() : result;
-    };
-  };
-  const fcntl = call("int fcntl(int, int, int)");
+function bind(library: CLibrary): SystemCalls {
+  const { call, raw, pageBytes, fcntl, ioctl, mmap, munmap, punch, readCached } = library;
   const close = call("int close(int)");
-  const fallocate = call("int fallocate(int, int, int64_t, int64_t)");
-  const allocate = library.func("int fallocate(int, int, int64_t, int64_t)");
+  const allocate = raw("int fallocate(int, int, int64_t, int64_t)");
   const sendfile = call("int64_t sendfile(int, int, void *, size_t)");
   const fadvise = call("int posix_fadvise(int, int64_t, int64_t, int)");
-  koffi.struct("headpond_iovec", { base: "void *", length: "size_t" });
-  const preadv2 = call("int64_t preadv2(int, headpond_iovec *, int, int64_t, int)");
   const send = call("int64_t send(int, void *, size_t, int)");
   const setsockopt = call("int setsockopt(int, int, int, void *, unsigned int)");
   const getsockopt = call("int getsockopt(int, int, int, void *, void *)");
-  const ioctl = call("int ioctl(int, unsigned long, void *)");
   const madvise = call("int madvise(void *, size_t, int)");
   const cachestat = call("int64_t syscall(int64_t, int, void *, void *, unsigned int)");
-  // Mapping addresses are passed as numbers, since no Buffer backs them.
-  const map = call("int64_t mmap(int64_t, size_t, int, int, int, int64_t)");
-  const unmap = call("int munmap(int64_t, size_t)");
   const mincore = call("int mincore(int64_t, size_t, void *)");
-  const adviseMapped = library.func("int madvise(int64_t, size_t, int)");
-  const pageBytes = call("int getpagesize()")();
+  const adviseMapped = raw("int madvise(int64_t, size_t, int)");
   // With 64 KiB pages, as on some arm64 systems, a huge page has 512 MiB.
   const hasHugePages = pageBytes === 4096;
 
@@ -147,8 +112,7 @@ function bind(koffi: typeof import("koffi").default): SystemCalls {
   range.setUint32(8, 1, true);
   const cached = Buffer.alloc(40);
   const residence = Buffer.alloc(1);
-  const byte = Buffer.alloc(8);
-  const vector = { base: byte, length: 1 };
+  const byte = Buffer.alloc(1);
   const option = Buffer.alloc(4);
   const optionView = new DataView(option.buffer, option.byteOffset, 4);
   const info = Buffer.alloc(receiveSpaceAt + 4);
@@ -169,29 +133,29 @@ function bind(koffi: typeof import("koffi").default): SystemCalls {
     return cachestat(cachestatCall, file, rangeBytes, cached, 0) !== 0 || cached[0] === 1;
   };
   const isResident = (file: number, position: number): boolean => {
-    const address = map(0, pageBytes, readable, shared, file, position - (position % pageBytes));
+    const address = mmap(0, pageBytes, readable, shared, file, position - (position % pageBytes));
     if (address < 0) return true;
     const answer = mincore(address, pageBytes, residence);
-    unmap(address, pageBytes);
+    munmap(address, pageBytes);
     return answer !== 0 || residence[0] === 1;
   };
   /** False where `MADV_POPULATE_READ` fails, as it does before Linux 5.14. */
   const populate = async (file: number, position: number, lengthBytes: number): Promise<boolean> => {
     const begin = position - (position % hugePageBytes);
     const bytes = position + lengthBytes - begin;
-    const address = hasHugePages ? map(0, bytes, readable, shared, file, begin) : -1;
+    const address = hasHugePages ? mmap(0, bytes, readable, shared, file, begin) : -1;
     if (address < 0) return false;
     const isDone =
       adviseMapped(address, bytes, memoryHugePage) === 0 &&
       (await inPool(adviseMapped, address, bytes, memoryPopulateRead));
-    unmap(address, bytes);
+    munmap(address, bytes);
     return isDone;
   };
 
   return {
     duplicate: (descriptor) => fcntl(descriptor, fcntlDuplicateCloseOnExec, 0),
     close: (descriptor) => close(descriptor),
-    punch: (file, position, lengthBytes) => fallocate(file, keepSize | punchHole, position, lengthBytes),
+    punch,
     isOpenElsewhere: (file) => {
       // A write lease is granted only if no other descriptor has the file open.
       if (fcntl(file, fcntlSetSignal, harmlessSignal) < 0) return undefined;
@@ -206,7 +170,7 @@ function bind(koffi: typeof import("koffi").default): SystemCalls {
     // Try the read last: on a miss it makes the kernel read the data in small pages.
     isInMemory: (file, position) =>
       (hasPage(file, position) || isResident(file, position)) &&
-      preadv2(file, vector, 1, position, readNoWait) !== -errorNumbers.EAGAIN,
+      readCached(file, byte, position) !== -errorNumbers.EAGAIN,
     send: (socket, bytes) => send(socket, bytes, bytes.length, sendFlags),
     setReceiveLowWater: (socket, bytes) => setNumber(socket, socketLevel, receiveLowWater, bytes),
     arrivals: (socket) => {
