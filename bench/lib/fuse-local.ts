@@ -9,7 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../../src/base/units.ts";
 import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { connect } from "../../src/client/connect.ts";
-import { kernelMounts } from "../../src/io/fuse/mounting.ts";
+import { kernelMounts } from "../../src/io/system/mount-table.ts";
 import { until } from "../../src/testing/processes/shaped-cluster.ts";
 import { bySize } from "./benchmark.ts";
 import { emit, type FusePart, mountHeadpond, program, readWays, timed } from "./fuse-part.ts";

@@ -2,7 +2,8 @@
 
 import type { Finding } from "../../base/status/master-checks.ts";
 import { loadLinux } from "../../io/fuse/linux.ts";
-import { fileSystemType, kernelMounts } from "../../io/fuse/mounting.ts";
+import { fileSystemType } from "../../io/fuse/mounting.ts";
+import { kernelMounts } from "../../io/system/mount-table.ts";
 import { Keepers } from "./keepers.ts";
 
 export async function checkMounts(): Promise<Finding[]> {

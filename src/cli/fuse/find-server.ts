@@ -3,9 +3,10 @@
 import { join, resolve } from "node:path";
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import type { MountCredentials } from "../../gateway/fuse/messages.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { ChannelToServer, MountCredentials } from "../../gateway/fuse/messages.ts";
 import { FuseServer } from "../../gateway/fuse/server.ts";
-import { closeAll, connectSocket, socketPair } from "../../io/fuse/channel.ts";
+import { Channel, closeAll, connectSocket, socketPair } from "../../io/fuse/channel.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -33,6 +34,21 @@ const pollMs = 100;
 
 export function linkToWorker(linux: Linux, socket: string): ServerLink {
   return { socket, connect: () => connectSocket(linux, socket), close: async () => {} };
+}
+
+/** Makes calls on a channel of their own. */
+export async function callServer<T>(
+  linux: Linux,
+  server: ServerLink,
+  signal: AbortSignal,
+  call: (channel: ChannelToServer) => Promise<T>,
+): Promise<T> {
+  const channel: ChannelToServer = new Channel(linux, server.connect());
+  try {
+    return await untilAborted(call(channel), signal);
+  } finally {
+    channel.close();
+  }
 }
 
 /** Waits for the worker at `named`. Without it, looks in the configuration and then asks the masters. */

@@ -7,6 +7,7 @@ import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/er
 import { explainSystemError } from "../../base/system-errors.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { handedDescriptor } from "../../gateway/fuse/create-mount.ts";
 import type { MountCredentials, MountStatus } from "../../gateway/fuse/messages.ts";
 import { parseMountOptions } from "../../gateway/fuse/options.ts";
@@ -23,6 +24,7 @@ import { Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
 type Flags = Readonly<Record<string, unknown>>;
 type Outcome = { readonly status: MountStatus } | { readonly error: unknown };
 
+const abortTimeoutMs = 5000;
 const runDirectoryHelp =
   "Directory of the keepers' sockets and log (default: /run/headpond, or $XDG_RUNTIME_DIR/headpond)";
 const mountDetails = `A model is shown at one commit for the life of the mount. Engines can start at once: reads wait for their bytes, and the first read of a shard loads the model. Restarting the worker pauses the mount without failing any call.
@@ -154,16 +156,22 @@ async function unmount(context: Context, flags: Flags, word: string): Promise<vo
   const keepers = new Keepers(linux, flags["runDir"] as string | undefined);
   const directory = mountPoint(word);
   const mounted = mountAt(directory);
-  if (mounted === undefined) throw notMounted(directory);
   const isForced = flags["force"] === true;
-  await detachFileSystem(linux, mounted, isForced);
-  const keeper = keepers.connect(mounted);
-  if (keeper === undefined) keepers.forget(mounted);
-  // Without root the connection cannot always be aborted from outside. The keeper may exit before it replies.
-  const timer = context.clock.timer(5000, () => keeper?.close());
-  if (isForced) await keeper?.call("abort", null).catch(() => {});
-  timer.clear();
-  keeper?.close();
+  const kept = mounted === undefined ? await keepers.connectAll(directory) : [keepers.connect(mounted) ?? []].flat();
+  try {
+    if (mounted !== undefined) await detachFileSystem(linux, mounted, isForced);
+    else if (kept.length === 0) throw notMounted(directory);
+    else if (!isForced) {
+      const remedy = "stop the containers and programs that use it, or add --force";
+      throw new HeadpondError("overloaded", `${directory} is unmounted here, but still in use elsewhere: ${remedy}`);
+    }
+    if (mounted !== undefined && kept.length === 0) keepers.forget(mounted);
+    // Without root the connection cannot always be aborted from outside. The keeper may exit before it replies.
+    const aborts = isForced ? kept.map((keeper) => keeper.call("abort", null)) : [];
+    await untilAborted(Promise.allSettled(aborts), AbortSignal.timeout(abortTimeoutMs)).catch(() => {});
+  } finally {
+    for (const keeper of kept) keeper.close();
+  }
   context.output.message({ directory }, `unmounted ${directory}`);
 }
 

@@ -7,7 +7,8 @@ import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { ControlMethods, MountStatus, None } from "../../gateway/fuse/messages.ts";
 import { Channel, connectSocket } from "../../io/fuse/channel.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
-import { fileSystemType, type KernelMount, kernelMounts } from "../../io/fuse/mounting.ts";
+import { fileSystemType } from "../../io/fuse/mounting.ts";
+import { type KernelMount, kernelMounts } from "../../io/system/mount-table.ts";
 
 export type ControlChannel = Channel<ControlMethods, None>;
 
@@ -46,14 +47,7 @@ export class Keepers {
 
   /** All mounts with a keeper, and those in this mount namespace without one. */
   async statuses(): Promise<(MountStatus | UnkeptMount)[]> {
-    const sockets = this.#sockets();
-    const found = new Map<string, MountStatus | UnkeptMount>();
-    for (const socket of sockets) {
-      const channel = this.#connect(socket);
-      const status = await channel?.call("status", null).catch(() => undefined);
-      channel?.close();
-      if (status !== undefined) found.set(socket, status.value);
-    }
+    const found = new Map<string, MountStatus | UnkeptMount>(await this.#askAll());
     for (const { type, device, directory, source } of kernelMounts()) {
       const socket = this.socketOf(device);
       if (type === fileSystemType && !found.has(socket)) found.set(socket, { directory, source, state: "no-keeper" });
@@ -61,9 +55,27 @@ export class Keepers {
     return [...found.values()].sort((a, b) => (a.directory < b.directory ? -1 : 1));
   }
 
+  /** The keepers of mounts that were made on this directory. A mount that was detached lives on in its bind mounts. */
+  async connectAll(directory: string): Promise<ControlChannel[]> {
+    const sockets = [...(await this.#askAll())].filter(([, status]) => status.directory === directory);
+    return sockets.flatMap(([socket]) => this.#connect(socket) ?? []);
+  }
+
   /** Removes the socket of a keeper that was killed. */
   forget({ device }: KernelMount): void {
     rmSync(this.socketOf(device), { force: true });
+  }
+
+  /** By socket. */
+  async #askAll(): Promise<Map<string, MountStatus>> {
+    const found = new Map<string, MountStatus>();
+    for (const socket of this.#sockets()) {
+      const channel = this.#connect(socket);
+      const status = await channel?.call("status", null).catch(() => undefined);
+      channel?.close();
+      if (status !== undefined) found.set(socket, status.value);
+    }
+    return found;
   }
 
   #sockets(): string[] {

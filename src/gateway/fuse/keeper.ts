@@ -58,6 +58,10 @@ export class Keeper {
     ({ promise: this.served, resolve: this.#markServed } = Promise.withResolvers<void>());
   }
 
+  get state(): MountStatus["state"] {
+    return this.#state;
+  }
+
   /** Keeps a server attached until the connection ends or `signal` fires. Then closes its descriptors. */
   async run(signal: AbortSignal): Promise<void> {
     const { device, file, clock } = this.#parts;

@@ -7,6 +7,7 @@
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { GiB, KiB, MiB } from "../../base/units.ts";
 import type { SharedMemory } from "../../io/fuse/memory-file.ts";
@@ -14,10 +15,19 @@ import type { MountOptions } from "./options.ts";
 import { FuseError } from "./protocol.ts";
 import type { Negotiated } from "./replies.ts";
 
+/** One commit of a model. */
+type CommitView = {
+  readonly kind: "commit";
+  readonly path: Path;
+  readonly commit: string;
+  /** Default: all files. */
+  readonly selection?: FileSelection;
+  /** The mount has no token: its creator has checked that its users may read these files, and loads them itself. */
+  readonly isAdmitted?: true;
+};
+
 /** What a mount shows. */
-export type MountView =
-  | { readonly kind: "commit"; readonly path: Path; readonly commit: string }
-  | { readonly kind: "tree"; readonly path: Path; readonly hubRoot: Path };
+export type MountView = CommitView | { readonly kind: "tree"; readonly path: Path; readonly hubRoot: Path };
 
 /** The facts about a mount that never change. */
 export type MountRecord = {

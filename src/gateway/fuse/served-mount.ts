@@ -20,7 +20,7 @@ import { type MountRecord, RequestSlots, StateTables } from "./mount-state.ts";
 import { NamespaceTree } from "./namespace-tree.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { Session } from "./session.ts";
-import { below, type MountAccess, type Tree, within } from "./tree.ts";
+import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
 import { VersionedTree } from "./versioned-tree.ts";
 
 /** What all mounts of a server share. */
@@ -78,7 +78,8 @@ export class ServedMount {
     this.descriptors = [parts.device.descriptor, parts.file.descriptor];
     this.credentials = parts.credentials;
     this.#parts = { ...parts, logger: parts.logger.child({ mount: record.directory }) };
-    this.#access = parts.accessFor(() => this.credentials);
+    const access = parts.accessFor(() => this.credentials);
+    this.#access = record.view.kind === "commit" && record.view.isAdmitted === true ? admittedAccess(access) : access;
     this.#state = new StateTables(parts.memory);
     this.#holds = cache && new Holds(cache, clock, record.view.kind === "commit" ? undefined : retainMs);
   }
@@ -129,6 +130,8 @@ export class ServedMount {
   }
 
   setKeeper(keeper: ChannelToKeeper): void {
+    // If a retired keeper's attach arrives late, its successor must notice, and attach again.
+    if (this.#keeper !== keeper) this.#keeper?.close();
     this.#keeper = keeper;
     this.#serving?.fileSystem.files.closeUnusedBackings();
   }
@@ -173,7 +176,8 @@ export class ServedMount {
       let commit = commits.rows.get(view.path);
       if (commit === undefined) {
         const { signal } = this.#closing;
-        const ask = () => access.client.revision(view.path, view.commit, { signal });
+        const call = { signal, ...(view.selection && { selection: view.selection }) };
+        const ask = () => access.client.revision(view.path, view.commit, call);
         commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);
       }

@@ -1,6 +1,7 @@
 /** The interface to the files of a mount, by path, and the identity through which it reaches the cluster. */
 
 import type { Right } from "../../base/auth/access.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -46,6 +47,14 @@ export type MountAccess = {
   /** Rejects with `unauthenticated` if the mount's token is not valid. */
   caller(): Promise<MountCaller>;
 };
+
+/** For a view with `isAdmitted`. Its tree limits it to one commit, so it may read all that it shows, and nothing more. */
+export function admittedAccess({ client }: MountAccess): MountAccess {
+  const require = (right: Right, path: Path): void => {
+    if (right !== "read") throw new HeadpondError("denied", `the mount of a volume may not ${right} ${path}`);
+  };
+  return { client, caller: async () => ({ client, require, requireBytes: async () => {} }) };
+}
 
 /** `path` is relative to `base`, although it begins with a slash. */
 export function below(base: Path, path: Path): Path {

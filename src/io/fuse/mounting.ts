@@ -5,16 +5,9 @@ import { once } from "node:events";
 import fs from "node:fs";
 import { constants } from "node:os";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import type { KernelMount } from "../system/mount-table.ts";
 import { closeAll, socketPair } from "./channel.ts";
 import { errnoName, type Linux } from "./linux.ts";
-
-export type KernelMount = {
-  readonly directory: string;
-  /** `major:minor`. Unique among the live mounts of a machine, and shared by their bind mounts. */
-  readonly device: string;
-  readonly type: string;
-  readonly source: string;
-};
 
 export type MountRequest = {
   readonly directory: string;
@@ -64,23 +57,6 @@ export async function detachFileSystem(linux: Linux, mount: KernelMount, isForce
     throw new HeadpondError("overloaded", `${directory} is in use: stop the programs that use it, or add --force`);
   }
   throw new HeadpondError("denied", `cannot unmount ${directory}: ${reason}`);
-}
-
-/** The mounts of this mount namespace. Of those on one directory, the last is visible. Touches none of them. */
-export function kernelMounts(): KernelMount[] {
-  const unescaped = (text = ""): string =>
-    text.replaceAll(/\\([0-7]{3})/g, (_, octal: string) => String.fromCharCode(Number.parseInt(octal, 8)));
-  const lines = fs.readFileSync("/proc/self/mountinfo", "utf8").trimEnd().split("\n");
-  return lines.map((line) => {
-    const fields = line.split(" ");
-    const [type, source] = fields.slice(fields.indexOf("-", 6) + 1);
-    return {
-      directory: unescaped(fields[4]),
-      device: fields[2] ?? "",
-      type: unescaped(type),
-      source: unescaped(source),
-    };
-  });
 }
 
 /** False without permission. It has no effect before INIT was answered. */

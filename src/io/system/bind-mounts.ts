@@ -1,16 +1,20 @@
 /** Bind mounts on Linux, through the `mount` and `umount` programs of util-linux. Needs `CAP_SYS_ADMIN`. */
 
 import { execFile } from "node:child_process";
-import { readFile, realpath } from "node:fs/promises";
+import { realpath } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
 import { promisify } from "node:util";
 import { HeadpondError } from "../../base/errors.ts";
+import { type KernelMount, kernelMounts } from "./mount-table.ts";
 
 /** Time limit of one `mount` or `umount`. */
 const commandMaxMs = 30_000;
 
 export interface BindMounts {
-  /** The sources of the mounts stacked at `path`, bottom first, each relative to the root of its file system. */
-  sourcesAt(path: string): Promise<readonly string[]>;
+  /** The mounts stacked at `path`, bottom first. Like `below` and `unmount`, it never waits for their file systems. */
+  at(path: string): Promise<readonly KernelMount[]>;
+  /** The mounts at and below `path`. */
+  below(path: string): Promise<readonly KernelMount[]>;
   /**
    * Mounts `source` privately at `target`, read-only, without devices and set-user-ID. It is writable for a moment, and
    * stays so in the mount namespaces that it propagates to: use `publish` to give it to others.
@@ -23,10 +27,14 @@ export interface BindMounts {
 }
 
 export class LinuxBindMounts implements BindMounts {
-  async sourcesAt(path: string): Promise<readonly string[]> {
-    const real = await realpath(path).catch(() => path);
-    const mounts = parseMountInfo(await readFile("/proc/self/mountinfo", "utf8"));
-    return mounts.filter(({ target }) => target === real).map(({ source }) => source);
+  async at(path: string): Promise<readonly KernelMount[]> {
+    const real = await resolveParent(path);
+    return kernelMounts().filter(({ directory }) => directory === real);
+  }
+
+  async below(path: string): Promise<readonly KernelMount[]> {
+    const real = await resolveParent(path);
+    return kernelMounts().filter(({ directory }) => `${directory}/`.startsWith(`${real}/`));
   }
 
   async bindReadOnly(source: string, target: string): Promise<void> {
@@ -39,20 +47,14 @@ export class LinuxBindMounts implements BindMounts {
 
   async unmount(path: string): Promise<void> {
     // A lazy unmount takes the mounts below along, and cannot fail as busy.
-    for (const _ of await this.sourcesAt(path)) await run("umount", "--lazy", "--", path);
+    for (const { directory } of await this.at(path)) {
+      await run("umount", "--lazy", "--no-canonicalize", "--internal-only", "--", directory);
+    }
   }
 }
 
-/** Parses `/proc/PID/mountinfo` (proc_pid_mountinfo(5)), which escapes white space and backslashes in octal. */
-export function parseMountInfo(text: string): { readonly source: string; readonly target: string }[] {
-  const unescaped = (field: string): string =>
-    field.replaceAll(/\\([0-7]{3})/g, (_, octal: string) => String.fromCharCode(Number.parseInt(octal, 8)));
-  return text.split("\n").flatMap((line) => {
-    const [, , , source, target] = line.split(" ");
-    return source === undefined || target === undefined
-      ? []
-      : [{ source: unescaped(source), target: unescaped(target) }];
-  });
+async function resolveParent(path: string): Promise<string> {
+  return join(await realpath(dirname(path)).catch(() => dirname(path)), basename(path));
 }
 
 async function run(program: string, ...args: readonly string[]): Promise<void> {

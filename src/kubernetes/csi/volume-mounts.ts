@@ -36,11 +36,11 @@ export class VolumeMounts {
 
   /** With the model or the placeholder. */
   async isMounted(target: string): Promise<boolean> {
-    return (await this.#deps.mounts.sourcesAt(target)).length > 0;
+    return (await this.#deps.mounts.at(target)).length > 0;
   }
 
   async hasModel(target: string): Promise<boolean> {
-    return (await this.#deps.mounts.sourcesAt(target)).at(-1)?.endsWith("/placeholder") === false;
+    return (await this.#deps.mounts.at(target)).at(-1)?.root.endsWith("/placeholder") === false;
   }
 
   /** Mounts an empty directory, with which the pod can start. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { parseMountInfo } from "./bind-mounts.ts";
+import { parseMountInfo } from "./mount-table.ts";
 
 test("paths in the mount table are read back whatever characters they have", () => {
   const path = fc
@@ -10,11 +10,15 @@ test("paths in the mount table are read back whatever characters they have", () 
   const escaped = (text: string): string =>
     text.replaceAll(/[ \t\n\\]/g, (found) => `\\${found.charCodeAt(0).toString(8).padStart(3, "0")}`);
   fc.assert(
-    fc.property(fc.array(fc.record({ source: path, target: path }, { noNullPrototype: true })), (mounts) => {
+    fc.property(fc.array(fc.record({ root: path, directory: path, source: path })), (mounts) => {
       const lines = mounts.map(
-        ({ source, target }) => `36 35 98:0 ${escaped(source)} ${escaped(target)} ro - ext4 /dev/a rw\n`,
+        ({ root, directory, source }, i) =>
+          `36 35 98:0 ${escaped(root)} ${escaped(directory)} ro ${"shared:1 ".repeat(i % 3)}- ext4 ${escaped(source)} rw\n`,
       );
-      assert.deepEqual(parseMountInfo(lines.join("")), mounts);
+      assert.deepEqual(
+        parseMountInfo(lines.join("")),
+        mounts.map((mount) => ({ ...mount, device: "98:0", type: "ext4" })),
+      );
     }),
     { seed: 36 },
   );
