@@ -94,16 +94,12 @@ test("a stream that one worker cuts goes on at another at the exact offset", asy
   for (const { wire } of cluster.workers) wire.cut = undefined;
 });
 
-test("a cut in the held-back last block of a file with a digest is passed on", async () => {
+test("a whole read of a file with a digest survives cuts before its last block", async () => {
   const bytes = randomBytes(10 * MiB);
   cluster.put("/models/vouched", bytes, { sha256: true });
   const file = await client.open("/models/vouched");
   for (const { wire } of cluster.workers) wire.cut = { afterBytes: 8 * MiB, times: 100 };
-  let count = 0;
-  await assert.rejects(async () => {
-    for await (const chunk of file.stream()) count += chunk.length;
-  }, /did not release the last block/);
-  assert.equal(count, 8 * MiB);
+  assert.deepEqual(await collect(file.stream()), bytes);
   // Without the end of the file nothing is held back, and a part is repaired as ever.
   for (const { wire } of cluster.workers) wire.cut = { afterBytes: MiB, times: 1 };
   const part = await collect(file.stream({ position: 1, length: 9 * MiB }));

@@ -4,6 +4,7 @@ import { HeadpondError } from "../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
 import type { Method } from "../rpc/method.ts";
+import type { DigestCheck } from "../rpc/worker-service.ts";
 import type { CallOptions } from "./master-calls.ts";
 
 export type DataRange = {
@@ -15,6 +16,8 @@ export type DataRange = {
   /** Issued by the master that opened the file, if access control is on. */
   readonly ticket?: string | undefined;
   readonly signal?: AbortSignal | undefined;
+  /** For `stream` and `send`, if the range is or continues a whole read of a file with a digest. */
+  readonly check?: DigestCheck | undefined;
 };
 
 export type ObjectPut = {

@@ -3,8 +3,7 @@
  * Versions are immutable, so two contents never mix. The holders come from the `open` response, and are refreshed after
  * all of them have failed.
  *
- * For a whole file with a store digest, the worker withholds the last block and closes the connection if the digest
- * does not match. That failure goes to the caller and is not retried on another worker.
+ * A whole read of a file with a digest never completes with bytes that the digest has not covered (`read-cursor.ts`).
  */
 
 import type { WorkerAddress } from "../base/cluster.ts";
@@ -15,7 +14,8 @@ import { OriginFailures } from "../base/origin-failures.ts";
 import type { Place } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import { smallReadBytesMax } from "../rpc/worker-service.ts";
-import type { ByteSink, DataPort } from "./data-port.ts";
+import type { ByteSink, DataPort, DataRange } from "./data-port.ts";
+import { ReadCursor } from "./read-cursor.ts";
 import { chooseWorkers } from "./worker-choice.ts";
 import type { WorkerHealth } from "./worker-health.ts";
 
@@ -58,97 +58,48 @@ const roundPauseMaxMs = 2000;
 export class FileSource {
   readonly file: FileDescriptor;
   readonly #parts: FileSourceParts;
-  #locations: FileLocations;
+  readonly #known: KnownLocations;
 
   constructor(parts: FileSourceParts) {
     this.file = parts.file;
     this.#parts = parts;
-    this.#locations = parts.locations;
+    this.#known = { locations: parts.locations };
   }
 
   /** Yields bytes in order. A chunk is valid until the next one is requested. The range must lie within the file. */
   async *stream(range: ByteRange): AsyncGenerator<Uint8Array, void, undefined> {
-    const { file, dataPort } = { file: this.file, dataPort: this.#parts.dataPort };
-    const end = range.position + range.length;
-    const whole = range.position === 0 && end === file.sizeBytes;
-    let offset = range.position;
+    const cursor = new ReadCursor(this.file, range.position, range.length);
     const attempts = this.#attempts(range);
-    while (offset < end) {
-      const worker = await attempts.next();
+    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end; ) {
+      worker ??= attempts.queued() ?? (await nextWorker(attempts, cursor));
       try {
-        const { ticket } = this.#locations;
-        const rest = { address: worker.data, file, position: offset, length: end - offset, ticket };
-        for await (const chunk of dataPort.stream({ ...rest, signal: range.signal })) {
-          if (chunk.length > end - offset) {
-            throw new HeadpondError("corrupt", `worker ${worker.id} sent more of ${file.path} than was requested`);
-          }
-          offset += chunk.length;
+        for await (const chunk of this.#parts.dataPort.stream(this.#rest(worker, cursor, range))) {
+          const fresh = cursor.take(chunk);
+          if (fresh.length === 0) continue;
           attempts.progress(worker);
-          yield chunk;
+          yield fresh;
         }
-        if (offset < end) {
-          throw new HeadpondError("unavailable", `worker ${worker.id} ended ${file.path} at ${offset} of ${end} bytes`);
-        }
+        this.#requireEnd(worker, cursor);
       } catch (error) {
-        if (whole && this.#isHeldBack(offset)) throw this.#heldBack(worker, error);
-        attempts.failed(worker, error);
+        worker = afterFailure(attempts, cursor, worker, error);
       }
     }
   }
 
   /** Like `stream`, but writes to `sink`, which may take local data as file ranges. Rethrows the sink's errors. */
   async send(range: ByteRange, sink: ByteSink): Promise<void> {
-    const { file } = this;
-    const end = range.position + range.length;
-    const whole = range.position === 0 && end === file.sizeBytes;
-    let offset = range.position;
+    const cursor = new ReadCursor(this.file, range.position, range.length);
     const attempts = this.#attempts(range);
-    while (offset < end) {
-      const worker = await attempts.next();
-      // A sink failure is final: another worker would not help.
-      let sinkFailure: { readonly error: unknown } | undefined;
-      const failed = (error: unknown): never => {
-        sinkFailure ??= { error };
-        throw error;
-      };
-      const counted =
-        (give: ByteSink["write"]): ByteSink["write"] =>
-        (bytes) => {
-          offset += bytes.length;
-          attempts.progress(worker);
-          return give(bytes).catch(failed);
-        };
-      const counting: ByteSink = {
-        write: counted((bytes) => sink.write(bytes)),
-        ...(sink.sendShared === undefined ? {} : { sendShared: counted(sink.sendShared) }),
-        ...(sink.sendFile === undefined
-          ? {}
-          : {
-              sendFile: async (part, onSent) => {
-                const sent = await sink.sendFile?.(part, onSent).catch(failed);
-                offset += sent ?? 0;
-                attempts.progress(worker);
-                return sent ?? 0;
-              },
-            }),
-      };
+    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end; ) {
+      worker ??= attempts.queued() ?? (await nextWorker(attempts, cursor));
+      const counting = new CountingSink(sink, cursor, attempts, worker);
       try {
-        const { ticket } = this.#locations;
-        const rest = {
-          address: worker.data,
-          file,
-          position: offset,
-          length: end - offset,
-          ticket,
-          signal: range.signal,
-        };
-        await this.#parts.dataPort.send(rest, counting);
-        if (offset === end) return;
-        throw new HeadpondError("unavailable", `worker ${worker.id} ended ${file.path} at ${offset} of ${end} bytes`);
+        await this.#parts.dataPort.send(this.#rest(worker, cursor, range), counting);
+        this.#requireEnd(worker, cursor);
       } catch (error) {
-        if (sinkFailure !== undefined) throw sinkFailure.error;
-        if (whole && this.#isHeldBack(offset)) throw this.#heldBack(worker, error);
-        attempts.failed(worker, error);
+        // Another worker would not help a sink that has failed.
+        if (counting.failure !== undefined) throw counting.failure.error;
+        worker = afterFailure(attempts, cursor, worker, error);
       }
     }
   }
@@ -166,7 +117,7 @@ export class FileSource {
           file: this.file,
           position,
           length,
-          ticket: this.#locations.ticket,
+          ticket: this.#known.locations.ticket,
           signal,
         });
         if (bytes.length !== length) {
@@ -180,42 +131,113 @@ export class FileSource {
     }
   }
 
-  /** Whether a failure at `offset` may mean that the worker withheld the last block after a digest mismatch. */
-  #isHeldBack(offset: number): boolean {
-    const { digest, sizeBytes, blockSizeBytes } = this.file;
-    if (digest === undefined || offset === 0) return false;
-    const lastBlock = Math.floor((sizeBytes - 1) / blockSizeBytes) * blockSizeBytes;
-    return offset >= lastBlock;
+  #rest(worker: WorkerAddress, { position, end, check }: ReadCursor, { signal }: ByteRange): DataRange {
+    const { ticket } = this.#known.locations;
+    return { address: worker.data, file: this.file, position, length: end - position, ticket, signal, check };
   }
 
-  #heldBack(worker: WorkerAddress, cause: unknown): HeadpondError {
-    const message = `worker ${worker.id} did not release the last block of ${this.file.path}: read again`;
-    return new HeadpondError("unavailable", message, { cause, details: { heldBack: true } });
+  #requireEnd(worker: WorkerAddress, { offset, end }: ReadCursor): void {
+    if (offset === end) return;
+    throw new HeadpondError("unavailable", `worker ${worker.id} ended ${this.file.path} at ${offset} of ${end} bytes`);
   }
 
   #attempts(range: ByteRange): Attempts {
-    return new Attempts({
-      ...this.#parts,
-      signal: range.signal,
-      patienceMs: range.patienceMs ?? this.#parts.patienceMs ?? idleTimeoutMsDefault,
-      locations: () => this.#locations,
-      relocate: async () => {
-        this.#locations = await this.#parts.locate(range.signal);
-      },
-    });
+    return new Attempts(this.#parts, this.#known, range);
   }
 }
 
-type AttemptsParts = Pick<FileSourceParts, "file" | "gone" | "health" | "clock" | "place" | "preferred"> & {
-  readonly signal: AbortSignal | undefined;
-  readonly patienceMs: number;
-  readonly locations: () => FileLocations;
-  readonly relocate: () => Promise<void>;
-};
+function nextWorker(attempts: Attempts, cursor: ReadCursor): Promise<WorkerAddress> {
+  return attempts.next().catch((error: unknown) => {
+    throw cursor.failure(error);
+  });
+}
+
+/** Returns the worker if it should be asked again. Throws if the read cannot continue. */
+function afterFailure(
+  attempts: Attempts,
+  cursor: ReadCursor,
+  worker: WorkerAddress,
+  error: unknown,
+): WorkerAddress | undefined {
+  attempts.throwIfAborted();
+  if (cursor.interrupted(error)) return worker;
+  try {
+    attempts.failed(worker, error);
+  } catch (final) {
+    throw cursor.failure(final);
+  }
+  return undefined;
+}
+
+/** Passes the bytes of one attempt to a sink, and advances the cursor. */
+class CountingSink implements ByteSink {
+  /** The first error of the sink itself. */
+  failure: { readonly error: unknown } | undefined;
+  readonly sendFile?: NonNullable<ByteSink["sendFile"]>;
+  readonly sendShared?: NonNullable<ByteSink["sendShared"]>;
+  readonly #sink: ByteSink;
+  readonly #cursor: ReadCursor;
+  readonly #attempts: Attempts;
+  readonly #worker: WorkerAddress;
+  /** Pieces that follow a rejected one must not reach the sink. */
+  #rejection: Promise<never> | undefined;
+
+  constructor(sink: ByteSink, cursor: ReadCursor, attempts: Attempts, worker: WorkerAddress) {
+    this.#sink = sink;
+    this.#cursor = cursor;
+    this.#attempts = attempts;
+    this.#worker = worker;
+    if (cursor.isReplay) return;
+    const { sendFile, sendShared } = sink;
+    if (sendShared !== undefined) {
+      this.sendShared = (bytes) => {
+        this.#count(bytes.length);
+        return sendShared.call(sink, bytes).catch(this.#failed);
+      };
+    }
+    if (sendFile !== undefined) {
+      this.sendFile = async (part, onSent) => {
+        const sent = await sendFile.call(sink, part, onSent).catch(this.#failed);
+        this.#count(sent);
+        return sent;
+      };
+    }
+  }
+
+  write(bytes: Uint8Array): Promise<void> {
+    if (this.#rejection !== undefined) return this.#rejection;
+    let fresh: Uint8Array;
+    try {
+      fresh = this.#cursor.take(bytes);
+    } catch (error) {
+      this.#rejection = Promise.reject(error as Error);
+      return this.#rejection;
+    }
+    if (fresh.length === 0) return Promise.resolve();
+    this.#attempts.progress(this.#worker);
+    return this.#sink.write(fresh).catch(this.#failed);
+  }
+
+  #count(bytes: number): void {
+    this.#cursor.advance(bytes);
+    this.#attempts.progress(this.#worker);
+  }
+
+  readonly #failed = (error: unknown): never => {
+    this.failure ??= { error };
+    throw error;
+  };
+}
+
+/** The latest locations of a file, shared by its reads. */
+type KnownLocations = { locations: FileLocations };
 
 /** Worker order for one read: each worker once per round, then backoff and fresh locations, until the timeout. */
 class Attempts {
-  readonly #parts: AttemptsParts;
+  readonly #parts: FileSourceParts;
+  readonly #known: KnownLocations;
+  readonly #signal: AbortSignal | undefined;
+  readonly #idleTimeoutMs: number;
   #queue: WorkerAddress[];
   /** Only the preferred worker is queued so far. Most reads need no other, so ranking is deferred. */
   #isPreferredOnly: boolean;
@@ -227,18 +249,30 @@ class Attempts {
   #goneBefore = false;
   readonly #originFailures = new OriginFailures();
 
-  constructor(parts: AttemptsParts) {
+  constructor(parts: FileSourceParts, known: KnownLocations, range: ByteRange) {
     this.#parts = parts;
+    this.#known = known;
+    this.#signal = range.signal;
+    this.#idleTimeoutMs = range.patienceMs ?? parts.patienceMs ?? idleTimeoutMsDefault;
     const { preferred, health } = parts;
     this.#isPreferredOnly = preferred !== undefined && !health.isAvoided(preferred.id);
     this.#queue = preferred !== undefined && this.#isPreferredOnly ? [preferred] : this.#choose();
-    this.#deadlineMs = parts.clock.monotonicMs() + parts.patienceMs;
+    this.#deadlineMs = parts.clock.monotonicMs() + this.#idleTimeoutMs;
+  }
+
+  throwIfAborted(): void {
+    if (this.#signal?.aborted === true) throw cancellation(this.#signal);
+  }
+
+  /** The next worker, if there is one without waiting. */
+  queued(): WorkerAddress | undefined {
+    this.throwIfAborted();
+    return this.#queue.shift();
   }
 
   async next(): Promise<WorkerAddress> {
     for (;;) {
-      if (this.#parts.signal?.aborted === true) throw cancellation(this.#parts.signal);
-      const worker = this.#queue.shift();
+      const worker = this.queued();
       if (worker !== undefined) return worker;
       if (this.#isPreferredOnly) {
         this.#isPreferredOnly = false;
@@ -248,7 +282,7 @@ class Attempts {
   }
 
   progress(worker: WorkerAddress): void {
-    this.#deadlineMs = this.#parts.clock.monotonicMs() + this.#parts.patienceMs;
+    this.#deadlineMs = this.#parts.clock.monotonicMs() + this.#idleTimeoutMs;
     this.#pauseMs = roundPauseFirstMs;
     this.#goneBefore = false;
     this.#originFailures.reset();
@@ -257,7 +291,7 @@ class Attempts {
 
   /** Records the error, or throws it if another worker would not help. */
   failed(worker: WorkerAddress, error: unknown): void {
-    if (this.#parts.signal?.aborted === true) throw cancellation(this.#parts.signal);
+    this.throwIfAborted();
     const failure = toHeadpondError(error);
     // Every worker would reject this ticket. The next round gets a new one.
     if (isExpiredTicket(failure)) {
@@ -275,7 +309,8 @@ class Attempts {
   }
 
   async #nextRound(): Promise<void> {
-    const { clock, signal, file } = this.#parts;
+    const { clock, file } = this.#parts;
+    const signal = this.#signal;
     const errors = this.#errors;
     this.#errors = [];
     const allGone = errors.length > 0 && errors.every(isGone);
@@ -289,7 +324,7 @@ class Attempts {
     const isWithoutTicket = errors.some(isExpiredTicket) && this.#pauseMs <= roundPauseFirstMs * 2;
     if (!allGone && !isWithoutTicket && errors.length > 0) await clock.sleep(pauseMs, signal).catch(() => {});
     try {
-      await this.#parts.relocate();
+      this.#known.locations = await this.#parts.locate(signal);
     } catch (error) {
       // Without a master, retry the known workers. A version that the master does not know is gone.
       if (isHeadpondError(error, "denied", "unauthenticated")) throw error;
@@ -318,7 +353,7 @@ class Attempts {
 
   #choose(): WorkerAddress[] {
     const { file, place, preferred, health } = this.#parts;
-    const { holders, workers } = this.#parts.locations();
+    const { holders, workers } = this.#known.locations;
     const others = workers.filter((worker) => worker.id !== preferred?.id);
     return [
       ...chooseWorkers({

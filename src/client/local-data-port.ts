@@ -5,6 +5,7 @@
 
 import { toHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
+import type { DigestCheck } from "../rpc/worker-service.ts";
 import {
   asGone,
   type ByteSink,
@@ -19,7 +20,12 @@ import { Handover } from "./handover.ts";
 export type LocalReader = {
   read(
     file: FileDescriptor,
-    request: { readonly position: number; readonly length: number; readonly signal?: AbortSignal },
+    request: {
+      readonly position: number;
+      readonly length: number;
+      readonly signal?: AbortSignal | undefined;
+      readonly check?: DigestCheck | undefined;
+    },
     sink: ByteSink,
   ): Promise<void>;
 };
@@ -41,9 +47,8 @@ export class LocalDataPort implements DataPort {
 
   async send(range: DataRange, sink: ByteSink): Promise<void> {
     if (range.address !== this.#address) return this.#others.send(range, sink);
-    const { file, position, length, signal } = range;
     try {
-      await this.#reader.read(file, { position, length, ...(signal === undefined ? {} : { signal }) }, sink);
+      await this.#reader.read(range.file, range, sink);
     } catch (error) {
       throw asGone(toHeadpondError(error));
     }
@@ -51,15 +56,14 @@ export class LocalDataPort implements DataPort {
 
   async read(range: DataRange): Promise<Uint8Array> {
     if (range.address !== this.#address) return this.#others.read(range);
-    const { file, position, length, signal } = range;
-    const bytes = new Uint8Array(length);
+    const bytes = new Uint8Array(range.length);
     let filled = 0;
     const write = async (chunk: Uint8Array): Promise<void> => {
       bytes.set(chunk, filled);
       filled += chunk.length;
     };
     try {
-      await this.#reader.read(file, { position, length, ...(signal === undefined ? {} : { signal }) }, { write });
+      await this.#reader.read(range.file, range, { write });
     } catch (error) {
       throw asGone(toHeadpondError(error));
     }
@@ -77,12 +81,12 @@ export class LocalDataPort implements DataPort {
   }
 
   async *#stream(range: DataRange): AsyncGenerator<Uint8Array, void, undefined> {
-    const { file, position, length, signal } = range;
+    const { file, position, length, signal, check } = range;
     const stop = new AbortController();
     const stopped = signal === undefined ? stop.signal : AbortSignal.any([signal, stop.signal]);
     const handover = new Handover();
     const done = this.#reader
-      .read(file, { position, length, signal: stopped }, { write: (chunk) => handover.give(chunk) })
+      .read(file, { position, length, signal: stopped, check }, { write: (chunk) => handover.give(chunk) })
       .then(
         () => handover.end(),
         (error: unknown) => handover.fail(error),

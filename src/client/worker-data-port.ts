@@ -14,7 +14,7 @@ import type { Logger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import { RpcClient } from "../rpc/client.ts";
-import { awaitsHeader, workerService } from "../rpc/worker-service.ts";
+import { awaitsHeader, digestStateHeader, workerService } from "../rpc/worker-service.ts";
 import {
   asGone,
   type ByteSink,
@@ -64,7 +64,7 @@ export class WorkerDataPort implements DataPort {
   }
 
   async *stream(range: DataRange): AsyncGenerator<Uint8Array, void, undefined> {
-    const { address, file, position, length, ticket, signal } = range;
+    const { address, file, position, length, ticket, signal, check } = range;
     const { id } = file;
     // A request without a range makes the worker verify the store's digest at the end of the file.
     const whole = position === 0 && length === file.sizeBytes;
@@ -73,7 +73,11 @@ export class WorkerDataPort implements DataPort {
       this.#http.request({
         method: "GET",
         url: `http://${address}/v1/files/${id}`,
-        headers: { ...(whole ? {} : { range: `bytes=${position}-${last}` }), ...ticketHeaders(ticket) },
+        headers: {
+          ...(whole ? {} : { range: `bytes=${position}-${last}` }),
+          ...(check === undefined ? {} : { [digestStateHeader]: "1" }),
+          ...ticketHeaders(ticket),
+        },
         signal,
         connectTimeoutMs,
         idleTimeoutMs,
@@ -90,6 +94,13 @@ export class WorkerDataPort implements DataPort {
         "corrupt",
         `worker ${address} returned ${answer} to a request for ${length} bytes of ${id}`,
       );
+    }
+    try {
+      const state = response.headers[digestStateHeader];
+      await check?.begin(state === "verified" || state === "pending" ? state : "unknown");
+    } catch (error) {
+      response.destroy();
+      throw error;
     }
     const handover = new Handover();
     const done = response

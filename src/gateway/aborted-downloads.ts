@@ -26,7 +26,7 @@ export class AbortedDownloads {
     this.#refusals = new BoundedMap({ entriesMax: versionsMax, expiry });
   }
 
-  /** Records a failed response if the worker withheld the last block. Ignores other errors. */
+  /** Records a failed response whose bytes may not match the file's digest. Ignores other errors. */
   note({ id }: FileDescriptor, error: unknown): void {
     if (!isHeadpondError(error) || error.details?.["heldBack"] !== true) return;
     // A worker that died at that moment looks the same. Only a mismatch proves that the content is wrong.

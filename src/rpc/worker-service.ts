@@ -3,7 +3,8 @@
  * RPC for small reads and leases (this service), and HTTP/1.1 for bulk data.
  *
  * - `GET|HEAD /v1/files/<fileVersionId>` with `Range`: verified bytes for readers, with `ETag: "<fileVersionId>"`.
- *   `404`: unknown version. `410`: its content is gone. `429` with `Retry-After`: busy.
+ *   `404`: unknown version. `410`: its content is gone. `429` with `Retry-After`: busy. A request with the
+ *   header `x-headpond-digest` gets the `DigestState` of the worker's copy in that header (docs/formats/blocks.md).
  * - `GET /v1/blocks/<fileVersionId>/<blockIndex>?workers=<version>&by=<workerId>`, for peers: streams the unverified
  *   block as it arrives. The checksum follows the bytes with `tail=1`; otherwise it is in the trailer
  *   `x-headpond-xxh64`, or in that header if already known (docs/formats/blocks.md). `409`: this worker neither has the
@@ -52,6 +53,21 @@ import {
 import { LogLevelChange, LogLevelStatus, NodeReport } from "./diagnostics-schemas.ts";
 import { bytes, service, unary } from "./method.ts";
 
+/** Whether a worker's copy of a file has matched the file's digest. `unknown`: the worker is older than 0.4.0. */
+export type DigestState = "verified" | "pending" | "unknown";
+
+/** Receives what a client needs to continue a whole read elsewhere without skipping the digest check. */
+export type DigestCheck = {
+  /**
+   * Called before the first byte, and awaited. After `verified`, every byte of the response comes from a copy that has
+   * matched. `isInProcess`: after `pending`, `block` will be called.
+   */
+  begin(state: DigestState, isInProcess?: boolean): Promise<void> | undefined;
+  /** The xxh64 of a whole block, before bytes of it are sent. */
+  block(index: number, checksum: Uint8Array): void;
+};
+
+export const digestStateHeader = "x-headpond-digest";
 export const awaitsHeader = "x-headpond-awaits";
 export const checksumHeader = "x-headpond-xxh64";
 /** The parameter requests the checksum after the bytes; the header confirms it. */

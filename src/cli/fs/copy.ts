@@ -132,7 +132,7 @@ class Copy {
     for await (const { path, kind, sizeBytes } of this.#tree(status)) {
       const local = path === status.path ? target : join(target, relativePath(path, from));
       if (kind === "directory") yield { sizeBytes: 0, run: () => mkdir(local, { recursive: true }) };
-      else yield { sizeBytes, run: () => this.#downloadFile(path, local) };
+      else yield { sizeBytes, run: () => this.#downloadVerified(path, local) };
     }
   }
 
@@ -141,6 +141,18 @@ class Copy {
     yield root;
     if (root.kind === "directory")
       yield* this.#client.list(root.path, { recursive: true, signal: this.#context.signal });
+  }
+
+  /** Starts again once after a digest mismatch, because the worker then fetches a new copy. */
+  async #downloadVerified(from: Path, to: string): Promise<void> {
+    const bytesBefore = this.#bytes;
+    try {
+      await this.#downloadFile(from, to);
+    } catch (error) {
+      if (!isHeadpondError(error, "corrupt") || error.details?.["heldBack"] !== true) throw error;
+      this.#bytes = bytesBefore;
+      await this.#downloadFile(from, to);
+    }
   }
 
   async #downloadFile(from: Path, to: string): Promise<void> {

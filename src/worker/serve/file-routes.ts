@@ -7,6 +7,7 @@ import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
+import { type DigestCheck, digestStateHeader } from "../../rpc/worker-service.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
 import type { ByteSink, Reader } from "./reader.ts";
@@ -105,12 +106,18 @@ export class FileRoutes {
         },
         ...response.pastThisThread(this.#sender, begin),
       };
-      await this.#reader.read(file, { ...range, signal: request.signal }, sink);
+      const check = request.headers[digestStateHeader] === undefined ? undefined : stateInHeader(response);
+      await this.#reader.read(file, { ...range, signal: request.signal, check }, sink);
       response.end();
     } finally {
       this.#streams--;
     }
   }
+}
+
+/** A remote client computes the block checksums itself. */
+function stateInHeader(response: HttpResponse): DigestCheck {
+  return { begin: (state) => void response.set({ [digestStateHeader]: state }), block: () => {} };
 }
 
 /** Follows the error table, except that permanently lost content is `410`, not a failed precondition. */

@@ -13,6 +13,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { isShared } from "../../io/system/shared-buffers.ts";
+import type { DigestCheck } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -68,7 +69,9 @@ export type FileRange = { readonly descriptor: number; readonly position: number
 export type ReadRequest = {
   readonly position: number;
   readonly length: number;
-  readonly signal?: AbortSignal;
+  readonly signal?: AbortSignal | undefined;
+  /** Given by a client that can continue a whole read in another request. */
+  readonly check?: DigestCheck | undefined;
 };
 
 export type ReaderDependencies = {
@@ -115,7 +118,9 @@ export class Reader {
         return;
       } catch (error) {
         const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
-        if (!directoryFailed || reopens >= reopensMax) throw error;
+        // The digest check of another copy would not cover the bytes that were already sent.
+        const isChecked = descriptor.digest !== undefined && (isWhole || request.check !== undefined);
+        if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) throw error;
       } finally {
         file.release();
       }
@@ -124,7 +129,7 @@ export class Reader {
 
   async #pump(
     file: CachedFile,
-    { position, length, signal }: ReadRequest,
+    { position, length, signal, check }: ReadRequest,
     isWhole: boolean,
     from: number,
     sink: ByteSink,
@@ -139,8 +144,10 @@ export class Reader {
     if (!isWhole && digests.hasFailed(file)) await digests.verify(file, signal);
     // A pass-through file is hashed as it streams, which is impossible from the middle.
     const passing = isWhole && file.isPassing ? digests.follow(file) : undefined;
-    if (passing !== undefined && from > 0) throw noSpaceMidRead(file);
     const throwIfMismatched = isWhole && passing === undefined ? digests.watch(file) : undefined;
+    const wasVerified = check !== undefined && !digests.isPending(file);
+    const checksumsTo = wasVerified ? undefined : check;
+    if (check !== undefined) await check.begin(wasVerified ? "verified" : "pending", true);
     let passed = false;
     const first = Math.floor(from / blockSizeBytes);
     const last = Math.ceil(end / blockSizeBytes);
@@ -161,7 +168,9 @@ export class Reader {
         const window = bulk.isScheduled() ? 1 : ahead.atOnce;
         prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, window, missed);
         const isLast = isWhole && blockEnd === end;
-        if (isLast && passing === undefined && digests.isPending(file)) await digests.verify(file, signal);
+        // A verified file is pending again after a damaged block was dropped.
+        if ((isLast || wasVerified) && passing === undefined && digests.isPending(file))
+          await digests.verify(file, signal);
         throwIfMismatched?.();
         if (isLast && passing !== undefined && !passed) {
           await this.#sum(file, block, at, blockEnd, passing, spare, signal);
@@ -175,6 +184,9 @@ export class Reader {
             const next = Math.max(prefetched, lastOnDisk);
             prefetched = this.#prefetch(file, next, lastOnDisk, end, window, missed);
             await pieces.all();
+            for (let each = block; checksumsTo !== undefined && each <= lastOnDisk; each++) {
+              this.#report(file, each, checksumsTo);
+            }
             const sent = pieces.hasFailed ? 0 : await this.#sendFile(file, at, onDisk, sink.sendFile, missed);
             at += sent;
             onSent(at);
@@ -183,6 +195,11 @@ export class Reader {
         }
         if (pieces.count >= limits.piecesMax) await pieces.fewerThan(limits.piecesMax);
         const piece = await this.#take(file, block, at, blockEnd, spare, signal, sink);
+        if (wasVerified && digests.isPending(file)) {
+          piece.giveBack();
+          continue;
+        }
+        if (checksumsTo !== undefined) this.#report(file, block, checksumsTo);
         if (!passed) passing?.update(piece.bytes);
         this.#count(file, at, piece.bytes.length, missed);
         at += piece.bytes.length;
@@ -194,6 +211,11 @@ export class Reader {
       await pieces.all();
     }
     pieces.throwIfFailed();
+  }
+
+  #report(file: CachedFile, block: BlockIndex, check: DigestCheck): void {
+    const checksum = file.has(block) ? file.checksum(block) : this.#deps.fetcher.current(file, block)?.checksum;
+    if (checksum !== undefined) check.block(block, checksum);
   }
 
   /** Resolves when the next piece may follow. */
@@ -343,9 +365,4 @@ export class Reader {
 /** The sink's threaded send function, if it can send these bytes. */
 function threadFor(bytes: Uint8Array | undefined, sink: ByteSink | undefined): ByteSink["sendShared"] {
   return bytes !== undefined && isShared(bytes) ? sink?.sendShared : undefined;
-}
-
-function noSpaceMidRead(file: CachedFile): HeadpondError {
-  const message = `${file.descriptor.path}: its cache directory failed, and no other has space: retry the read`;
-  return new HeadpondError("unavailable", message);
 }
