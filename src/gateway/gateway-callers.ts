@@ -228,7 +228,8 @@ export class GatewayCaller implements Rights {
   }
 
   /** Declares the only permission that a request needs, so that it survives the loss of any other. */
-  declare(request: Pick<HttpRequest, "caller">, right: Right, path: Path): void {
+  declare(request: Pick<HttpRequest, "caller" | "read">, right: Right, path: Path): void {
+    if (request.read !== undefined) request.read.path = path;
     // An alias has the permissions of its target.
     if (!mayHaveAlias(path) && this.mayDo(right, path)) this.#shared.running.declare(request, { right, path });
   }

@@ -1,9 +1,10 @@
-/** Metrics middleware for gateways: requests by outcome, and the time until the response begins. */
+/** Middleware for gateways: counts requests by outcome, times them, and registers reads so that their waits are seen. */
 
 import { errorTable, toHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 import type { HttpHandler } from "../io/http/server.ts";
 import type { Metrics } from "../io/metrics.ts";
+import type { ReadWaits } from "../io/read-waits.ts";
 
 const operations = ["read", "write"] as const;
 const results = ["ok", "client_error", "unavailable", "server_error", "aborted"] as const;
@@ -12,7 +13,11 @@ const firstByteBuckets = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10, 60];
 type Result = (typeof results)[number];
 
 /** Registers the metrics, and returns the function that wraps each gateway's handler. */
-export function gatewayMetrics(metrics: Metrics, clock: Clock): (gateway: string, handler: HttpHandler) => HttpHandler {
+export function gatewayMetrics(
+  metrics: Metrics,
+  clock: Clock,
+  waits?: Pick<ReadWaits, "begin">,
+): (gateway: string, handler: HttpHandler) => HttpHandler {
   const count = metrics.counter(
     "headpond_gateway_requests_total",
     "Requests to a gateway. `result` is `ok`, `client_error` (4xx), `unavailable` (429, 503), `server_error` (other 5xx, or a failure in the body) or `aborted` by the client.",
@@ -29,6 +34,8 @@ export function gatewayMetrics(metrics: Metrics, clock: Clock): (gateway: string
     for (const operation of operations) for (const result of results) count(0, { gateway, operation, result });
     return async (request, response) => {
       const startMs = clock.monotonicMs();
+      const operation = request.method === "GET" || request.method === "HEAD" ? "read" : "write";
+      if (operation === "read") request.read = waits?.begin(gateway, request);
       let result: Result = "server_error";
       try {
         await handler(request, response);
@@ -38,7 +45,7 @@ export function gatewayMetrics(metrics: Metrics, clock: Clock): (gateway: string
         if (toHeadpondError(error).code === "cancelled") result = "aborted";
         throw error;
       } finally {
-        const operation = request.method === "GET" || request.method === "HEAD" ? "read" : "write";
+        request.read?.end(request.read.error !== undefined || result === "unavailable" || result === "server_error");
         count(1, { gateway, operation, result });
         observe(((response.headMs ?? clock.monotonicMs()) - startMs) / 1000, { gateway, operation });
       }

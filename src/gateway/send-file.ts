@@ -64,7 +64,7 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
     ...response.pastThisThread(sender, begin),
   };
   try {
-    const sending = file.sendTo(sink, {
+    const sending = file.sendTo(request.read?.follow(file.descriptor, position, sink) ?? sink, {
       position,
       length,
       signal: limit?.signal ?? request.signal,
@@ -75,6 +75,7 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
     response.end();
   } catch (error) {
     late?.clear();
+    if (request.read !== undefined) request.read.error = error;
     body.refused.note(file.descriptor, error);
     limit?.stop(new HeadpondError("cancelled", `${file.descriptor.path}: the response ended early`));
     throw error;

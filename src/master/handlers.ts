@@ -105,6 +105,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       await orders.requireSettled();
       return await current(handler)(request, context);
     });
+  const whyOnLeader: Handlers<MasterMethods>["why"] = settled(async (request) => ({
+    waits: await services.waits.why(request),
+  }));
   const diagnostics = (): Diagnostics => {
     if (services.diagnostics === undefined) throw new HeadpondError("unsupported", "this master has no diagnostics");
     return services.diagnostics;
@@ -188,7 +191,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       return { models: await services.summaries.of(request) };
     },
     activity: () => services.activity.read(),
-    why: settled(async (request) => ({ waits: await services.waits.why(request) })),
+    why: (request, context) => {
+      const waits = services.waits.withoutLeader(request);
+      return waits === undefined ? whyOnLeader(request, context) : { waits };
+    },
 
     leases: settled((request) => services.leases.list(request)),
     prepareLease: leader((request) => services.leases.prepare(request)),

@@ -48,7 +48,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
   worker: [
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
-    ...["verify", "masters", "loads", "writes", "bench", "serve"],
+    ...["verify", "masters", "loads", "writes", "bench", "waits", "serve"],
   ],
   client: ["api"],
   gateway: ["hub", "s3", "fuse"],

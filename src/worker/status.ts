@@ -6,6 +6,7 @@ import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
 import type { Place } from "../base/place.ts";
 import type { StagedUploads } from "../base/staged-uploads.ts";
+import { waitLimits } from "../base/status/waits.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";
@@ -21,6 +22,8 @@ import type { Pace } from "./peers/pace.ts";
 import type { DataServer } from "./serve/data-server.ts";
 import type { DamageLog } from "./verify/damage-log.ts";
 import type { FileDigests } from "./verify/file-digest.ts";
+import type { ReadCauses } from "./waits/causes.ts";
+import type { WaitingReaders } from "./waits/waiting-readers.ts";
 
 export type WorkerReport = CacheUsage & {
   readonly id: WorkerId;
@@ -69,6 +72,8 @@ export type WorkerStatusDependencies = {
   readonly server: DataServer;
   readonly metrics: WorkerMetrics;
   readonly bottleneck: Bottleneck | undefined;
+  readonly causes: Pick<ReadCauses, "slowPeer">;
+  readonly readers: Pick<WaitingReaders, "list">;
   readonly tls: MutualTls | undefined;
 };
 
@@ -135,6 +140,8 @@ export class WorkerStatus implements WorkerView {
     const { cache, files, fetcher, loads, metrics, prices } = this.#deps;
     const { usedBytes, capacityBytes } = cache.usage();
     const limit = this.#deps.bottleneck?.limit();
+    const readers = this.#deps.readers.list().slice(0, waitLimits.readersReportedMax);
+    const slowPeer = this.#deps.causes.slowPeer(loads.activeVersions());
     const arriving = [...fetcher.arrivingBytes()].map(([id, bytes]) => ({ id, bytes }));
     return {
       usedBytes,
@@ -151,6 +158,8 @@ export class WorkerStatus implements WorkerView {
       ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,
       ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
+      ...(readers.length === 0 ? {} : { readers }),
+      ...(slowPeer === undefined ? {} : { slowPeer }),
     };
   }
 

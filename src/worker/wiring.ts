@@ -18,6 +18,7 @@ import { HttpServer } from "../io/http/server.ts";
 import type { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
+import { ReadWaits } from "../io/read-waits.ts";
 import { hashOnThread } from "../io/ring/writer.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
@@ -82,6 +83,8 @@ import { DamageLog } from "./verify/damage-log.ts";
 import { FileDigests } from "./verify/file-digest.ts";
 import { PeerDigests } from "./verify/peer-digests.ts";
 import { ReadAhead } from "./verify/read-ahead.ts";
+import { ReadCauses, ReadFailures } from "./waits/causes.ts";
+import { addWaitingReaderMetrics, WaitingReaders } from "./waits/waiting-readers.ts";
 import { ChainReplication } from "./writes/chain-replication.ts";
 import { OfferedCopies } from "./writes/offered-copies.ts";
 import { WorkerStorageWrites } from "./writes/worker-storage-writes.ts";
@@ -167,6 +170,7 @@ type Peering = ReturnType<typeof makePeering>;
 type Masters = ReturnType<typeof makeMasters>;
 type Origin = ReturnType<typeof makeOrigin>;
 type Fetching = ReturnType<typeof makeFetching>;
+type Waiting = ReturnType<typeof makeWaiting>;
 /** The groups that fetching and serving build on. */
 type Cluster = { readonly peering: Peering; readonly masters: Masters; readonly origin: Origin };
 
@@ -180,7 +184,9 @@ export function makeWorker(given: Given) {
   const peering = makePeering(given, metrics, links);
   const origin = makeOrigin(given, metrics, masters);
   const fetching = makeFetching(given, metrics, { peering, masters, origin });
-  const serving = makeServing(given, metrics, { peering, masters, origin }, fetching);
+  const bottleneck = makeBottleneck(given, metrics, fetching.fetcher);
+  const waiting = makeWaiting(given, { peering, masters, origin }, fetching, bottleneck);
+  const serving = makeServing(given, metrics, { peering, masters, origin }, fetching, waiting);
   const { members, pace } = peering;
   const { fetcher, digests, scrub, loads } = fetching;
   const { server } = serving;
@@ -202,7 +208,9 @@ export function makeWorker(given: Given) {
     loads,
     server,
     metrics,
-    bottleneck: makeBottleneck(given, metrics, fetcher),
+    bottleneck,
+    causes: waiting.causes,
+    readers: waiting.readers,
     tls,
   });
   status.labels = given.labels ?? {};
@@ -222,7 +230,8 @@ export function makeWorker(given: Given) {
   });
   listenToCache(cache, { links, stores: origin.stores, fetcher, digests, scrub, files, damage, metrics });
   addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, threads, access: given.access });
-  return { masters, peering, origin, fetching, serving, status, http };
+  addWaitingReaderMetrics(given.metrics, waiting.readers);
+  return { masters, peering, origin, fetching, waiting, serving, status, http };
 }
 
 /** Links to the masters, and the state that they push. */
@@ -336,6 +345,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
   const { stores, origins, egress, egressReports, allowances } = origin;
   const { threads } = given;
   const buffers = makeBuffers(given);
+  const failures = new ReadFailures(clock);
   const claims = new Claims({
     clock,
     logger,
@@ -394,6 +404,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       onUnused: ({ file: { descriptor } }, bytes) => {
         egress.moved({ file: descriptor, from: stores.spot(descriptor.mountId), store: true, bytes });
       },
+      onFailure: ({ file }, error) => failures.note(file.id, error),
       hasMaster: () => links.attached().length > 0,
       nameOf: (mountId) => stores.path(mountId),
       onRestarted: ({ file }) => metrics.readRestarted(stores.path(file.descriptor.mountId)),
@@ -489,7 +500,20 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       if (outcome.ok) readAhead.add(cache.get(outcome.id));
     },
   });
-  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads, scheduler };
+  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads, scheduler, failures };
+}
+
+/** Finds the reads that wait, and why. */
+function makeWaiting(given: Given, cluster: Cluster, fetching: Fetching, bottleneck: Bottleneck | undefined) {
+  const { clock, cache, hubRoot } = given;
+  const { members, control: http } = cluster.peering;
+  const { fetcher, digests, failures } = fetching;
+  const { origins } = cluster.origin;
+  const hasLeader = (): boolean => cluster.masters.links.inCharge() !== undefined;
+  const limit = () => bottleneck?.limit();
+  const causes = new ReadCauses({ clock, cache, fetcher, digests, origins, failures, members, http, hasLeader, limit });
+  const readers = new WaitingReaders({ clock, causes, hasLeader, hubRoot });
+  return { causes, readers, waits: new ReadWaits(clock, readers) };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
@@ -505,7 +529,13 @@ function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
 }
 
 /** The data port, for readers and peers. */
-function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, origin }: Cluster, fetching: Fetching) {
+function makeServing(
+  given: Given,
+  metrics: WorkerMetrics,
+  { peering, masters, origin }: Cluster,
+  fetching: Fetching,
+  { waits, causes }: Waiting,
+) {
   const { id, software, cache, sender, clock, logger, limits } = given;
   const { members, pace, bulk, peers } = peering;
   const { admission, descriptors, links } = masters;
@@ -522,6 +552,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     pool,
     limits: limits.reader,
     onRead: (_file, bytes, hit) => metrics.readBytes(bytes, hit),
+    onFailure: ({ id }, error) => fetching.failures.note(id, error),
   });
   const chains = {
     http: bulk,
@@ -587,7 +618,7 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     software,
     clock,
     logger,
-    files: new FileRoutes({ descriptors, reader, sender, streamsMax: limits.readerStreamsMax }),
+    files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
     peers: new PeerRoutes({
       cache,
       fetcher,
@@ -604,11 +635,12 @@ function makeServing(given: Given, metrics: WorkerMetrics, { peering, masters, o
     }),
     claims,
     digests,
+    causes,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects: new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax }),
     admission,
     rpc: {
-      ...workerHandlers({ admission, cache, fetcher, buffers, reader, descriptors }),
+      ...workerHandlers({ admission, cache, fetcher, buffers, reader, waits, descriptors }),
       ...benchHandlers(id, admission, bench),
       ...diagnosticsHandlers(id, admission, given.diagnostics),
       ...leaseHandlers({ id, admission, files: given.files, report: () => links.beaten() }),

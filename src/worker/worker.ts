@@ -10,6 +10,7 @@ import type { WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
+import type { ReadWaits } from "../io/read-waits.ts";
 import { BlockCache } from "./cache/block-cache.ts";
 import { EgressStore } from "./egress/book.ts";
 import type { EgressMeter } from "./egress/meter.ts";
@@ -37,6 +38,7 @@ export class Worker {
   readonly members: Members;
   readonly fetcher: Fetcher;
   readonly reader: Reader;
+  readonly waits: ReadWaits;
   readonly heldFiles: HeldFiles;
   readonly pace: Pace;
   readonly claims: Claims;
@@ -70,6 +72,7 @@ export class Worker {
     this.members = this.#parts.peering.members;
     this.fetcher = this.#parts.fetching.fetcher;
     this.reader = this.#parts.serving.reader;
+    this.waits = this.#parts.waiting.waits;
     this.heldFiles = this.#parts.serving.heldFiles;
     this.pace = this.#parts.peering.pace;
     this.loads = this.#parts.fetching.loads;

@@ -1,8 +1,8 @@
-/** `why`: what a model, a worker or a load is waiting for, and what to do about it. */
+/** `why`: what a pod, a model, a worker or a load is waiting for, and what to do about it. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
-import { type Wait, waitLimits } from "../../base/status/waits.ts";
+import { describeReader, type Wait, waitLimits } from "../../base/status/waits.ts";
 import { formatDuration } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -18,11 +18,14 @@ type Answer = {
 };
 
 export function addWhy({ program, signal }: Commands): void {
-  leaf(program, "why", "Explain what a model, worker or load is waiting for", "headpond why /models/acme/tiny", {
+  leaf(program, "why", "Explain what a pod, model, worker or load is waiting for", "headpond why /models/acme/tiny", {
     details:
-      "Gives each load and rollout one cause, with its start, the time left and a remedy, most urgent first. Includes loads that failed in the last hour. Readers that have no load are not shown.",
+      "Gives each waiting reader, load and rollout one cause, with its start, the time left and a remedy, most urgent first. Includes loads that failed in the last hour, and reads that failed in the last minute. Works without a leader.",
   })
-    .argument("[what]", "A model, a worker's id, host or address, or a job id. Default: the whole cluster")
+    .argument(
+      "[what]",
+      "A model, a job id, a worker's id, host or address, or a client's pod, IP address or caller. Default: the whole cluster",
+    )
     .run(signal, async (context, _flags, word: string | undefined) => {
       const answer = await ask(context, word?.trim() ?? "");
       context.output.result(answer, () => show(context, answer));
@@ -32,7 +35,7 @@ export function addWhy({ program, signal }: Commands): void {
 async function ask(context: Context, word: string): Promise<Answer> {
   const { signal } = context;
   const client = context.client();
-  if (word === "") return answerOf(await client.why({ signal }), "no load or rollout is waiting");
+  if (word === "") return answerOf(await client.why({ signal }), "no reader, load or rollout is waiting");
   if (/^[1-9][0-9]{0,14}$/.test(word)) {
     const job = Number(word) as JobId;
     const waits = await client.why({ job, signal });
@@ -41,13 +44,25 @@ async function ask(context: Context, word: string): Promise<Answer> {
     return answerOf([], `load ${job} of ${path} is not waiting: its state is ${state}`);
   }
   const onWorker = word.includes("/") ? undefined : await ifFound(client.why({ worker: word, signal }));
-  if (onWorker !== undefined) return answerOf(onWorker, `no load is waiting on ${word}`);
+  // A pod in the host's network has the address of its node, and may read from another node's worker.
+  const ofClient = (await client.why({ client: word, signal })).filter(
+    ({ message }) => !onWorker?.some((wait) => wait.message === message),
+  );
+  if (onWorker !== undefined || ofClient.length > 0)
+    return answerOf([...(onWorker ?? []), ...ofClient], `no reader or load is waiting on ${word}`);
+  const [first] = await client.why({ limit: 1, signal });
+  // Only a leader resolves names.
+  if (first?.kind === "cluster")
+    return answerOf(await client.why({ ...(word.startsWith("/") && { path: word }), signal }), "");
   const path = await ifFound(allVersionsPath(context, word));
   const waits = path === undefined ? [] : await client.why({ path, signal });
   if (waits.length > 0) return answerOf(waits, "");
   if (path === undefined || (await ifFound(client.stat(path, { signal }))) === undefined) {
     const remedy = `see headpond status, or run headpond load ${word}`;
-    throw new HeadpondError("not-found", `${word} is neither a worker nor a model that was requested: ${remedy}`);
+    throw new HeadpondError(
+      "not-found",
+      `${word} is not a worker, a waiting client or a model that was requested: ${remedy}`,
+    );
   }
   const message = `no load of ${path} is running, and the masters know no model there yet`;
   return { cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.`, waits };
@@ -69,15 +84,19 @@ function answerOf(waits: readonly Wait[], otherwise: string): Answer {
   return { cause, message, ...(remedy === undefined ? {} : { remedy }), waits };
 }
 
+function some(names: readonly string[], count: number): string {
+  return `${names.join(", ")}${count > names.length ? ` and ${count - names.length} more` : ""}`;
+}
+
 function show({ output }: Context, { message, remedy, waits }: Answer): void {
   if (waits.length === 0) for (const line of [message, remedy]) if (line !== undefined) output.line(line);
   for (const [i, wait] of waits.entries()) {
-    const { workers = [], workerCount = 0, sinceMs, etaSeconds } = wait;
-    const more = workerCount > workers.length ? ` and ${workerCount - workers.length} more` : "";
+    const { workers = [], workerCount = 0, readers = [], readerCount = 0, sinceMs, etaSeconds } = wait;
     const facts = [
       ["cause", wait.cause],
       ["detail", wait.detail],
-      ["workers", workerCount > 1 ? `${workers.join(", ")}${more}` : undefined],
+      ["workers", workerCount > 1 ? some(workers, workerCount) : undefined],
+      ["clients", readers.length > 0 ? some(readers.map(describeReader), readerCount) : undefined],
       ["since", sinceMs === undefined ? undefined : formatTime(sinceMs)],
       ["time left", etaSeconds === undefined ? undefined : formatDuration(etaSeconds * 1000)],
       ["remedy", wait.remedy],

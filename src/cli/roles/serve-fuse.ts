@@ -37,6 +37,7 @@ export async function serveFuse(
     metrics,
     directories,
     cache: worker.heldFiles,
+    waits: worker.waits,
     worker: worker.id,
     version,
     accessFor: (credentials) => ({

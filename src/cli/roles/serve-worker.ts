@@ -221,7 +221,7 @@ async function* openGateways(
 ): AsyncGenerator<RunningGateway> {
   const { clock, logger } = runtime;
   const { client, callers, sender, threads, audit } = parts;
-  const measured = gatewayMetrics(parts.metrics, clock);
+  const measured = gatewayMetrics(parts.metrics, clock, parts.worker.waits);
   const open = async (name: string, listen: Address, handler: HttpHandler): Promise<RunningGateway> => {
     const server = new HttpServer({
       clock,

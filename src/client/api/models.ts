@@ -66,8 +66,9 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Explains why loads and rollouts are waiting, most urgent first: all of them, or those of a path, a worker (by id,
-   * host or address) or a job. Throws `not-found` for an unknown worker or job.
+   * Explains why readers, loads and rollouts are waiting, most urgent first: all of them, or those of a path, a worker
+   * (by id, host or address), a client or a job. Answers also without a leader. Throws `not-found` for an unknown worker
+   * or job.
    *
    * @example
    * for (const { cause, message } of await client.why({ path: "/models/acme/tiny" })) console.log(cause, message);
@@ -76,12 +77,21 @@ export abstract class ModelsApi extends FilesApi {
     options: CallOptions & {
       readonly path?: string;
       readonly worker?: string;
+      /** A pod, an IP address, a caller's name, or the directory of a FUSE mount. */
+      readonly client?: string;
       readonly job?: JobId;
+      /** With `job` and `worker`: the `namespace/name` of a pod that waits for that load, so that `client` finds it. */
+      readonly waitingPod?: string;
       readonly limit?: number;
     } = {},
   ): Promise<readonly Wait[]> {
-    const { path, worker, job, limit } = options;
-    return (await this.#core.read(methods.why, defined({ path, worker, job, limit }), options)).waits;
+    const { path, worker, client, job, waitingPod, limit } = options;
+    const request = { ...defined({ path, worker, client, job, waitingPod, limit }), withReaders: true };
+    const { waits } = await this.#core.read(methods.why, request, options);
+    // A master of 0.3.0 ignores `client`.
+    return client === undefined
+      ? waits
+      : waits.filter(({ kind, readers }) => kind === "cluster" || readers !== undefined);
   }
 
   /**

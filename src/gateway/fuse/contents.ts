@@ -111,7 +111,7 @@ class FileContent implements Content {
     if (this.#closing !== undefined && !isSmall && this.#shared.prefetcher !== undefined)
       this.#held?.readAhead(position);
     if (length > 0 && !(await this.#readHeld(target, position))) {
-      await call.retrying(() => this.#readMissing(target, position, call.signal));
+      await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
     }
     onRead(length);
     return { reply, after: () => isSmall || spare.length >= contentLimits.spareBuffersMax || spare.push(buffer) };

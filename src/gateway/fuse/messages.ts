@@ -6,7 +6,12 @@ import type { MountRecord, MountView } from "./mount-state.ts";
 import type { Problem, ThreadInfo } from "./session.ts";
 
 /** The identity of a mount. It is never stored in the mount's state. */
-export type MountCredentials = { readonly token?: string | undefined; readonly hubToken?: string | undefined };
+export type MountCredentials = {
+  readonly token?: string | undefined;
+  readonly hubToken?: string | undefined;
+  /** `namespace/name` of the pod that uses the mount, for `headpond why`. */
+  readonly pod?: string | undefined;
+};
 
 export type ServerStatus = {
   /** Absent if the server runs in the keeper's process. */

@@ -8,6 +8,7 @@ import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { PendingRead, ReadWaits } from "../../io/read-waits.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
 import { Contents } from "./contents.ts";
 import { retrying } from "./failures.ts";
@@ -32,6 +33,7 @@ export type ServerParts = {
   readonly accessFor: (credentials: () => MountCredentials) => MountAccess;
   /** Absent outside a worker. */
   readonly cache: LocalCache | undefined;
+  readonly waits?: Pick<ReadWaits, "begin">;
   /** The worker on this machine, which gets the loads. */
   readonly worker: WorkerId | undefined;
   readonly version: string;
@@ -120,6 +122,7 @@ export class ServedMount {
       logger,
       metrics,
       timeoutMs: options.timeoutMs,
+      beginRead: () => this.#beginRead(),
       describeThread: async (pid) => (await this.#requireKeeper().call("describeThread", pid)).value ?? undefined,
       onEnded,
     });
@@ -165,6 +168,13 @@ export class ServedMount {
     memory.unlock();
     device.close();
     file.close();
+  }
+
+  #beginRead(): PendingRead | undefined {
+    const { directory: remote, view } = this.record;
+    const read = this.#parts.waits?.begin("fuse", { remote, pod: this.credentials.pod });
+    if (read !== undefined) read.path = view.path;
+    return read;
   }
 
   async #makeTree(): Promise<Tree> {

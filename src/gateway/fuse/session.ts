@@ -5,11 +5,13 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import { KiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { FuseDevice } from "../../io/fuse/device.ts";
 import type { Watch } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { PendingRead } from "../../io/read-waits.ts";
 import { errnoFor, retrying } from "./failures.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { RequestSlots } from "./mount-state.ts";
@@ -28,8 +30,8 @@ export type CallContext = {
   readonly signal: AbortSignal;
   /** An earlier server has read this request, and may have executed it in part or in full. */
   readonly isReplay: boolean;
-  /** Repeats an idempotent step through outages, for the mount's timeout. */
-  retrying<T>(step: () => Promise<T>): Promise<T>;
+  /** Repeats an idempotent step through outages, for the mount's timeout. `needs`: the byte that it reads. */
+  retrying<T>(step: () => Promise<T>, needs?: { readonly file: FileDescriptor; readonly position: number }): Promise<T>;
 };
 
 type Handled = Exclude<Operation, "init" | "destroy" | "interrupt" | "forget" | "refused">;
@@ -64,6 +66,8 @@ export type SessionParts = {
   readonly logger: Logger;
   readonly metrics: Pick<FuseMetrics, "answered">;
   readonly timeoutMs: number;
+  /** Registers a step that may wait for the cluster. Absent outside a worker. */
+  readonly beginRead?: () => PendingRead | undefined;
   /** Undefined if the thread is not visible to the keeper. Rejects while there is no keeper. */
   readonly describeThread: (pid: number) => Promise<ThreadInfo | undefined>;
   /** The file system was unmounted, or its connection aborted. */
@@ -118,9 +122,24 @@ class Call implements CallContext {
     (this.#aborter ??= new AbortController()).abort(reason);
   }
 
-  retrying<T>(step: () => Promise<T>): Promise<T> {
-    const { clock, timeoutMs } = this.#parts;
-    return retrying(step, { clock, timeoutMs, signal: this.signal, onRetry: (error) => (this.cause = error) });
+  async retrying<T>(step: () => Promise<T>, needs?: Parameters<CallContext["retrying"]>[1]): Promise<T> {
+    const { clock, timeoutMs, beginRead } = this.#parts;
+    const read = beginRead?.();
+    if (read !== undefined) Object.assign(read, needs);
+    const onRetry = (error: unknown): void => {
+      this.cause = error;
+      if (read !== undefined) read.error = error;
+    };
+    try {
+      return await retrying(step, { clock, timeoutMs, signal: this.signal, onRetry });
+    } catch (error) {
+      onRetry(error);
+      // A missing name is a normal result.
+      read?.end(needs !== undefined || errnoFor(error) === "EIO");
+      throw error;
+    } finally {
+      read?.end(false);
+    }
   }
 }
 

@@ -139,6 +139,8 @@ export class HuggingFaceGateway {
     }
     if (route.kind === "agent-harnesses") return response.json(200, agentHarnessesDocument);
     const caller = await this.#callerOf(request);
+    if (request.read !== undefined && "repository" in route)
+      request.read.path = this.#repositories.directory(route.repository);
     switch (route.kind) {
       case "whoami":
         if (request.headers["authorization"] === undefined) throw new HubError(401, "Invalid username or password.");

@@ -149,7 +149,7 @@ export class HubRepositories {
     const mayRead = (path: Path): boolean => identity.mayDo("read", path);
     const hidden = (): HubError =>
       identity.isAnonymous ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
-    const shown = [this.#directory(repository), this.#clientCache(repository)];
+    const shown = [this.directory(repository), this.#clientCache(repository)];
     const candidates = this.#origin === undefined ? shown : [...shown, this.#origin.directory(repository)];
     // A caller that may read none of the candidates must not start a lookup, which could reach the Hub.
     if (!candidates.some(mayRead)) throw hidden();
@@ -168,7 +168,7 @@ export class HubRepositories {
   }
 
   #commit(repository: Repository, revision: string): Promise<HubCommit> | HubCommit {
-    const directory = this.#directory(repository);
+    const directory = this.directory(repository);
     const key = `${directory}@${revision}`;
     const load = (): Promise<HubCommit> => this.#load(repository, directory, revision);
     if (!commitPattern.test(revision)) return this.#join(key, load, false);
@@ -207,7 +207,7 @@ export class HubRepositories {
   async resync(repository: Repository): Promise<void> {
     const signal = AbortSignal.timeout(this.#limits.metadataTimeoutMs);
     try {
-      for await (const _ of this.#client.sync(this.#directory(repository), { recursive: true, signal }));
+      for await (const _ of this.#client.sync(this.directory(repository), { recursive: true, signal }));
     } catch (error) {
       if (!signal.aborted && !isUnreachable(error) && !isAbsent(error)) throw error;
     }
@@ -215,7 +215,7 @@ export class HubRepositories {
 
   /** Lists the revision names set by attributes. */
   async tags(repository: Repository): Promise<readonly { readonly name: string; readonly commit: string }[]> {
-    const status = await this.#status(this.#directory(repository));
+    const status = await this.#status(this.directory(repository));
     return status === undefined ? [] : this.#named.names(status);
   }
 
@@ -225,7 +225,7 @@ export class HubRepositories {
     main: HubCommit,
   ): Promise<readonly { readonly name: string; readonly commit: string }[]> {
     const pulled = this.#origin?.directory(repository);
-    const directory = pulled !== undefined && isWithin(main.directory, pulled) ? pulled : this.#directory(repository);
+    const directory = pulled !== undefined && isWithin(main.directory, pulled) ? pulled : this.directory(repository);
     const options = { timeoutMs: this.#limits.metadataTimeoutMs };
     const aliases = await this.#client.aliases
       .list({ path: directory, historyMax: 0, ...options })
@@ -273,7 +273,8 @@ export class HubRepositories {
     return names.sort((a, b) => (isAfter(a, b) ? 1 : -1)).slice(0, limit);
   }
 
-  #directory(repository: Repository): Path {
+  /** The repository's path. Throws if its name is not valid. */
+  directory(repository: Repository): Path {
     try {
       const path = parsePath(`${this.#roots[repository.kind]}/${repository.name}`);
       // A name like `org/.git` is not part of any model.

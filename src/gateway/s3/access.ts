@@ -13,6 +13,7 @@ import { S3Error } from "./s3-error.ts";
 
 /** `key`: "" for the bucket itself. */
 export function requireAccess({ identity }: S3Caller, request: HttpRequest, bucket: Path, key: string): void {
+  if (request.read !== undefined) request.read.path = bucket;
   if (identity === undefined) return;
   // A key that is not a valid path does not exist for any caller.
   const path = key === "" ? bucket : objectPath(bucket, key);

@@ -4,6 +4,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import type { PeerCertificate } from "../network.ts";
+import type { PendingRead } from "../read-waits.ts";
 import { socketAddress } from "../tcp-connection.ts";
 import { handshakeOf } from "../tls/handshake.ts";
 import type { HttpLimits } from "./limits.ts";
@@ -20,6 +21,8 @@ export class HttpRequest {
   readonly remote: string;
   /** The caller's name for the audit log, set by the handler. */
   caller: string | undefined;
+  /** Set for a read at a gateway. The handler adds what is being read. */
+  read: PendingRead | undefined;
   readonly #incoming: IncomingMessage;
   readonly #limits: HttpLimits;
   readonly #clock: Clock;

@@ -294,12 +294,14 @@ export const rules: Rules = {
     names: ({ path, job }) =>
       job !== undefined ? `read what job ${job} is about` : path === undefined ? member.names({}) : `read ${path}`,
     asks: (request) => ({ ...request, limit: listedMax }),
-    view: (requester, { limit = waitLimits.listedDefault }) => ({
+    view: (requester, { limit = waitLimits.listedDefault, client }) => ({
       show: ({ waits }) => ({
         waits: waits
-          .filter(({ path }) => requester.may("read", path))
-          .slice(0, limit)
-          .map((wait) => shownWait(wait, requester)),
+          .filter(({ kind, path }) => kind === "cluster" || requester.may("read", path))
+          .map((wait) => shownWait(wait, requester))
+          // The answer must not reveal what another caller's client is reading.
+          .filter(({ readers = [] }) => client === undefined || readers.length > 0)
+          .slice(0, limit),
       }),
     }),
   },

@@ -6,7 +6,7 @@ import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
-import type { Wait } from "../../base/status/waits.ts";
+import type { NamedReader, Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";
 
 export function shownStatus(status: FileStatus, requester: Requester): FileStatus {
@@ -50,12 +50,17 @@ export function shownJob(job: JobStatus, requester: Requester): JobStatus {
   return { ...job, failed, ...(job.reason === undefined ? {} : { reason: redactText(job.reason, visibility) }) };
 }
 
+/** Readers of a shared model see how many clients wait for it, but only their own by name. */
 export function shownWait(wait: Wait, requester: Requester): Wait {
-  const { detail, path } = wait;
-  return detail === undefined ? wait : { ...wait, detail: redactText(detail, requester.visibility([path])) };
+  const { detail, path, readers } = wait;
+  const isOwn = ({ caller }: NamedReader): boolean => caller === requester.caller.name;
+  return {
+    ...wait,
+    ...(detail === undefined ? {} : { detail: redactText(detail, requester.visibility([path])) }),
+    ...(readers === undefined || requester.may("admin", path) ? {} : { readers: readers.filter(isOwn) }),
+  };
 }
 
-/** Omits the versions that the caller may not read. The caller may read the current target. */
 /** Whether the caller acquired the lease, or administers its model. */
 export function controlsLease(requester: Requester, { owner, path }: LeaseStatus): boolean {
   return owner === requester.caller.name || requester.may("admin", path);

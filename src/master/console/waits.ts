@@ -11,7 +11,7 @@ const waitsShownMax = 10;
 
 /** Empty on a standby. */
 export async function waitsOf({ api, context }: Visit, request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
-  const reply = await optional(() => api.why(request, context));
+  const reply = await optional(() => api.why({ ...request, withReaders: true }, context));
   return (reply?.waits ?? []).filter(({ kind }) => kind !== "model");
 }
 

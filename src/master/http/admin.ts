@@ -139,8 +139,14 @@ export class Admin {
       case "/api/v1/why": {
         const id = query(request, "job");
         const job = id === undefined ? undefined : (wholeNumber("job", id) as JobId);
-        const asked = { path: query(request, "path"), worker: query(request, "worker"), job, limit: limitOf(request) };
-        response.json(200, await handlers.why(optional(asked), context));
+        const asked = {
+          path: query(request, "path"),
+          worker: query(request, "worker"),
+          client: query(request, "client"),
+          job,
+          limit: limitOf(request),
+        };
+        response.json(200, await handlers.why({ ...optional(asked), withReaders: true }, context));
         return;
       }
       case "/api/v1/jobs":
@@ -266,8 +272,14 @@ const getRoutes: readonly GetRoute[] = [
   },
   {
     path: "/api/v1/why",
-    summary: "Why loads and rollouts are waiting, most urgent first.",
-    query: { path: "a model", worker: "a worker's id, host or address", job: "a job id", limit: "maximum entries" },
+    summary: "Why readers, loads and rollouts are waiting, most urgent first.",
+    query: {
+      path: "a model",
+      worker: "a worker's id, host or address",
+      client: "a pod, IP address or caller",
+      job: "a job id",
+      limit: "maximum entries",
+    },
   },
   {
     path: "/api/v1/estimate",

@@ -94,6 +94,13 @@ export class Leadership {
     throw new HeadpondError("not-leader", `this master does not lead: ask ${leader}`, { details: { leader, term } });
   }
 
+  /** False during an election, and on a master that is cut off. */
+  get knowsLeader(): boolean {
+    return (
+      this.leads || this.journal.role === "leader" || this.#isElected() || this.journal.leaderAddress !== undefined
+    );
+  }
+
   /**
    * Resolves when the state is fresh enough for the read, on any master; undefined if it already is. Rejects if
    * freshness cannot be established in time. Throws `unavailable` if this master's state cannot be trusted.

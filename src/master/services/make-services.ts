@@ -228,7 +228,18 @@ export function makeServices(context: MasterContext, parts: Components) {
     leader: () => members.statuses().find(({ role, reachable }) => role === "leader" && reachable !== false)?.id,
     clock,
   });
-  const waits = new Waits({ jobs, registry, budgets, originLimits, automation, models, clock, logger });
+  const waits = new Waits({
+    jobs,
+    registry,
+    budgets,
+    originLimits,
+    automation,
+    models,
+    id: context.id,
+    knowsLeader: () => leadership.knowsLeader,
+    clock,
+    logger,
+  });
   addWaitMetrics(context.metrics, waits);
   const handlers = masterHandlers({
     waits,

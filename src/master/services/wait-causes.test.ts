@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { JobStatus, ModelStatus } from "../../base/cluster.ts";
+import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { type LoadCause, loadCauses, type Wait, waitCauses } from "../../base/status/waits.ts";
+import { type LoadCause, loadCauses, readerCauses, type Wait, waitCauses } from "../../base/status/waits.ts";
 import { blockingCauses } from "../policies/obstacles.ts";
 import { idleModel, type LoadFacts, loadWaits, rolloutWait, type WorkerFacts } from "./wait-causes.ts";
 
@@ -36,6 +37,7 @@ const scenes: Record<LoadCause, Scene> = {
   stalled: { worker: { idleMs, limit: "card" } },
   "origin-throttled": { isThrottled: true, worker: { limit: "origin" } },
   "origin-slow": { worker: { limit: "origin" } },
+  "peer-slow": { worker: { slowPeer: "w2" as WorkerId, idleMs } },
   disk: { worker: { limit: "disk" }, isThrottled: true },
   cpu: { worker: { limit: "cores" } },
   network: { worker: { limit: "card" } },
@@ -76,12 +78,12 @@ test("a thousand workers are grouped by cause, and ready ones are left out", () 
   );
 });
 
-test("rollouts and idle models produce the other causes", () => {
+test("rollouts, readers and idle models produce the other causes", () => {
   const version = { path, publishedMs: 1 };
   const model = (state: string) => idleModel({ path, places: [{ state }] as ModelStatus["places"] });
   const produced = [
     ...blockingCauses.map((cause) => rolloutWait({ cause, reason: "", version }, undefined).cause),
-    ...[model("READY").cause, model("FILLING").cause, ...loadCauses],
+    ...[model("READY").cause, model("FILLING").cause, ...loadCauses, ...readerCauses],
   ];
   assert.deepEqual(new Set(produced), new Set(waitCauses));
   const progress = { cause: "progress", reason: "", version } as const;

@@ -2,10 +2,18 @@
 
 import type { JobFailure, JobStatus, JobWorkerProgress, ModelStatus, WorkerLimit } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
-import { type ErrorCode, isErrorCode } from "../../base/errors.ts";
+import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { type LoadCause, type Wait, type WaitCause, waitLimits } from "../../base/status/waits.ts";
+import {
+  errorCauses,
+  type LoadCause,
+  limitCauses,
+  type NamedReader,
+  type Wait,
+  type WaitCause,
+  waitLimits,
+} from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Problem } from "../policies/obstacles.ts";
 
@@ -19,6 +27,8 @@ export const waitCauseLimits = {
 export type WorkerFacts = {
   readonly isServing: boolean;
   readonly limit: WorkerLimit | undefined;
+  /** The peer that holds back its loads. */
+  readonly slowPeer?: WorkerId | undefined;
   readonly hasProblems: boolean;
   /** Time since it last received data for this load. */
   readonly idleMs: number;
@@ -28,6 +38,8 @@ export type WorkerFacts = {
 
 export type LoadFacts = {
   readonly job: JobStatus;
+  /** The pods that are known to wait for it. */
+  readonly pods?: readonly NamedReader[];
   /** Errors after which a file is tried again. */
   readonly retries: readonly JobFailure[];
   /** The budget that refuses reads of the job's path. */
@@ -40,7 +52,11 @@ export type LoadFacts = {
 
 type Explained = Exclude<WaitCause, "ready" | "not-requested">;
 
-const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: string]>> = {
+export const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: string]>> = {
+  "no-leader": [
+    "the masters have no leader",
+    "Start a majority of the masters, and check their network. See `headpond doctor`.",
+  ],
   "no-space": ["the cache has no room for it", "Unpin or free other models, or add capacity."],
   denied: ["access was denied", "Check the mount's credentials, or the Hub token."],
   "origin-error": ["the origin returns errors", "Check the under store, and that the workers can reach it."],
@@ -59,6 +75,11 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
     "the origin limits the rate",
     "Check the mount's rate limits. If each connection is slow, raise `worker.originConcurrency`.",
   ],
+  "peer-slow": ["a peer sends too slowly", "Check that worker's disk, network and `worker.peerRate`, or drain it."],
+  "metadata-slow": [
+    "its files are still being looked up",
+    "Check the leader's load, and how fast the under store lists files.",
+  ],
   disk: ["the disk limits the rate", "Use a faster disk, or add disks to `worker.dirs`."],
   cpu: ["the CPU limits the rate", "Give the worker more cores, and check `worker.threads`."],
   network: ["the network interface is saturated", "List any further interfaces in `worker.cards`."],
@@ -72,23 +93,6 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
   "alias-error": ["the alias cannot be switched", "Resolve the error, or use `headpond alias set`."],
   "upload-incomplete": ["its upload is incomplete", "Finish the upload."],
   "alias-held": ["the alias was set by hand", "Use `headpond alias set` to move it."],
-};
-
-const errorCauses: Readonly<Partial<Record<ErrorCode, LoadCause>>> = {
-  "no-space": "no-space",
-  denied: "denied",
-  unauthenticated: "denied",
-  "under-store": "origin-error",
-  "version-mismatch": "changed",
-  "not-found": "changed",
-  corrupt: "corrupt",
-};
-
-const limitCauses: Readonly<Record<WorkerLimit, LoadCause>> = {
-  card: "network",
-  cores: "cpu",
-  disk: "disk",
-  origin: "origin-slow",
 };
 
 const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
@@ -105,11 +109,16 @@ const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
 };
 
 /** The causes under which the load's ETA applies. */
-const advancing: readonly LoadCause[] = ["transferring", "origin-throttled", ...Object.values(limitCauses)];
+export const advancing: readonly WaitCause[] = [
+  "transferring",
+  "origin-throttled",
+  "peer-slow",
+  ...Object.values(limitCauses),
+];
 
 /** One wait per cause. None if the load has succeeded or was cancelled. Only a failed load gets `sinceMs` here. */
 export function loadWaits(facts: LoadFacts): Wait[] {
-  const { job, budget, nowMs } = facts;
+  const { job, budget, nowMs, pods = [] } = facts;
   const { id, path, state, finishedMs } = job;
   if (state === "succeeded" || state === "cancelled") return [];
   const hasEnded = state === "failed" || state === "partial";
@@ -119,8 +128,9 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
     return { kind: "load", path, cause, message, job: id, ...given({ detail, remedy, sinceMs: finishedMs }) };
   };
-  if (state === "planning") return [waitOf("planning", "", undefined)];
-  if (job.workers.length === 0) return hasEnded ? [waitOf(causeOfError(job.errorCode), "", job.reason)] : [];
+  if (state === "planning") return [{ ...waitOf("planning", "", undefined), ...naming(pods) }];
+  if (job.workers.length === 0)
+    return hasEnded ? [{ ...waitOf(causeOfError(job.errorCode), "", job.reason), ...naming(pods) }] : [];
   const errors = new Map([...job.failed, ...facts.retries].toReversed().map((error) => [error.worker, error]));
   // A job lists a limited number of failures.
   const errorOf = (worker: WorkerId) => errors.get(worker) ?? (hasEnded ? job.failed[0] : undefined);
@@ -139,12 +149,28 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     const who = parts.length === 1 ? workers.join() : formatCount(parts.length, "worker");
     const where = ` on ${who}, at ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
     const stopping = cause === "budget" ? budget : undefined;
-    const detail = stopping?.reason ?? workers.map(errorOf).find((error) => error !== undefined)?.message;
+    const peer = cause === "peer-slow" ? facts.worker(parts[0]?.worker as WorkerId).slowPeer : undefined;
+    const detail =
+      stopping?.reason ??
+      (peer && `the slow peer is ${peer}`) ??
+      workers.map(errorOf).find((error) => error !== undefined)?.message;
     const resetSeconds = stopping && Math.max(0, stopping.untilMs - nowMs) / 1000;
     const etaSeconds = advancing.includes(cause) ? job.etaSeconds : resetSeconds;
-    const numbers = { workerCount: parts.length, workers, bytesDone, bytesTotal };
-    return { ...waitOf(cause, where, detail), ...numbers, ...given({ etaSeconds, budget: stopping?.name }) };
+    const here = new Set(parts.map(({ worker }) => worker));
+    const numbers = {
+      workerCount: parts.length,
+      workers,
+      bytesDone,
+      bytesTotal,
+      ...naming(pods.filter(({ worker }) => here.has(worker))),
+    };
+    return { ...waitOf(cause, where, detail), ...numbers, ...given({ etaSeconds, budget: stopping?.name, peer }) };
   });
+}
+
+function naming(readers: readonly NamedReader[]): Pick<Wait, "readerCount" | "readers"> {
+  if (readers.length === 0) return {};
+  return { readerCount: readers.length, readers: readers.slice(0, waitLimits.workersNamedMax) };
 }
 
 function causeOfError(code: string | undefined): LoadCause {
@@ -154,6 +180,8 @@ function causeOfError(code: string | undefined): LoadCause {
 function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, { budget, isThrottled }: LoadFacts): LoadCause {
   if (part.bytesDone >= part.bytesTotal) return "verifying";
   if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
+  // A worker that is saturated itself finds every peer slow.
+  if (worker.slowPeer !== undefined && (worker.limit ?? "origin") === "origin") return "peer-slow";
   if (worker.idleMs < waitCauseLimits.stalledMs) {
     const cause = worker.limit === undefined ? "transferring" : limitCauses[worker.limit];
     return isThrottled && (cause === "transferring" || cause === "origin-slow") ? "origin-throttled" : cause;
@@ -182,7 +210,7 @@ export function rolloutWait(
 /** The answer for a model that no load is bringing. */
 export function idleModel({ path, places }: Pick<ModelStatus, "path" | "places">): Wait {
   const ready = places.filter(({ state }) => state === "READY").length;
-  const word = /^[\w./@-]+$/.test(path) ? path : `'${path.replaceAll("'", String.raw`'\''`)}'`;
+  const word = shellWord(path);
   if (ready === 0) {
     const message = `${path} is not READY, and no load of it is running`;
     return { kind: "model", path, cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.` };
@@ -192,7 +220,19 @@ export function idleModel({ path, places }: Pick<ModelStatus, "path" | "places">
   return { kind: "model", path, cause: "ready", message, ...given({ remedy }) };
 }
 
+/** The answer of a master that knows no leader. */
+export function noLeader(master: string, path: Path, sinceMs: number | undefined): Wait {
+  const [why, remedy] = explanations["no-leader"];
+  const message = `nothing can be loaded or looked up: ${why}`;
+  const detail = `master ${master} knows of no leader; cached models are still served`;
+  return { kind: "cluster", path, cause: "no-leader", message, detail, ...given({ remedy, sinceMs }) };
+}
+
+export function shellWord(path: Path): string {
+  return /^[\w./@-]+$/.test(path) ? path : `'${path.replaceAll("'", String.raw`'\''`)}'`;
+}
+
 /** Drops the undefined fields. */
-function given<T extends object>(fields: T): { [K in keyof T]?: Exclude<T[K], undefined> } {
+export function given<T extends object>(fields: T): { [K in keyof T]?: Exclude<T[K], undefined> } {
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as never;
 }

@@ -1,14 +1,15 @@
 /**
- * Answers `why` on the leader: collects the facts for wait-causes.ts. It samples them regularly, to know when each
- * worker last received data and when each cause began.
+ * Answers `why`: collects the facts for wait-causes.ts and reader-waits.ts. The leader samples those of loads regularly,
+ * to know when each worker last received data and when each cause began. Without a leader, any master answers.
  */
 
-import type { JobStatus } from "../../base/cluster.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
+import type { JobStatus, ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
-import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
-import { loadCauses, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
+import { loadCauses, type NamedReader, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -20,7 +21,8 @@ import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { Automation } from "../policies/automation.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { idleModel, loadWaits, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
+import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
+import { idleModel, loadWaits, noLeader, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
 
 const loadSampleMs = 2000;
 const rolloutSampleMs = 15_000;
@@ -28,6 +30,14 @@ const rolloutSampleMs = 15_000;
 const failedLoadMs = 3600_000;
 /** Models per reply that get a state although nothing waits for them. */
 const idleModelsMax = 100;
+/** Models per reply whose cached bytes are added to their readers' waits. */
+const readModelsMax = 20;
+/** Pods that the leader knows to wait for a load, and for how long after each has last said so. */
+const waitingPodsMax = 20_000;
+const waitingPodMs = 120_000;
+
+type WhyRequest = RequestOf<MasterMethods["why"]>;
+type WaitingPod = NamedReader & { readonly job: JobId };
 
 export type WaitsDependencies = {
   readonly jobs: Pick<Jobs, "active" | "ended" | "status" | "retries">;
@@ -36,6 +46,10 @@ export type WaitsDependencies = {
   readonly originLimits: Pick<OriginRateLimits, "states">;
   readonly automation: Pick<Automation, "obstacles">;
   readonly models: Pick<Models, "list" | "holding">;
+  /** This master's id. */
+  readonly id: string;
+  /** False while this master neither leads nor knows which one does. */
+  readonly knowsLeader: () => boolean;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -53,9 +67,13 @@ export class Waits {
   /** When each current cause was first seen, by `keyOf`. */
   #since = { load: new Map<string, number>(), rollout: new Map<string, number>() };
   #sampledMs = { load: Number.NEGATIVE_INFINITY, rollout: Number.NEGATIVE_INFINITY };
+  #leaderlessSinceMs: number | undefined;
+  readonly #pods: BoundedMap<string, WaitingPod>;
 
   constructor(dependencies: WaitsDependencies) {
     this.#deps = dependencies;
+    const expiry = { afterMs: waitingPodMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#pods = new BoundedMap({ entriesMax: waitingPodsMax, expiry });
   }
 
   /** The waits of the active loads, as of the last sample. */
@@ -64,6 +82,8 @@ export class Waits {
   }
 
   tick(isLeading: boolean): void {
+    if (this.#deps.knowsLeader()) this.#leaderlessSinceMs = undefined;
+    else this.#leaderlessSinceMs ??= Math.round(this.#deps.clock.wallMs());
     if (!isLeading) {
       this.#loads = [];
       for (const map of [this.#progress, this.#since.load, this.#since.rollout]) map.clear();
@@ -79,24 +99,72 @@ export class Waits {
     }
   }
 
-  /** The most urgent first. Throws `not-found` for an unknown job or worker. */
-  async why(request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
+  /** Undefined if there is a leader to ask, or the caller does not know this answer. */
+  withoutLeader(request: WhyRequest): Wait[] | undefined {
+    if (request.withReaders !== true || this.#deps.knowsLeader()) return undefined;
+    const path = request.path === undefined ? rootPath : parsePath(request.path);
+    const workers = request.worker === undefined ? undefined : this.#workersNamed(request.worker);
+    const readers = readerWaits(this.#readers(request, path, workers), () => undefined);
+    if (request.client !== undefined && readers.length === 0) return [];
+    const waits = [noLeader(this.#deps.id, path, this.#leaderlessSinceMs), ...readers];
+    return waits.sort(byUrgency).slice(0, request.limit ?? waitLimits.listedDefault);
+  }
+
+  /** On the leader. The most urgent first. Throws `not-found` for an unknown job or worker. */
+  async why(request: WhyRequest): Promise<Wait[]> {
     const { jobs } = this.#deps;
+    const { client, withReaders = false } = request;
     const path = request.path === undefined ? undefined : parsePath(request.path);
     const workers = request.worker === undefined ? undefined : this.#workersNamed(request.worker);
     const active = this.#sampleLoads();
     const failed = this.#failures();
+    this.#notePod(request, workers);
+    const pods = Array.from(this.#pods, ([, pod]) => pod).filter(
+      (pod) => client === undefined || isClientNamed(client, pod),
+    );
+    const podsOf = Map.groupBy(pods, ({ job }) => job);
     const waits: Wait[] = (request.job === undefined ? [...active, ...failed] : [jobs.status(request.job)])
       .filter((job) => path === undefined || overlaps(job.path, path))
       .flatMap((job) => (workers === undefined ? job : narrowed(job, workers)))
-      .flatMap((job) => this.#waitsOf(job).map((wait) => this.#dated("load", wait)));
-    if (request.job === undefined && workers === undefined) {
+      .flatMap((job) => (client === undefined ? job : onWorkersOf(job, podsOf.get(job.id) ?? [])))
+      .flatMap((job) => this.#waitsOf(job, podsOf.get(job.id)).map((wait) => this.#dated("load", wait)))
+      .map((wait) => (withReaders ? wait : asBeforeReaders(wait)));
+    if (request.job === undefined && workers === undefined && client === undefined) {
       for (const { wait, series } of this.#sampleRollouts(failed)) {
         if (path === undefined || overlaps(series, path)) waits.push(wait);
       }
     }
-    if (path !== undefined && request.job === undefined) waits.push(...(await this.#idleModels(path, waits, workers)));
+    if (path !== undefined && request.job === undefined && client === undefined) {
+      waits.push(...(await this.#idleModels(path, waits, workers)));
+    }
+    if (withReaders) waits.push(...(await this.#readerWaits(this.#readers(request, path ?? rootPath, workers))));
     return waits.sort(byUrgency).slice(0, request.limit ?? waitLimits.listedDefault);
+  }
+
+  #notePod({ job, waitingPod: pod }: WhyRequest, [worker]: readonly RegisteredWorker[] = []): void {
+    if (job === undefined || pod === undefined || worker === undefined) return;
+    this.#pods.set(`${job} ${pod}`, { job, worker: worker.id, gateway: "csi", pod });
+  }
+
+  #readers({ job, client }: WhyRequest, path: Path, workers?: readonly RegisteredWorker[]): ReportedReader[] {
+    if (job !== undefined) return [];
+    const serving = [...(workers ?? this.#deps.registry.all())].filter(({ state }) => isServing(state));
+    return reportedReaders(serving).filter(
+      ({ reader }) =>
+        // A request whose path is not known yet is not one for this model.
+        (isWithin(reader.path, path) || (reader.path !== rootPath && isWithin(path, reader.path))) &&
+        (client === undefined || isClientNamed(client, reader)),
+    );
+  }
+
+  async #readerWaits(readers: readonly ReportedReader[]): Promise<Wait[]> {
+    const { models } = this.#deps;
+    const known = new Map<Path, ModelStatus | undefined>();
+    for (const path of [...new Set(readers.map(({ reader }) => reader.path))].slice(0, readModelsMax)) {
+      const root = (await models.holding(path))?.path;
+      if (root !== undefined) known.set(path, (await models.list(root, 1))[0]);
+    }
+    return readerWaits(readers, (path) => known.get(path));
   }
 
   /** Returns the active loads. */
@@ -151,12 +219,13 @@ export class Waits {
     return { ...wait, sinceMs };
   }
 
-  #waitsOf(job: JobStatus): Wait[] {
+  #waitsOf(job: JobStatus, pods: readonly WaitingPod[] = []): Wait[] {
     const { jobs, registry, budgets, originLimits, clock } = this.#deps;
     const nowMs = clock.monotonicMs();
     const isRunning = job.state === "running";
     return loadWaits({
       job,
+      pods: pods.map(({ job: _job, ...pod }) => pod),
       retries: jobs.retries(job.id),
       budget: isRunning ? budgets.refusing(job.path) : undefined,
       isThrottled:
@@ -166,6 +235,7 @@ export class Waits {
         return {
           isServing: isServing(worker?.state),
           limit: worker?.limit,
+          slowPeer: worker?.slowPeer,
           hasProblems: (worker?.problems.length ?? 0) > 0,
           idleMs: nowMs - (this.#progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
           isBusy: (this.#busy.get(id) ?? -1) >= job.priority,
@@ -240,6 +310,16 @@ function narrowed(job: JobStatus, workers: readonly RegisteredWorker[]): JobStat
   const isTarget = ({ id, address, labels }: RegisteredWorker): boolean =>
     selector.kind === "workers" ? selector.ids.includes(id) : matchesPlace(address.place, selector, labels);
   return workers.some(isTarget) ? [job] : [];
+}
+
+function onWorkersOf(job: JobStatus, pods: readonly WaitingPod[]): JobStatus[] {
+  const workers = job.workers.filter((part) => pods.some(({ worker }) => worker === part.worker));
+  return pods.length === 0 ? [] : [{ ...job, workers }];
+}
+
+/** A client of 0.3.0 rejects a cause that it does not know. */
+function asBeforeReaders(wait: Wait): Wait {
+  return wait.cause === "peer-slow" ? { ...wait, cause: "transferring" } : wait;
 }
 
 function hasFailed({ state }: JobStatus): boolean {

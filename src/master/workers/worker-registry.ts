@@ -26,6 +26,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
+import type { WaitingReader } from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockMap } from "./block-map.ts";
@@ -99,6 +100,8 @@ export type Heartbeat = {
   readonly leases?: readonly LeaseStatus[];
   readonly limit?: WorkerLimit;
   readonly uploads?: StagedUploads;
+  readonly readers?: readonly WaitingReader[];
+  readonly slowPeer?: WorkerId;
 };
 
 export type RegisteredWorker = {
@@ -142,6 +145,11 @@ export type RegisteredWorker = {
   limit: WorkerLimit | undefined;
   /** Absent if it has no S3 gateway, or is of an older release. */
   uploads?: StagedUploads | undefined;
+  /** The clients that wait at it, and when it reported them. */
+  readers: readonly WaitingReader[];
+  readersWallMs: number;
+  /** The peer that holds back its loads. */
+  slowPeer?: WorkerId | undefined;
 };
 
 export type RegistryEvents = {
@@ -353,6 +361,8 @@ export class WorkerRegistry {
       problems: [],
       shown: undefined,
       limit: undefined,
+      readers: [],
+      readersWallMs: 0,
     };
     this.#workers.set(id, worker);
     this.#blockMap.addWorker(id);
@@ -408,6 +418,9 @@ export class WorkerRegistry {
     worker.problems = beat.problems;
     worker.limit = beat.limit;
     worker.uploads = beat.uploads;
+    worker.readers = beat.readers ?? [];
+    worker.readersWallMs = worker.seenWallMs;
+    worker.slowPeer = beat.slowPeer;
     if (beat.shown !== undefined) worker.shown = beat.shown;
     if (beat.leases !== undefined) worker.leases = beat.leases;
   }

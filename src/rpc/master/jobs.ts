@@ -70,7 +70,7 @@ export const jobMethods = {
     Empty,
     Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
   ),
-  /** Why loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
+  /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
   why: unary(
     "why",
     Type.Object({
@@ -78,6 +78,12 @@ export const jobMethods = {
       worker: Type.Optional(Type.String({ maxLength: 300 })),
       job: Type.Optional(JobIdSchema),
       limit: Type.Optional(Count),
+      /** The caller knows the kinds and causes of 0.4.0. Without it, readers are left out, and a leader is required. */
+      withReaders: Type.Optional(Type.Boolean()),
+      /** Only the waits of this client: a pod, an IP address, a caller or the directory of a FUSE mount. */
+      client: Type.Optional(Type.String({ maxLength: 500 })),
+      /** With `job` and `worker`: this pod waits for that load. The leader remembers it for a while, for `client`. */
+      waitingPod: Type.Optional(Type.String({ maxLength: 500 })),
     }),
     Type.Object({ waits: Type.Array(Wait) }),
   ),

@@ -16,6 +16,7 @@ import {
   WorkerIdSchema,
 } from "../../base/schema.ts";
 import { StagedUploads } from "../../base/staged-uploads.ts";
+import { WaitingReader } from "../../base/status/waits.ts";
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
@@ -90,6 +91,10 @@ export const workerMethods = {
       uploads: Type.Optional(StagedUploads),
       /** All leases on the worker. Absent: unchanged. */
       leases: Type.Optional(Type.Array(LeaseStatus, { maxItems: workerLeasesMax })),
+      /** Clients that wait at this worker, the longest wait first. */
+      readers: Type.Optional(Type.Array(WaitingReader, { maxItems: 1000 })),
+      /** The peer that holds back this worker's loads. */
+      slowPeer: Type.Optional(WorkerIdSchema),
     }),
     Type.Object({
       workersVersion: Count,

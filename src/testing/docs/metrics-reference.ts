@@ -23,6 +23,7 @@ import { addWaitMetrics } from "../../master/services/waits.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
 import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metrics.ts";
+import { addWaitingReaderMetrics } from "../../worker/waits/waiting-readers.ts";
 import { code, table } from "./markdown.ts";
 
 /** Components by section title. A metric appears in the first section that registers it. */
@@ -31,6 +32,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     new WorkerMetrics(metrics, inert()),
     addWorkerGauges(metrics, inert()),
     addWorkerInfo(metrics, "", ""),
+    addWaitingReaderMetrics(metrics, inert()),
   ],
   Gateways: (metrics) => [gatewayMetrics(metrics, inert())],
   Master: (metrics) => [

@@ -217,6 +217,11 @@ export class BlockCache {
     return file === undefined || this.#unconfirmed.has(file) ? undefined : file;
   }
 
+  /** The pass-through file of this version, while it is being read. */
+  passing(id: FileVersionId): CachedFile | undefined {
+    return this.#passing.get(id);
+  }
+
   list(): IterableIterator<CachedFile> {
     return this.#files.values();
   }

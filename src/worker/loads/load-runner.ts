@@ -141,6 +141,11 @@ export class LoadRunner {
     });
   }
 
+  /** In the order in which they began. */
+  activeVersions(): FileVersionId[] {
+    return Array.from(this.#active.values(), ({ descriptor }) => descriptor.id);
+  }
+
   get activeFiles(): number {
     return this.#active.size;
   }

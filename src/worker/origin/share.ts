@@ -15,6 +15,8 @@ import { RateMeter } from "./rate-meter.ts";
 /** Burst size of the rate limiters. */
 const burstMs = 200;
 const burstBytesMin = 64 * 1024;
+/** A store counts as throttling for this long after the pause that it demanded. */
+const throttledAfterPauseMs = 3000;
 
 type Lease = {
   readonly sequence: number;
@@ -86,6 +88,10 @@ export class OriginShare {
   get isLimited(): boolean {
     const { bytesPerSecond, requests, requestsPerSecond } = this.limits;
     return bytesPerSecond !== undefined || requests !== undefined || requestsPerSecond !== undefined;
+  }
+
+  get isThrottled(): boolean {
+    return this.#pausedUntilMs > 0 && this.#clock.monotonicMs() < this.#pausedUntilMs + throttledAfterPauseMs;
   }
 
   /** How long its lease lasts; 0: it has none. */

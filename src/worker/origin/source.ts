@@ -67,6 +67,8 @@ export type OriginDependencies = {
   /** Bytes that arrived in addition to the requested ones. */
   readonly onUnused?: (run: Pick<Fill, "file">, bytes: number) => void;
   readonly onRestarted: (run: Pick<Fill, "file">) => void;
+  /** An attempt has failed, and may be repeated. */
+  readonly onFailure?: (run: Pick<Fill, "file">, error: HeadpondError) => void;
   /** Whether any master can be reached. */
   readonly hasMaster: () => boolean;
   /** The mount's name, for messages. */
@@ -132,6 +134,7 @@ export async function readOrigin(
         await clock.sleep(waitMs, signal);
         continue;
       }
+      dependencies.onFailure?.(run, error);
       attempts += Number(error.details?.["attempts"] ?? 1);
       // Unmarked, a response that can never be used would be requested by every worker until the client times out.
       if (error.code === "unsupported") throw withOriginFailures(error, 1);

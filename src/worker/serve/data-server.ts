@@ -20,6 +20,7 @@ import type { WorkerBench } from "../bench/worker-bench.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
+import type { ReadCauses } from "../waits/causes.ts";
 import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
 import type { FileRoutes } from "./file-routes.ts";
@@ -37,6 +38,7 @@ export type DataServerOptions = {
   readonly copies: CopyRoutes;
   readonly claims: Pick<Claims, "serve">;
   readonly digests: Pick<FileDigests, "serve">;
+  readonly causes: Pick<ReadCauses, "serve">;
   readonly bench: Pick<WorkerBench, "serve">;
   readonly admission: Admission;
   readonly rpc: Handlers<WorkerMethods>;
@@ -155,6 +157,9 @@ export class DataServer {
     }
     if (kind === "digests" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.digests.serve(request, response, first);
+    }
+    if (kind === "waits" && method === "GET" && first !== undefined && second === undefined) {
+      return this.#options.causes.serve(request, response, first);
     }
     if (kind === "bench" && method === "GET" && first === undefined)
       return this.#options.bench.serve(request, response);

@@ -6,6 +6,7 @@ import { parseFileVersionId } from "../../base/ids.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import type { ReadWaits } from "../../io/read-waits.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { type DigestCheck, digestStateHeader } from "../../rpc/worker-service.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
@@ -15,6 +16,7 @@ import type { ByteSink, Reader } from "./reader.ts";
 export class FileRoutes {
   readonly #descriptors: Descriptors;
   readonly #reader: Reader;
+  readonly #waits: ReadWaits;
   readonly #sender: FileSender | undefined;
   readonly #streamsMax: number;
   #streams = 0;
@@ -22,6 +24,7 @@ export class FileRoutes {
   constructor(options: {
     readonly descriptors: Descriptors;
     readonly reader: Reader;
+    readonly waits: ReadWaits;
     /** Absent: the main thread sends all bytes. */
     readonly sender?: FileSender | undefined;
     /** Concurrent response bodies; further requests get `429`. */
@@ -29,6 +32,7 @@ export class FileRoutes {
   }) {
     this.#descriptors = options.descriptors;
     this.#reader = options.reader;
+    this.#waits = options.waits;
     this.#sender = options.sender;
     this.#streamsMax = options.streamsMax;
   }
@@ -94,6 +98,7 @@ export class FileRoutes {
       });
     }
     this.#streams++;
+    const read = this.#waits.begin("sdk", request);
     try {
       // Delay the head until the first verified bytes, so that an earlier error can still set the status.
       const begin = (): void => {
@@ -107,9 +112,17 @@ export class FileRoutes {
         ...response.pastThisThread(this.#sender, begin),
       };
       const check = request.headers[digestStateHeader] === undefined ? undefined : stateInHeader(response);
-      await this.#reader.read(file, { ...range, signal: request.signal, check }, sink);
+      await this.#reader.read(
+        file,
+        { ...range, signal: request.signal, check },
+        read.follow(file, range.position, sink),
+      );
       response.end();
+    } catch (error) {
+      read.error = error;
+      throw error;
     } finally {
+      read.end();
       this.#streams--;
     }
   }

@@ -2,6 +2,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { PeerCertificate } from "../../io/network.ts";
+import type { ReadWaits } from "../../io/read-waits.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -18,6 +19,7 @@ export function workerHandlers({
   fetcher,
   buffers,
   reader,
+  waits,
   descriptors,
 }: {
   readonly admission: Admission;
@@ -25,6 +27,7 @@ export function workerHandlers({
   readonly fetcher: Fetcher;
   readonly buffers: FillBuffers;
   readonly reader: Reader;
+  readonly waits: ReadWaits;
   readonly descriptors: Descriptors;
 }): Pick<Handlers<WorkerMethods>, "read" | "free" | "verify"> {
   const forNodes = async <T>(
@@ -36,7 +39,7 @@ export function workerHandlers({
     return admission.admit({ shown: { certificate, part: peer.token, ticket: undefined }, subject: undefined, serve });
   };
   return {
-    read: ({ id, position, length, ticket }, { signal, certificate, peer }) =>
+    read: ({ id, position, length, ticket }, { signal, certificate, peer, remote }) =>
       admission.admit({
         shown: { certificate, part: peer.token, ticket },
         subject: { read: id },
@@ -50,16 +53,19 @@ export function workerHandlers({
           }
           const bytes = new Uint8Array(Math.min(length, file.sizeBytes - position));
           let filled = 0;
-          await reader.read(
-            file,
-            { position, length: bytes.length, signal },
-            {
-              write: async (piece) => {
-                bytes.set(piece, filled);
-                filled += piece.length;
-              },
-            },
-          );
+          const write = async (piece: Uint8Array): Promise<void> => {
+            bytes.set(piece, filled);
+            filled += piece.length;
+          };
+          const read = waits.begin("sdk", { remote });
+          try {
+            await reader.read(file, { position, length: bytes.length, signal }, read.follow(file, position, { write }));
+          } catch (error) {
+            read.error = error;
+            throw error;
+          } finally {
+            read.end();
+          }
           return { bytes };
         },
       }),

@@ -86,6 +86,8 @@ export type ReaderDependencies = {
   readonly pool: BufferPool;
   readonly limits: ReaderLimits;
   readonly onRead: (file: CachedFile, bytes: number, hit: boolean) => void;
+  /** A read has failed. The client may retry it. */
+  readonly onFailure: (file: FileDescriptor, error: unknown) => void;
 };
 
 export class Reader {
@@ -107,9 +109,13 @@ export class Reader {
       throw new HeadpondError("invalid", `${descriptor.path} has ${descriptor.sizeBytes} bytes, not ${range}`);
     }
     const isWhole = position === 0 && length === descriptor.sizeBytes;
+    const fail = (error: unknown): never => {
+      this.#deps.onFailure(descriptor, error);
+      throw error;
+    };
     let at = position;
     for (let reopens = 0; ; reopens++) {
-      const file = await this.#deps.cache.openOrPass(descriptor);
+      const file = await this.#deps.cache.openOrPass(descriptor).catch(fail);
       file.acquire();
       try {
         await this.#pump(file, request, isWhole, at, sink, (sent) => {
@@ -120,7 +126,7 @@ export class Reader {
         const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
         // The digest check of another copy would not cover the bytes that were already sent.
         const isChecked = descriptor.digest !== undefined && (isWhole || request.check !== undefined);
-        if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) throw error;
+        if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) fail(error);
       } finally {
         file.release();
       }

@@ -1,0 +1,94 @@
+/** Sums the waiting readers that workers report, by model and cause, into the answers of `why`. Pure. */
+
+import type { ModelStatus } from "../../base/cluster.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { isKnownCause, type NamedReader, type Wait, type WaitingReader, waitLimits } from "../../base/status/waits.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { advancing, explanations, given, shellWord } from "./wait-causes.ts";
+
+export type ReportingWorker = {
+  readonly id: WorkerId;
+  readonly readers: readonly WaitingReader[];
+  /** When it reported them, by this master's clock. */
+  readonly readersWallMs: number;
+  readonly originRate: number;
+  readonly peerRate: number;
+};
+
+export type ReportedReader = { readonly worker: ReportingWorker; readonly reader: WaitingReader };
+
+/** Where a load's remedy does not fit a reader. */
+const remedies: Readonly<Partial<Record<Wait["cause"], (model: string) => string>>> = {
+  "origin-slow": (model) => `Load it before it is needed: \`headpond load ${model}\`. Check the mount's rate limits.`,
+  queued: () => "Check the mount's rate limits, `worker.peerRate`, and `headpond jobs ls`.",
+};
+
+export function reportedReaders(workers: Iterable<ReportingWorker>): ReportedReader[] {
+  return [...workers].flatMap((worker) =>
+    worker.readers.filter(({ why }) => isKnownCause(why)).map((reader) => ({ worker, reader })),
+  );
+}
+
+/** By IP address, mount directory, caller, or pod with or without its namespace. Ignores case. */
+export function isClientNamed(
+  word: string,
+  { address, caller, pod }: Omit<NamedReader, "worker" | "gateway">,
+): boolean {
+  const name = word.trim().toLowerCase();
+  return [address, caller, pod, pod?.split("/").at(-1)].some((each) => each?.toLowerCase() === name);
+}
+
+/** `modelOf` gives the known model that a reader's path belongs to. */
+export function readerWaits(
+  reported: readonly ReportedReader[],
+  modelOf: (path: Path) => Pick<ModelStatus, "path" | "bytes" | "places"> | undefined,
+): Wait[] {
+  const pathOf = ({ path }: WaitingReader): Path => modelOf(path)?.path ?? path;
+  const groups = Map.groupBy(reported, ({ reader }) => `${reader.why.cause} ${reader.why.peer} ${pathOf(reader)}`);
+  return Array.from(groups.values(), (group): Wait => {
+    const oldestFirst = group.toSorted((a, b) => sinceOf(a) - sinceOf(b));
+    const oldest = oldestFirst[0] as ReportedReader;
+    const { cause, detail, peer, budget } = oldest.reader.why;
+    const [path, model] = [pathOf(oldest.reader), modelOf(oldest.reader.path)];
+    const workers = new Set(oldestFirst.map(({ worker }) => worker));
+    const ids = new Set(Array.from(workers, ({ id }) => id));
+    const bytesTotal = model && model.bytes * ids.size;
+    const bytesDone = model?.places.reduce((sum, { worker, bytes }) => sum + (ids.has(worker) ? bytes : 0), 0);
+    const rate = [...workers].reduce((sum, { originRate, peerRate }) => sum + originRate + peerRate, 0);
+    const isMeasured = bytesDone !== undefined && bytesTotal !== undefined;
+    const [why, advice] = explanations[cause];
+    const who = group.length === 1 ? "a reader" : `${group.length} readers`;
+    const failed = group.every(({ reader }) => reader.reads === 0) ? " failed" : "";
+    const where = ids.size === 1 ? oldest.worker.id : formatCount(ids.size, "worker");
+    const progress = isMeasured ? `, at ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}` : "";
+    return {
+      kind: "reader",
+      path,
+      cause,
+      message: `${who} of ${path}${failed} on ${where}${progress}: ${why}`,
+      sinceMs: sinceOf(oldest),
+      workerCount: ids.size,
+      workers: [...ids].slice(0, waitLimits.workersNamedMax),
+      readerCount: group.length,
+      readers: oldestFirst.slice(0, waitLimits.workersNamedMax).map(named),
+      ...given({
+        detail: peer === undefined ? detail : `the slow peer is ${peer}`,
+        remedy: remedies[cause]?.(shellWord(path)) ?? advice,
+        etaSeconds: isMeasured && rate > 0 && advancing.includes(cause) ? (bytesTotal - bytesDone) / rate : undefined,
+        bytesDone,
+        bytesTotal,
+        budget,
+        peer,
+      }),
+    };
+  });
+}
+
+function sinceOf({ worker, reader }: ReportedReader): number {
+  return Math.max(0, Math.round(worker.readersWallMs - reader.idleMs - reader.waitedMs));
+}
+
+function named({ worker, reader: { gateway, address, caller, pod } }: ReportedReader): NamedReader {
+  return { worker: worker.id, gateway, address, ...given({ caller, pod }) };
+}
