@@ -238,6 +238,8 @@ export const WorkerOrder = Type.Union([
     files: Type.Array(FileDescriptor),
     /** The regions of all workers in this load, if there are several. They fetch cooperatively. */
     domains: Type.Optional(Type.Array(Type.String())),
+    /** The load's span, in the form of the HTTP header. */
+    traceparent: Type.Optional(Type.String()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({ kind: Type.Literal("free"), versions: Type.Array(FileVersionIdSchema) }),

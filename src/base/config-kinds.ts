@@ -26,9 +26,12 @@ export type Setting<T> = {
   readonly help: string;
   /** Throws `invalid`. The message does not include the key. */
   readonly parse: (raw: unknown) => T;
-  /** Redacts a value that contains secrets. Absent: show it unchanged. */
+  /** Masks the secrets in a value, parsed or not. With it, `parse` must keep values out of its errors. */
   readonly shown?: (raw: unknown) => unknown;
 };
+
+/** Word processors and chat tools substitute typographic quotes, which YAML treats as part of the value. */
+export const typographicQuotes = /^[“”„«»‘’‚]|[“”«»‘’]$/u;
 
 export function wrong(raw: unknown, wanted: string): HeadpondError {
   return new HeadpondError("invalid", `${JSON.stringify(raw)} is not ${wanted}`);
@@ -137,6 +140,44 @@ export function texts(help: string): Setting<Readonly<Record<string, string>>> {
   return { kind: "map of texts", initial: {}, help, parse };
 }
 
+/** The options that are known not to be secret. A misspelt or new one is hidden. */
+const publicStoreOptions = [
+  "endpoint",
+  "region",
+  "pathStyle",
+  "anonymous",
+  "userProject",
+  "mount",
+  "ca",
+  "requestTimeout",
+  "requestsMax",
+];
+
+export function isSecretStoreOption(name: string, value: string): boolean {
+  return !publicStoreOptions.includes(name) && !/^(env|file):/.test(value);
+}
+
+/** Options of a store, some of which are secrets; in string form `name=value,...`. */
+export function storeOptions(help: string): Setting<Readonly<Record<string, string>>> {
+  const plain = texts(help);
+  const parse = (raw: unknown): Readonly<Record<string, string>> => {
+    // An item without a name would become a name, which is shown. It may be the rest of a secret with a comma.
+    const isPairs = typeof raw === "string" && raw.split(",").every((item) => /^\s*(\w+\s*=|$)/.test(item));
+    const isMap = typeof raw === "object" && raw !== null && Object.keys(raw).every((name) => /^[a-z]\w*$/i.test(name));
+    if (!isPairs && (!isMap || Array.isArray(raw)))
+      throw new HeadpondError("invalid", "it is not { name: value, ... }");
+    const options = plain.parse(raw);
+    const quoted = Object.keys(options).find((name) => typographicQuotes.test(options[name] ?? ""));
+    if (quoted !== undefined) throw new HeadpondError("invalid", `${quoted} is in typographic quotes: use "`);
+    return options;
+  };
+  const shown = (raw: unknown): unknown =>
+    Object.fromEntries(
+      Object.entries(parse(raw)).map(([name, value]) => [name, isSecretStoreOption(name, value) ? "***" : value]),
+    );
+  return { ...plain, parse, shown };
+}
+
 /** Worker labels; in string form `gpu=h100,pool=batch`. */
 export function labels(help: string): Setting<Labels> {
   const { parse } = texts(help);
@@ -190,13 +231,7 @@ export function secrets(help: string): Setting<Readonly<Record<string, string>>>
     }
     return Object.fromEntries(pairs) as Record<string, string>;
   };
-  const shown = (raw: unknown): unknown => {
-    try {
-      return Object.fromEntries(Object.keys(parse(raw)).map((name) => [name, "***"]));
-    } catch {
-      return "***";
-    }
-  };
+  const shown = (raw: unknown): unknown => Object.fromEntries(Object.keys(parse(raw)).map((name) => [name, "***"]));
   return { kind: "map of secrets", initial: {}, help, parse, shown };
 }
 

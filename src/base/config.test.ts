@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { formatAddress } from "./address.ts";
-import { configurationReference, environmentName, loadConfig } from "./config.ts";
+import { configurationReference, environmentName, loadConfig, shownSetting } from "./config.ts";
 import { TiB } from "./units.ts";
 
 test("flag beats environment beats file beats default", () => {
@@ -91,13 +91,13 @@ test("S3 keys are known, and never shown", () => {
   const file = { gateways: { s3: "0.0.0.0:7082", s3Keys: { AKONE: "secret-1" } } };
   const loaded = loadConfig({ file });
   assert.deepEqual(loaded.config["gateways.s3Keys"], { AKONE: "secret-1" });
-  assert.deepEqual(loaded.raw["gateways.s3Keys"], { AKONE: "***" });
+  assert.deepEqual(shownSetting("gateways.s3Keys", loaded.raw["gateways.s3Keys"]), { AKONE: "***" });
   const environment = { HEADPOND_GATEWAYS_S3_KEYS: "AKTWO=a/b+c==,AKTHREE=d" };
   assert.deepEqual(loadConfig({ environment }).config["gateways.s3Keys"], { AKTWO: "a/b+c==", AKTHREE: "d" });
   for (const s3Keys of [{ A: 4711 }, ["secret-1"], { A: { b: "secret-1" } }, "“secret-1”", 4711]) {
     try {
       const { raw } = loadConfig({ file: { gateways: { s3Keys } } });
-      assert.doesNotMatch(JSON.stringify(raw), /secret-1|4711/);
+      assert.doesNotMatch(JSON.stringify(shownSetting("gateways.s3Keys", raw["gateways.s3Keys"])), /secret-1|4711/);
     } catch (error) {
       assert.match((error as Error).message, /gateways\.s3Keys/);
       assert.doesNotMatch((error as Error).message, /secret-1|4711/);

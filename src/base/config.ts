@@ -7,6 +7,7 @@
  */
 
 import { isLoopback } from "./address.ts";
+import { withoutCredentials } from "./auth/secret-redaction.ts";
 import {
   address,
   addresses,
@@ -17,6 +18,7 @@ import {
   grants,
   integer,
   integerOrAuto,
+  isSecretStoreOption,
   issuers,
   labels,
   masterId,
@@ -32,8 +34,9 @@ import {
   type Setting,
   secrets,
   size,
+  storeOptions,
   text,
-  texts,
+  typographicQuotes,
 } from "./config-kinds.ts";
 import { HeadpondError } from "./errors.ts";
 
@@ -109,7 +112,7 @@ export const settings = {
   "journal.zookeeper.store": optionalText(
     "Shared storage for the log: `file:///mnt/shared/journal`, `s3://bucket/prefix` or `gs://bucket/prefix`.",
   ),
-  "journal.zookeeper.storeOptions": texts(
+  "journal.zookeeper.storeOptions": storeOptions(
     'Options of that storage, as for a mount: `{ endpoint: "https://s3.example" }`.',
   ),
   "journal.zookeeper.auth": choice(
@@ -289,6 +292,10 @@ export const settings = {
     "`plain`: workers of one zone that both have this value exchange file contents without encryption, which saves CPU time. Anyone on that network can then read and change them (docs/operations/security.md).",
   ),
   "log.level": choice("info", ["debug", "info", "warn", "error"], "Minimum severity of logged messages."),
+  "log.slowOperation": duration(
+    "10s",
+    "A read or load is logged as slow, with its causes and trace id, if it has waited this long in total.",
+  ),
 } as const satisfies Record<string, Setting<unknown>>;
 
 export type SettingKey = keyof typeof settings;
@@ -300,7 +307,7 @@ export type StoredSettings = Readonly<Partial<Record<SettingKey, unknown>>>;
 export type LoadedConfig = {
   readonly config: Config;
   readonly sources: Readonly<Record<SettingKey, ConfigSource>>;
-  /** As written, without secrets: for `config show`. */
+  /** As written, with secrets. Pass a value through `shownSetting` before displaying it. */
   readonly raw: Readonly<Record<SettingKey, unknown>>;
 };
 
@@ -340,12 +347,12 @@ function readSettings(input: ConfigInput, stored: StoredSettings): LoadedConfig 
       ["default", setting.initial],
     ]);
     sources[key] = source;
-    raw[key] = setting.shown === undefined || value === undefined ? value : setting.shown(value);
+    raw[key] = value;
     try {
       if (setting.shown === undefined) refuseTypographicQuotes(value);
       config[key] = setting.parse(value);
     } catch (error) {
-      problems.push(`${key} (from ${describeSource(source, key)}): ${(error as Error).message}`);
+      problems.push(`${key} (from ${describeSource(source, key)}): ${shownProblem(error)}`);
     }
   }
   if (problems.length > 0) {
@@ -369,13 +376,37 @@ export function withSettings(config: Config, raw: Readonly<Record<string, unknow
       try {
         changed[key] = setting.parse(value);
       } catch (error) {
-        problems.push(`${key}: ${(error as Error).message}`);
+        problems.push(`${key}: ${shownProblem(error)}`);
       }
     }
   }
   if (problems.length === 0) problems.push(...contradictions(changed as Config));
   if (problems.length > 0) throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
   return changed as Config;
+}
+
+/** A valid value of a setting, parsed or as written, without its secrets. Any setting may hold a URL or PEM text. */
+export function shownSetting(key: SettingKey, value: unknown): unknown {
+  const { shown }: Setting<unknown> = settings[key];
+  if (value === undefined) return undefined;
+  return JSON.parse(JSON.stringify(shown?.(value) ?? value), (_name, item: unknown) =>
+    typeof item === "string" ? withoutCredentials(item) : item,
+  );
+}
+
+/** The secret values among the settings, for removing them from other texts. */
+export function secretsOf(config: Config): string[] {
+  const options = Object.entries(config["journal.zookeeper.storeOptions"]);
+  return [
+    ...Object.values(config["gateways.s3Keys"]),
+    ...options.filter(([name, value]) => isSecretStoreOption(name, value)).map(([, value]) => value),
+  ];
+}
+
+/** The message of a parser, which may quote the value. */
+function shownProblem(error: unknown): string {
+  const { message } = error as Error;
+  return message.includes("PRIVATE KEY-----") ? "the private key is not valid here" : withoutCredentials(message);
 }
 
 /** `journal.checkpointEvery` → `HEADPOND_JOURNAL_CHECKPOINT_EVERY`. */
@@ -515,10 +546,9 @@ function isSection(key: string): boolean {
   return Object.keys(settings).some((setting) => setting.startsWith(`${key}.`));
 }
 
-/** Word processors and chat tools substitute typographic quotes, which YAML treats as part of the value. */
 function refuseTypographicQuotes(raw: unknown): void {
   if (typeof raw === "object" && raw !== null) for (const value of Object.values(raw)) refuseTypographicQuotes(value);
-  if (typeof raw !== "string" || !/^[“”„«»‘’‚]|[“”«»‘’]$/u.test(raw)) return;
+  if (typeof raw !== "string" || !typographicQuotes.test(raw)) return;
   throw new HeadpondError("invalid", `${raw} is in typographic quotes: write "${raw.replace(/[“”„«»‘’‚]/gu, "")}"`);
 }
 

@@ -1,6 +1,6 @@
 /** `config show|check|docs`. */
 
-import { configurationReference, environmentName, type SettingKey } from "../base/config.ts";
+import { configurationReference, environmentName, type SettingKey, shownSetting } from "../base/config.ts";
 import { type Commands, leaf } from "./core/command.ts";
 
 export function addConfig({ program, signal }: Commands): void {
@@ -11,7 +11,7 @@ export function addConfig({ program, signal }: Commands): void {
       const { raw, sources } = context.loadConfig();
       const rows = (Object.keys(sources) as SettingKey[]).map((key) => ({
         key,
-        value: raw[key] ?? null,
+        value: shownSetting(key, raw[key]) ?? null,
         source: sources[key],
         environment: environmentName(key),
       }));

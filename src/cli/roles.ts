@@ -29,7 +29,7 @@ export function addRoles({ program, signal }: Commands): void {
         "For a StatefulSet: bootstrap, restart or replace a lost disk as needed. Takes the host:port of all masters",
       ).conflicts(["join", "replace", "learner"]),
     )
-    .run(signal, async (context, flags) =>
+    .serve(signal, async (context, flags) =>
       serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
         if (flags["autoJoin"] !== undefined) {
           const { serveAutoJoining } = await import("./roles/auto-join.ts");
@@ -51,7 +51,7 @@ export function addRoles({ program, signal }: Commands): void {
       "Workers cache file data and serve it to clients and to each other. Runs in the foreground until SIGINT or SIGTERM.",
   })
     .option("--join <token>", "Obtain or renew this machine's certificate with a token from `certs invite`")
-    .run(signal, async (context, flags) =>
+    .serve(signal, async (context, flags) =>
       serveRole(context, "worker", flags["join"], async (config, runtime) =>
         config["worker.node"] === undefined
           ? (await loadWorker()).serveWorker(config, runtime)

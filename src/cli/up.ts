@@ -73,7 +73,7 @@ export function addUp({ program, signal }: Commands): void {
     .option("--workers <n>", "Number of workers, up to 16", "1")
     .option("--port-base <port>", "First port of the range to listen on", String(portBaseDefault))
     .option("--hub <url>", "Hub to fetch unmounted models from, or off (default: huggingface.co)")
-    .run(signal, async (context, flags) => {
+    .serve(signal, async (context, flags) => {
       const options: UpOptions = {
         directory: resolve(String(flags["dir"] ?? join(homedir(), ".local/share/headpond"))),
         masters: flags["masters"] === undefined ? undefined : parseCount(String(flags["masters"]), "--masters"),

@@ -1,11 +1,12 @@
 /**
  * Logs JSON lines to stderr with pino. Writes are synchronous, so a crashing process's last lines are not lost. The
  * level can be changed at run time for all child loggers. As a last defence, fields with secret-sounding names are
- * masked; that includes `key`, so log an object's key as `objectKey`.
+ * masked; that includes `key`, so log an object's key as `objectKey`. Lines written within a span get its `traceId`.
  */
 
 import pino, { type Logger as Pino } from "pino";
 import type { LogFields, Logger } from "./logger.ts";
+import { currentSpan } from "./tracing/span.ts";
 
 export const logLevels = ["debug", "info", "warn", "error"] as const;
 export type LogLevel = (typeof logLevels)[number];
@@ -86,7 +87,8 @@ class PinoLogger implements LeveledLogger {
 
   #write(level: LogLevel, message: string, fields: LogFields | undefined): void {
     if (logLevels.indexOf(level) < this.#threshold.value) return;
-    this.#sink[level](fields === undefined ? {} : readable(fields), message);
+    const traceId = currentSpan()?.context.traceId;
+    this.#sink[level]({ traceId, ...(fields && readable(fields)) }, message);
   }
 }
 

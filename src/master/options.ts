@@ -14,6 +14,7 @@ import { type TokenIssuers } from "../io/http/token-issuers.ts";
 import { type Logger } from "../io/logger.ts";
 import { type Metrics } from "../io/metrics.ts";
 import { type Network } from "../io/network.ts";
+import type { Tracer } from "../io/tracing/tracer.ts";
 import { type Journal } from "../journal/journal.ts";
 import { type CommandResult } from "../namespace/command.ts";
 import { type Namespace } from "../namespace/namespace.ts";
@@ -47,6 +48,8 @@ export type MasterOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Metrics;
+  /** Absent: requests and loads have no spans. */
+  readonly tracer?: Tracer;
   readonly rpcAddress: Address;
   readonly httpAddress: Address;
   /** Replaces the HTTP server, for simulations. */

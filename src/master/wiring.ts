@@ -163,7 +163,7 @@ export function makeMaster(context: MasterContext) {
   };
   const { handlers, activity, waits, housekeeping, access, accessService } = makeServices(context, parts);
   addMasterMetrics(context, parts);
-  const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics });
+  const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics, tracer: context.tracer });
   const admin = new Admin({
     id,
     handlers,

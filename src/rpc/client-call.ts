@@ -4,6 +4,7 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import type { SpanContext } from "../io/tracing/context.ts";
 import type { Codec } from "./codec.ts";
 
 export type MethodCodecs = { readonly request: Codec; readonly answer: Codec };
@@ -35,6 +36,8 @@ export abstract class ClientCall {
   owner: CallOwner | undefined;
   /** The caller retries elsewhere if the outcome is unknown, so it need not wait for an unresponsive server. */
   repeatable = false;
+  /** The span in which the call was made. */
+  trace: SpanContext | undefined;
   #settled = false;
   /** Most calls have no signal and need no listener. */
   #unlisten: (() => void) | undefined;

@@ -7,6 +7,7 @@ import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } fr
 import { SequenceMap } from "../base/sequence-map.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Connection } from "../io/network.ts";
+import { formatTraceparent } from "../io/tracing/context.ts";
 import { type CallCarrier, type ClientCall, UnaryCall } from "./client-call.ts";
 import { ClientStream } from "./client-stream.ts";
 import { Deadlines } from "./deadlines.ts";
@@ -152,6 +153,11 @@ export class ClientConnection implements CallCarrier {
     }
     const outbox = this.#outbox;
     call.id = this.#newId();
+    if (call.trace !== undefined && hello.takesTraces === true) {
+      outbox.beginFrame(frameKinds.trace, call.id);
+      outbox.value(formatTraceparent(call.trace));
+      outbox.endFrame();
+    }
     call.writtenAt = outbox.writtenBytes;
     call.connection = this;
     outbox.beginFrame(call.kind === "unary" ? frameKinds.request : frameKinds.open, call.id);

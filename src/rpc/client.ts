@@ -12,6 +12,7 @@ import { untilAborted } from "../base/until-aborted.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Connection, Network } from "../io/network.ts";
+import { currentSpan } from "../io/tracing/span.ts";
 import { type CallOwner, type ClientCall, type MethodCodecs, UnaryCall } from "./client-call.ts";
 import { ClientConnection, type ClientConnectionEvents, type ClientConnectionLimits } from "./client-connection.ts";
 import { ClientStream } from "./client-stream.ts";
@@ -78,6 +79,8 @@ export type RpcClientOptions = {
   readonly refuses?: (server: PeerInfo) => string | undefined;
   /** Calls are pending, and the server has been silent or has not answered the hello for `quietMs`. */
   readonly onQuiet?: () => void;
+  /** The unary methods whose calls join the current trace. Default: all. Streams never do, because they outlive it. */
+  readonly tracedMethods?: readonly AnyMethod[];
 };
 
 export class RpcClient implements CallOwner {
@@ -91,6 +94,7 @@ export class RpcClient implements CallOwner {
   readonly #token: TokenSource | undefined;
   readonly #name: string;
   readonly #onQuiet: () => void;
+  readonly #tracedMethods: readonly AnyMethod[] | undefined;
   readonly #refuses: (server: PeerInfo) => string | undefined;
   /** Calls waiting for a connection, or for capacity on it. */
   readonly #waiting = new Set<ClientCall>();
@@ -118,6 +122,7 @@ export class RpcClient implements CallOwner {
     this.#onQuiet = options.onQuiet ?? (() => {});
     this.#refuses = options.refuses ?? (() => undefined);
     this.#token = options.token;
+    this.#tracedMethods = options.tracedMethods;
     this.#name = `${service.name} at ${formatAddress(address)}`;
     this.#hello = {
       protocolMin: protocolVersions.min,
@@ -152,6 +157,7 @@ export class RpcClient implements CallOwner {
       const settle = resolve as (reply: unknown) => void;
       const call = new UnaryCall(method.name, codecsOf(method), request, deadlineMs, signal, settle, reject);
       call.repeatable = options?.repeatable === true;
+      if (this.#tracedMethods?.includes(method) !== false) call.trace = currentSpan()?.context;
       this.#submit(call, signal, nowMs);
     });
   }

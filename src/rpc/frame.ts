@@ -29,6 +29,8 @@ export const frameKinds = {
   pong: 11,
   /** The server is closing: it finishes pending requests and refuses new ones. */
   farewell: 12,
+  /** The `traceparent` of the request that follows. Sent only to a server whose hello has `takesTraces`. */
+  trace: 13,
 } as const;
 
 export type FrameKind = (typeof frameKinds)[keyof typeof frameKinds];

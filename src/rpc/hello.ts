@@ -67,6 +67,8 @@ export const ServerHello = Type.Object({
   requestsMax: Limit,
   streamsMax: Limit,
   peer: PeerInfo,
+  /** The server accepts trace frames. Older ones would close the connection. */
+  takesTraces: Type.Optional(Type.Boolean()),
 });
 export type ServerHello = Static<typeof ServerHello>;
 

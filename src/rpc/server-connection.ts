@@ -7,6 +7,7 @@
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
 import { SequenceMap } from "../base/sequence-map.ts";
 import type { Connection } from "../io/network.ts";
+import { parseTraceparent, type SpanContext } from "../io/tracing/context.ts";
 import { Deadlines } from "./deadlines.ts";
 import { FrameParser, frameKinds } from "./frame.ts";
 import { helloBytesMax, type PeerInfo, preface, readClientHello, writeHello } from "./hello.ts";
@@ -15,6 +16,7 @@ import { Outbox } from "./outbox.ts";
 import { protocolOf } from "./protocols.ts";
 import { ServerCall } from "./server-call.ts";
 import type { ServerHost, ServerMethod } from "./server-host.ts";
+import { handleInSpan } from "./server-span.ts";
 import { ServerStream } from "./server-stream.ts";
 
 /** Shared by all connections, because messages are decoded synchronously. */
@@ -37,6 +39,8 @@ export class ServerConnection {
   #prefaceBytes = 0;
   #peer: PeerInfo | undefined;
   #clientFrameBytesMax = 0;
+  /** From a trace frame, until the next request. */
+  #trace: { readonly id: number; readonly parent: SpanContext | undefined } | undefined;
   /** Running handlers, including those of cancelled requests. */
   #requestsUnderWay = 0;
   #streamsUnderWay = 0;
@@ -132,6 +136,11 @@ export class ServerConnection {
       case frameKinds.cancel:
         this.#onCancel(id);
         return;
+      case frameKinds.trace: {
+        const text = reader.reset(buffer, start, end).value();
+        this.#trace = { id, parent: typeof text === "string" ? parseTraceparent(text) : undefined };
+        return;
+      }
       case frameKinds.ping:
         this.#outbox.emptyFrame(frameKinds.pong, id);
         return;
@@ -155,6 +164,8 @@ export class ServerConnection {
   }
 
   #onRequest(id: number, buffer: Buffer, start: number, end: number): void {
+    const parent = this.#trace?.id === id ? this.#trace.parent : undefined;
+    this.#trace = undefined;
     const method = this.#methodOf("unary", id, buffer, start, end, requestHeadBytes);
     if (method === undefined) return;
     let call: ServerCall;
@@ -164,7 +175,8 @@ export class ServerConnection {
       this.#host.admit("unary");
       call = this.#newCall(id, method, buffer.readUInt32BE(start + 2));
       try {
-        result = method.handler(request, call);
+        const { tracer } = this.#host;
+        result = parent && tracer ? handleInSpan(tracer, parent, method, request, call) : method.handler(request, call);
       } finally {
         if (!(result instanceof Promise)) this.#host.release("unary");
       }

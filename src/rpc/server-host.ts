@@ -2,6 +2,7 @@
 
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
+import type { Tracer } from "../io/tracing/tracer.ts";
 import type { Codec } from "./codec.ts";
 import type { ClientHello, ServerHello } from "./hello.ts";
 import type { RequestContext } from "./server-call.ts";
@@ -34,6 +35,7 @@ export interface ServerHost {
   readonly limits: ConnectionLimits;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly tracer: Tracer | undefined;
   /** By number on the wire. */
   readonly methods: readonly ServerMethod[];
   /** Validates a client's hello and returns the server's. Throws the error to send to the client. */

@@ -11,6 +11,7 @@ import type { Clock, Timer } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Connection, Listener, Network } from "../io/network.ts";
+import type { Tracer } from "../io/tracing/tracer.ts";
 import { codecOf } from "./codec.ts";
 import { agree, type ClientHello, type PeerInfo, type ServerHello } from "./hello.ts";
 import type { ItemOf, Method, Methods, ReplyOf, RequestOf, Service } from "./method.ts";
@@ -65,6 +66,8 @@ export type RpcServerOptions<M extends Methods> = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics?: Metrics;
+  /** Gives requests that belong to a trace a span. */
+  readonly tracer?: Tracer | undefined;
   readonly limits?: Partial<ServerLimits>;
 };
 
@@ -102,6 +105,7 @@ export class RpcServer<M extends Methods = Methods> {
       limits: this.#limits,
       clock,
       logger,
+      tracer: options.tracer,
       methods,
       welcome: (hello) => this.#welcome(hello),
       admit: (kind) => this.#admit(kind),
@@ -177,6 +181,7 @@ export class RpcServer<M extends Methods = Methods> {
       requestsMax: this.#limits.requestsPerConnectionMax,
       streamsMax: this.#limits.streamsPerConnectionMax,
       peer: this.#self,
+      ...(this.#host.tracer && { takesTraces: true }),
     };
   }
 

@@ -37,7 +37,21 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
   base: ["models", "egress", "auth", "status"],
-  io: ["system", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "fuse", "memory"],
+  io: [
+    "system",
+    "tracing",
+    "hash",
+    "disk",
+    "crypto",
+    "ring",
+    "tls",
+    "sendfile",
+    "outbound",
+    "http",
+    "otlp",
+    "fuse",
+    "memory",
+  ],
   rpc: ["master"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
@@ -74,6 +88,10 @@ const foldersWithNode = ["io", "cli", "testing"];
 /** Packages that one file alone may import, so that they can be replaced. */
 const packageHomes: Readonly<Record<string, RegExp>> = {
   "@kubernetes/client-node": /^src\/(kubernetes|testing)\//,
+  "@opentelemetry/api": /^src\/io\/otlp\//,
+  "@opentelemetry/otlp-transformer": /^src\/io\/otlp\//,
+  "@opentelemetry/resources": /^src\/io\/otlp\//,
+  "@opentelemetry/sdk-trace": /^src\/io\/otlp\//,
   lmdb: /^src\/namespace\/store\//,
   pino: /^src\/io\//,
   "prom-client": /^src\/io\//,

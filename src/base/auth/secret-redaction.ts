@@ -1,5 +1,5 @@
 /**
- * Removes secrets from a support bundle. Secrets are not meant to reach logs, errors or status replies at all; this is
+ * Removes secrets from support bundles, spans and displayed settings. Secrets are not meant to reach logs, errors or status replies at all; this is
  * a second defence, which recognizes them by field name, by form and by value. When in doubt, it removes too much.
  */
 
@@ -58,13 +58,30 @@ export class SecretRedactor {
   }
 }
 
-/** The values of variables or options with a secret's name, and the credentials of proxies. */
+/** The values of variables or options with a secret's name, the credentials in addresses, and OTLP headers. */
 export function secretsIn(variables: Readonly<Record<string, string | undefined>>): string[] {
   return Object.entries(variables).flatMap(([name, value = ""]) => {
-    if (!/_proxy$/i.test(name)) return namesSecret(name) && !reference.test(value) ? [value.trim()] : [];
+    if (/^OTEL_\w+_HEADERS$/.test(name)) return value.split(",").flatMap(headerSecrets);
+    if (!/_proxy$|^OTEL_\w+_ENDPOINT$/i.test(name))
+      return namesSecret(name) && !reference.test(value) ? [value.trim()] : [];
     const userinfo = /^(?:\w+:\/\/)?(.*)@/.exec(value)?.[1];
     return userinfo === undefined ? [] : [userinfo, userinfo.slice(userinfo.indexOf(":") + 1)];
   });
+}
+
+/** Removes what is certainly a credential, and keeps paths: a URL's userinfo and query, and a private key's PEM text. */
+export function withoutCredentials(text: string): string {
+  if (/PRIVATE KEY-----/.test(text)) return mask;
+  return text.replace(url, (_all, scheme: string, rest: string) => redactUrl(scheme, rest, true));
+}
+
+/** The value of `name=value`, as written and decoded, and without a scheme such as `Bearer`. */
+function headerSecrets(pair: string): string[] {
+  const written = pair.slice(pair.indexOf("=") + 1).trim();
+  const decoded = written.replace(/%([\da-f]{2})/gi, (_all, hex: string) =>
+    String.fromCharCode(Number.parseInt(hex, 16)),
+  );
+  return [written, decoded, decoded.slice(decoded.indexOf(" ") + 1)];
 }
 
 function namesSecret(name: string): boolean {
@@ -72,13 +89,13 @@ function namesSecret(name: string): boolean {
 }
 
 /** Removes userinfo, query and fragment, and the path of an HTTP URL, which is the secret of many webhooks. */
-function redactUrl(scheme: string, text: string): string {
+function redactUrl(scheme: string, text: string, keepsPath = false): string {
   const end = /[.,:;)']{1,3}$/.exec(text)?.[0] ?? "";
   const [, authority = "", path = "", query = ""] =
     /^([^/?#]*)([^?#]*)(.*)$/.exec(text.slice(0, text.length - end.length)) ?? [];
   // A password may contain an unescaped `/`, `?` or `#`.
   if (authority.includes(":") && `${path}${query}`.includes("@")) return `${scheme}://${mask}${end}`;
   const host = authority.includes("@") ? `${mask}${authority.slice(authority.lastIndexOf("@"))}` : authority;
-  const shownPath = /https?$/i.test(scheme) && path.length > 1 ? `/${mask}` : path;
+  const shownPath = !keepsPath && /https?$/i.test(scheme) && path.length > 1 ? `/${mask}` : path;
   return `${scheme}://${host}${shownPath}${query === "" ? "" : `?${mask}`}${end}`;
 }

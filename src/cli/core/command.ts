@@ -3,6 +3,8 @@
 import { Command, Option } from "commander";
 import { errorTable, toHeadpondError } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
+import { inSpan } from "../../io/tracing/span.ts";
+import { openCommandTrace } from "./command-trace.ts";
 import { Context, withCommonFlags } from "./context.ts";
 import { explainWrongVerbs } from "./unknown-command.ts";
 
@@ -24,6 +26,14 @@ type Action<Args extends readonly unknown[]> = (
 
 /** A command without subcommands. */
 export class Leaf extends Command {
+  #isServer = false;
+
+  /** Like `run`, for a command that runs until it is stopped. It has no span, because its work belongs to many traces. */
+  serve<Args extends readonly unknown[]>(signal: AbortSignal, body: Action<Args>): void {
+    this.#isServer = true;
+    this.run(signal, body);
+  }
+
   /** Sets the action, which creates a context for `body`, prints its error, sets the exit code and closes it. */
   run<Args extends readonly unknown[]>(signal: AbortSignal, body: Action<Args>): void {
     this.action(async (...words: readonly unknown[]) => {
@@ -31,17 +41,25 @@ export class Leaf extends Command {
       const args = words.slice(0, -2) as unknown as Args;
       const context = new Context(this.optsWithGlobals(), signal);
       try {
-        process.exitCode = (await body(context, this.optsWithGlobals(), ...args)) ?? 0;
+        if (!this.#isServer) context.trace = await openCommandTrace(fullName(this), context.clock, context.output);
+        process.exitCode =
+          (await inSpan(context.trace?.span, async () => body(context, this.optsWithGlobals(), ...args))) ?? 0;
       } catch (thrown) {
         const error = explainSystemError(thrown) ?? thrown;
-        context.output.error(error);
+        context.trace?.span.fail(error);
+        context.output.error(error, context.trace?.span.context.traceId);
         if (context.flags.verbose === true && thrown instanceof Error) context.output.note(String(thrown.stack));
         process.exitCode = exitCodeOf(error);
       } finally {
+        context.trace?.span.set({ "process.exit.code": Number(process.exitCode) });
         await context.close();
       }
     });
   }
+}
+
+function fullName(command: Command): string {
+  return command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
 }
 
 export function exitCodeOf(error: unknown): number {

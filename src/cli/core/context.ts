@@ -12,6 +12,7 @@ import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } fr
 import { describeRaise } from "../../client/feature-level.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } from "./clusters-file.ts";
+import type { CommandTrace } from "./command-trace.ts";
 import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
 import { Output } from "./output.ts";
@@ -44,6 +45,8 @@ export class Context {
   readonly clock = new NodeClock();
   /** Fires on Ctrl-C: long commands stop cleanly. */
   readonly signal: AbortSignal;
+  /** Closed with the context, which also happens before an engine replaces this process. */
+  trace: CommandTrace | undefined;
   /** The selected cluster of a clusters file. */
   #cluster: NamedCluster | undefined;
   /** Several clusters are queried at once, so waiting notes are suppressed. */
@@ -183,6 +186,7 @@ export class Context {
 
   async close(): Promise<void> {
     await this.#client?.close();
+    await this.trace?.close();
   }
 }
 
@@ -237,7 +241,9 @@ function parseSetFlags(pairs: readonly string[]): Partial<Record<SettingKey, unk
     const equals = pair.indexOf("=");
     const key = pair.slice(0, equals);
     if (equals < 1 || !Object.hasOwn(settings, key)) {
-      throw new HeadpondError("invalid", `--set ${pair}: write key=value with a key of \`headpond config docs\``);
+      // The value of a misspelt key may be a secret.
+      const shown = equals < 1 ? pair : `${key}=...`;
+      throw new HeadpondError("invalid", `--set ${shown}: write key=value with a key of \`headpond config docs\``);
     }
     flags[key as SettingKey] = pair.slice(equals + 1);
   }

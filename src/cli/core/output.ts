@@ -101,10 +101,11 @@ export class Output {
     for (const [label, value] of facts) this.line(`${label.padEnd(width)}  ${value}`);
   }
 
-  error(error: unknown): void {
+  error(error: unknown, traceId?: string): void {
     const known = toHeadpondError(error);
-    if (this.json) this.#streams.out.write(`${JSON.stringify(known)}\n`);
-    else this.#streams.err.write(`headpond: ${visible(known.message)} (${known.code})\n`);
+    const trace = traceId === undefined ? "" : `, trace ${traceId}`;
+    if (this.json) this.#streams.out.write(`${JSON.stringify({ ...known.toJSON(), traceId })}\n`);
+    else this.#streams.err.write(`headpond: ${visible(known.message)} (${known.code}${trace})\n`);
   }
 
   bold(text: string): string {

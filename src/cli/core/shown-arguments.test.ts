@@ -20,6 +20,8 @@ test("secrets on a command line are not shown, and all else is", () => {
     ["--url=https://chat.example/T0/B0", "--url=https://chat.example/***"],
     ["--option=authorization=Bearer x", "--option=authorization=***"],
     ["gateways.s3Keys=A=b", "gateways.s3Keys=***"],
+    ["journal.zookeeper.storeOptions=region=eu,secretAccessKey=b", "journal.zookeeper.storeOptions=***"],
+    ["https://ann:pw@store.example/a?sig=x", "https://***@store.example/a?***"],
     ["hp1.eyJh", "***"],
     ["hp_alice_x", "***"],
   ] as const) {

@@ -3,10 +3,12 @@
  * arguments, so a secret is visible only while Node starts. `mount --secret` avoids even that.
  */
 
+import { withoutCredentials } from "../../base/auth/secret-redaction.ts";
+
 /** Invitation tokens and access tokens. */
 const tokenPattern = /^(hp1\.|hp_)/;
 const secretPattern =
-  /^((?:--[\w-]+=)?[\w.-]*(?:secret|passw|token|credential|authorization|key)[\w.-]*(?<!file)=)(?!env:|file:)./i;
+  /^((?:--[\w-]+=)?[\w.-]*(?:secret|passw|token|credential|authorization|key|storeOptions)[\w.-]*(?<!file)=)(?!env:|file:)./i;
 
 /** A webhook URL's path is a secret, since it lets anyone post there. */
 const receiverPattern = /^((?:--url=)?https?:\/\/[^/?#]*).+$/is;
@@ -17,7 +19,7 @@ export function withoutSecrets(words: readonly string[]): readonly string[] | un
     if (words[i - 1] === "--url" || word.startsWith("--url=")) return word.replace(receiverPattern, "$1/***");
     if (tokenPattern.test(word)) return "***";
     const name = secretPattern.exec(word)?.[1];
-    return name === undefined ? word : `${name}***`;
+    return name === undefined ? withoutCredentials(word) : `${name}***`;
   });
   return shown.some((word, i) => word !== words[i]) ? shown : undefined;
 }

@@ -54,7 +54,7 @@ export function addFuse({ program, signal }: Commands): void {
     )
     .option("--socket <path>", "The worker's fuse.sock (default: that of this machine's worker)")
     .option("--run-dir <dir>", runDirectoryHelp)
-    .run(signal, mount);
+    .serve(signal, mount);
   leaf(fuse, "unmount", "Unmount a FUSE mount", "headpond fuse unmount /mnt/model", { isCluster: true })
     .argument("<dir>", "The mounted directory")
     .option("--force", "Unmount even if it is in use, and fail all further calls, also in containers")

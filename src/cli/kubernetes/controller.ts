@@ -17,7 +17,7 @@ export function addKubernetesController({ program, signal }: Commands): void {
     )
     .option("--csi-driver <name>", "Keep a node's startup taint until this CSI driver is registered there")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
-    .run(signal, async (context, flags) => {
+    .serve(signal, async (context, flags) => {
       const options = {
         startupTimeoutMs: parseDurationMs(String(flags["startupTimeout"])),
         csiDriver: flags["csiDriver"] as string | undefined,

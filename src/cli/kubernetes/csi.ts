@@ -13,7 +13,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
     .option("--kubelet-dir <path>", "The kubelet's root directory, at the same path as on the node", "/var/lib/kubelet")
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
-    .run(signal, async (context, flags) => {
+    .serve(signal, async (context, flags) => {
       const { serveCsi } = await import("./serve-csi.ts");
       const driver = await serveCsi(context, {
         kubeletDirectory: String(flags["kubeletDir"]).replace(/(?<!\/)\/+$/, ""),

@@ -3,7 +3,7 @@
 import { availableParallelism, release, totalmem } from "node:os";
 import { setImmediate } from "node:timers/promises";
 import { SecretRedactor, secretsIn } from "../../base/auth/secret-redaction.ts";
-import type { Config } from "../../base/config.ts";
+import { type Config, type SettingKey, secretsOf, shownSetting } from "../../base/config.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { Diagnostics, NodeReport } from "../../rpc/diagnostics-schemas.ts";
 import { version } from "../version.ts";
@@ -22,15 +22,10 @@ export function nodeDiagnostics(config: Config, runtime: Runtime, metrics: Metri
 }
 
 async function report(config: Config, { logs, partToken = "" }: Runtime, metrics: Metrics): Promise<NodeReport> {
-  const storeOptions = config["journal.zookeeper.storeOptions"];
-  const redactor = new SecretRedactor([
-    partToken,
-    ...Object.values(config["gateways.s3Keys"]),
-    ...secretsIn(storeOptions),
-    ...secretsIn(process.env),
-  ]);
-  // Only the store knows which of its options are secret.
-  const settings = { ...config, "journal.zookeeper.storeOptions": redactor.value(storeOptions, true) };
+  const redactor = new SecretRedactor([partToken, ...secretsOf(config), ...secretsIn(process.env)]);
+  const settings = Object.fromEntries(
+    Object.entries(config).map(([key, value]) => [key, shownSetting(key as SettingKey, value)]),
+  );
   const samples = (await metrics.text()).trimEnd().split("\n");
   const omitted = samples.splice(metricLinesMax).length;
   if (omitted > 0) samples.push(`# ${omitted} more lines were left out`);

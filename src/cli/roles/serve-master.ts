@@ -47,6 +47,7 @@ import {
 import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";
+import { openRoleTracer } from "./role-tracer.ts";
 import {
   advertisedHost,
   makeAudit,
@@ -84,6 +85,9 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const lock = await lockMaster(disk, directory);
     closers.push(() => lock.release());
     const clusterId = await openOrFormat(config, runtime, joining, metrics);
+    const identity = () => ({ "service.instance.id": config["master.id"], "headpond.cluster.id": clusterId });
+    const tracer = await openRoleTracer(config, runtime, { role: "master", metrics, identity });
+    closers.push(() => tracer.close());
     const secrets = await SecretKeys.of(disk, secretsFile(config));
     await joining?.takeKeys(secrets);
     const { audit, rates } = makeAudit(config, runtime, directory);
@@ -129,6 +133,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       clock,
       logger,
       metrics,
+      tracer,
       rpcAddress: config["master.rpc"],
       httpAddress: config["master.http"],
       ...advertised(config),

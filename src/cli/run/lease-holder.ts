@@ -31,7 +31,7 @@ export function addLeaseHolder({ program }: Commands): void {
   program.addCommand(command, { hidden: true });
   withCommonFlags(command, { asksMasters: true });
   // A service manager signals all processes of a unit at once, and the engine may take a while to finish.
-  command.run(new AbortController().signal, async (context) => {
+  command.serve(new AbortController().signal, async (context) => {
     const text = process.env[handoverVariable];
     delete process.env[handoverVariable];
     if (text === undefined) throw new HeadpondError("invalid", `${commandName} is started by headpond run`);

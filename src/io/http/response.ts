@@ -15,6 +15,7 @@ import { type Body, postable, sendBody } from "../sendfile/send.ts";
 import type { BufferPool } from "../system/aligned-buffer.ts";
 import { refOf } from "../system/shared-buffers.ts";
 import { ThreadSocket } from "../tls/thread-socket.ts";
+import type { Span } from "../tracing/span.ts";
 import type { HttpLimits } from "./limits.ts";
 import { clientGone, type HttpRequest } from "./request.ts";
 
@@ -50,7 +51,13 @@ const nothing = Buffer.alloc(0);
  */
 const encryptedWritesMax = 2;
 
+export const traceIdHeader = "x-headpond-trace-id";
+
 export class HttpResponse {
+  /** The request's span, if its server traces requests. */
+  span: Span | undefined;
+  /** The error that the response reports or was cut short by, for the span. */
+  failure: unknown;
   readonly #request: HttpRequest;
   readonly #outgoing: ServerResponse;
   readonly #limits: HttpLimits;
@@ -101,6 +108,9 @@ export class HttpResponse {
   /** Status and headers. Without `content-length` the body goes in chunks, and may have trailers. */
   head(status: number, headers: HttpHeaders = {}): void {
     this.set(headers);
+    const { span } = this;
+    if (span !== undefined && (status >= 400 || span.hasId))
+      this.#outgoing.setHeader(traceIdHeader, span.context.traceId);
     this.#outgoing.writeHead(status);
     this.#headMs = this.#clock.monotonicMs();
   }
@@ -207,14 +217,19 @@ export class HttpResponse {
     this.#whole(status, headers, body);
   }
 
-  /** Sends the error as JSON, with `Retry-After` if it has a retry delay. */
+  /** Sends the error as JSON with its trace id, and with `Retry-After` if it has a retry delay. */
   error(error: HeadpondError, status: number, headers: HttpHeaders = {}): void {
     const retryAfterMs = error.details?.["retryAfterMs"];
     const retryAfter =
       typeof retryAfterMs === "number" ? { "retry-after": Math.max(1, Math.ceil(retryAfterMs / 1000)) } : {};
     // The unread rest of the request body would be parsed as the next request.
     const close = this.#request.complete ? {} : { connection: "close" };
-    this.json(status, error, { ...retryAfter, ...close, ...headers });
+    this.failure = error;
+    this.json(
+      status,
+      { ...error.toJSON(), traceId: this.span?.context.traceId },
+      { ...retryAfter, ...close, ...headers },
+    );
   }
 
   /**

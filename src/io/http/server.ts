@@ -14,10 +14,12 @@ import type { Logger } from "../logger.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { type Admission, TlsListener } from "../tls/tls-listener.ts";
+import { inSpan } from "../tracing/span.ts";
 import { browserHeaders } from "./browser-headers.ts";
 import { defaultHttpLimits, type HttpLimits } from "./limits.ts";
 import { refuseUnparsed } from "./refusal.ts";
 import { HttpRequest } from "./request.ts";
+import type { RequestTracing } from "./request-spans.ts";
 import { HttpResponse } from "./response.ts";
 
 /** An `import` would evaluate all exports, including a second HTTP client: up to 50 ms and 5 to 16 MB per process. */
@@ -35,6 +37,8 @@ export type HttpServerOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits?: Partial<HttpLimits>;
+  /** Absent: requests have no spans. */
+  readonly tracing?: RequestTracing | undefined;
   /** The cluster's TLS settings, if TLS is on. Used only with `listen`. */
   readonly tls?: MutualTls | undefined;
   /** Threads that terminate TLS. */
@@ -48,6 +52,7 @@ export type HttpServerOptions = {
 export class HttpServer {
   readonly #server: nodeHttp.Server;
   readonly #handler: HttpHandler;
+  readonly #tracing: RequestTracing | undefined;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #limits: HttpLimits;
@@ -65,6 +70,7 @@ export class HttpServer {
 
   constructor(options: HttpServerOptions) {
     this.#handler = options.handler;
+    this.#tracing = options.tracing;
     this.#clock = options.clock;
     this.#logger = options.logger;
     this.#limits = { ...defaultHttpLimits, ...options.limits };
@@ -171,13 +177,16 @@ export class HttpServer {
         return;
       }
     }
+    const span = this.#tracing?.begin(request);
+    response.span = span;
     try {
       this.#tlsListener?.check(incoming.socket, request.method, request.path);
-      await this.#handler(request, response);
+      await inSpan(span, this.#handler, request, response);
       if (!response.ended) throw new Error("the handler returned without ending the response");
     } catch (error) {
-      this.#answerError(request, response, error);
+      inSpan(span, () => this.#answerError(request, response, error));
     } finally {
+      if (span !== undefined) this.#tracing?.end(span, request, response);
       // Count it as done only when the kernel has the last byte, or `close` would truncate it.
       if (outgoing.closed) this.#requestDone();
       else outgoing.once("close", () => this.#requestDone());
@@ -210,6 +219,7 @@ export class HttpServer {
     if (!isHeadpondError(thrown) && error.code === "internal") {
       this.#logger.error("a request failed", { method: request.method, path: request.path, error: thrown });
     }
+    response.failure = error;
     // After the status has been sent, only a truncated body can signal the error.
     if (response.headSent) response.destroy();
     else response.error(error, errorTable[error.code].httpStatus);

@@ -19,6 +19,7 @@ import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Tracer } from "../../io/tracing/tracer.ts";
 import type { Origin } from "../../namespace/command.ts";
 import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -39,6 +40,7 @@ import {
   writeJobDocument,
 } from "../state/job-document.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
+import { LoadSpans } from "./load-spans.ts";
 import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
@@ -100,11 +102,13 @@ export type JobsDependencies = JobPlannerDependencies & {
   readonly orders: Pick<WorkerOrders, "pushWorkerList" | "pin">;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly tracer?: Tracer | undefined;
   readonly limits?: Partial<JobLimits>;
   readonly runLimits?: Partial<JobRunLimits>;
 };
 
 export class Jobs {
+  readonly spans: LoadSpans;
   readonly #deps: JobsDependencies;
   readonly #limits: JobLimits;
   readonly #running = new Map<JobId, Running>();
@@ -123,6 +127,7 @@ export class Jobs {
 
   constructor(dependencies: JobsDependencies) {
     this.#deps = dependencies;
+    this.spans = new LoadSpans(dependencies.tracer);
     this.#limits = { ...jobLimits, ...dependencies.limits };
     this.#planner = new JobPlanner(
       { ...dependencies, promisedBytes: (worker, except) => this.promisedBytes(worker, except) },
@@ -223,6 +228,7 @@ export class Jobs {
     this.#stopping?.abort(new HeadpondError("not-leader", "this master is no longer the leader"));
     this.#stopping = undefined;
     this.#running.clear();
+    this.spans.abandon(this.#deps.clock.monotonicMs());
     await this.#loop;
   }
 
@@ -425,8 +431,10 @@ export class Jobs {
     const stopping = this.#leading();
     const status = endedStatus(id, unplanned(seed, this.#deps.proposer.nowMs()));
     const cancelling = new AbortController();
+    this.spans.begin(id, seed);
     const document = this.#planNow(id, seed, { stopping, cancelling: cancelling.signal }).finally(() => {
       if (this.#planning.get(id)?.document === document) this.#planning.delete(id);
+      if (!this.#running.has(id) && !this.#planning.has(id)) this.spans.abandon(this.#deps.clock.monotonicMs(), id);
     });
     document.catch(() => {});
     this.#planning.set(id, { wish: seed.wish, status, document, cancelling });
@@ -438,8 +446,7 @@ export class Jobs {
       this.#begin(id, document, files, false);
     const planned = await this.#planner.make(id, seed, signals, begin);
     if (planned.ok) return planned.document;
-    this.#ended.set(id, endedStatus(id, planned.document));
-    this.#onEnded(planned.document);
+    this.#noteEnd(id, planned.document);
     await this.#forgetOldest();
     throw planned.error;
   }
@@ -460,6 +467,7 @@ export class Jobs {
     const { clock, runLimits = {} } = this.#deps;
     const nowMs = clock.monotonicMs();
     const run = new JobRun({ id, document, files, mark: { origin: {} }, nowMs, elapsedMs: 0, limits: runLimits });
+    this.spans.begin(id, document);
     this.#running.set(id, { run, markedAtMs: nowMs, markedChanges: 0, ending: false });
     for (const worker of this.#deps.registry.serving()) {
       if (run.has(worker.id))
@@ -490,6 +498,7 @@ export class Jobs {
       const elapsedMs = Math.max(0, proposer.nowMs() - (document.startedMs ?? document.createdMs));
       const mark = readJobMark(stored.progress ?? "");
       const run = new JobRun({ id: stored.id, document, files, mark, failures, nowMs, elapsedMs, limits: runLimits });
+      this.spans.begin(stored.id, document);
       this.#running.set(stored.id, { run, markedAtMs: nowMs, markedChanges: 0, ending: false });
       for (const worker of this.#deps.registry.serving()) {
         if (run.has(worker.id)) run.workerLive(worker.id, workerView(this.#deps.blockMap, worker), nowMs);
@@ -573,7 +582,10 @@ export class Jobs {
       for (const { worker, files } of orders) {
         const { priority } = run.document;
         const together = domains.length > 1 ? { domains: [...domains] } : {};
-        registry.get(worker)?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together });
+        const trace = this.spans.orderField(run.id);
+        registry
+          .get(worker)
+          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace });
       }
     }
   }
@@ -624,13 +636,26 @@ export class Jobs {
     }
     this.#release(run);
     this.#running.delete(run.id);
-    this.#ended.set(run.id, endedStatus(run.id, document));
-    this.#onEnded(document);
+    const traceId = this.spans.of(run.id)?.context.traceId;
+    this.#noteEnd(run.id, document);
     this.#measureLater(document);
     this.#ending.abort();
     this.#ending = new AbortController();
-    this.#deps.logger.info("load job ended", { jobId: run.id, path: document.path, state, nowMs: Math.round(nowMs) });
+    this.#deps.logger.info("load job ended", {
+      traceId,
+      jobId: run.id,
+      path: document.path,
+      state,
+      nowMs: Math.round(nowMs),
+    });
     await this.#forgetOldest();
+  }
+
+  #noteEnd(id: JobId, document: JobDocument): void {
+    const status = endedStatus(id, document);
+    this.#ended.set(id, status);
+    this.spans.end(status, this.#deps.clock.monotonicMs());
+    this.#onEnded(document);
   }
 
   /** Cancels ended jobs on a returning worker, which would otherwise continue them. */

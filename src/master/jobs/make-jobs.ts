@@ -15,7 +15,7 @@ import { Jobs, type JobsDependencies } from "./jobs.ts";
 import { type LoadPrices } from "./load-price.ts";
 
 export function makeJobs(
-  { namespace, rates, clock, logger, limits }: MasterContext,
+  { namespace, rates, clock, logger, tracer, limits }: MasterContext,
   { proposer, slices }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
@@ -41,6 +41,7 @@ export function makeJobs(
     originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,
     clock,
     logger,
+    tracer,
     limits: limits.jobs,
     runLimits: limits.jobRuns,
   });

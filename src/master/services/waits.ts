@@ -40,7 +40,7 @@ type WhyRequest = RequestOf<MasterMethods["why"]>;
 type WaitingPod = NamedReader & { readonly job: JobId };
 
 export type WaitsDependencies = {
-  readonly jobs: Pick<Jobs, "active" | "ended" | "status" | "retries">;
+  readonly jobs: Pick<Jobs, "active" | "ended" | "status" | "retries" | "spans">;
   readonly registry: Pick<WorkerRegistry, "all" | "get">;
   readonly budgets: Pick<EgressBudgets, "refusing">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
@@ -190,6 +190,7 @@ export class Waits {
     }
     this.#loads = active.flatMap((job) => this.#waitsOf(job));
     this.#remember("load", this.#loads);
+    this.#deps.jobs.spans.observe(this.#loads, nowMs);
     return active;
   }
 

@@ -7,6 +7,7 @@ import { makeMetrics } from "../../cli/roles/serve.ts";
 import { FuseMetrics } from "../../gateway/fuse/metrics.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import { Metrics } from "../../io/metrics.ts";
+import { traceMetrics } from "../../io/otlp/open-tracer.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
@@ -53,6 +54,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     new ZooKeeperElection(inert({ metrics })),
   ],
   "Under stores": (metrics) => [underStoreMetrics(metrics)],
+  Traces: (metrics) => [traceMetrics(metrics)],
   RPC: (metrics) => [rpcServerMetrics(metrics)],
 };
 

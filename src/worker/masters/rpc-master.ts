@@ -31,13 +31,16 @@ const listTimeoutMs = 30_000;
 /** The master has to ask an under store first. */
 const signpostTimeoutMs = 20_000;
 
+/** Called once for a file. Reports and leases serve many requests, and would add spans for each block. */
+const tracedMethods = [masterService.methods.describe];
+
 export class RpcMaster implements MasterConnection {
   readonly name: string;
   readonly #client: RpcClient;
 
   constructor(options: Pick<RpcClientOptions, "address" | "network" | "self" | "clock" | "logger" | "refuses">) {
     this.name = formatAddress(options.address);
-    this.#client = new RpcClient({ ...options, service: masterService, limits: timeouts });
+    this.#client = new RpcClient({ ...options, service: masterService, limits: timeouts, tracedMethods });
   }
 
   attach(request: RequestOf<Methods["attachWorker"]>, signal: AbortSignal): AsyncIterable<WorkerOrder> {

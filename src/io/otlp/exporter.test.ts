@@ -1,0 +1,105 @@
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { HeadpondError } from "../../base/errors.ts";
+import { TraceCollector } from "../../testing/trace-collector.ts";
+import { Metrics } from "../metrics.ts";
+import { NodeClock } from "../node-clock.ts";
+import { createLogger } from "../pino-logger.ts";
+import { openTracer } from "./open-tracer.ts";
+
+const options = { timeout: 120_000 };
+
+async function setUp(t: TestContext, variables: Record<string, string> = {}) {
+  const collector = await TraceCollector.start();
+  const [metrics, lines] = [new Metrics(), [] as string[]];
+  const tracer = await openTracer({
+    ...{ metrics, clock: new NodeClock(), logger: createLogger({ write: (line) => lines.push(line) }), slowMs: 1e9 },
+    environment: { ...collector.environment, ...variables },
+    resource: () => ({ "service.name": "test" }),
+    secrets: ["PLANTED-setting"],
+  });
+  t.after(() => tracer.close().then(() => collector.close()));
+  const counts = async (): Promise<string> =>
+    [...(await metrics.text()).matchAll(/result="(\w+)"\} (\d+)/g)].map(([, result, n]) => `${result}=${n}`).join(" ");
+  const until = async (wanted: string): Promise<void> => {
+    while ((await counts()) !== wanted) await sleep(10, undefined, { signal: t.signal });
+  };
+  const emit = (count: number): void => {
+    for (let i = 0; i < count; i++) tracer.start("span").end();
+  };
+  return { collector, tracer, lines, counts, until, emit };
+}
+
+test("spans arrive with the configured headers, and without secrets or signed URLs", options, async (t) => {
+  const variables = { OTEL_EXPORTER_OTLP_HEADERS: "x-team=PLANTED-header", OTEL_EXPORTER_OTLP_COMPRESSION: "gzip" };
+  const { collector, tracer } = await setUp(t, { ...variables, AWS_SECRET_ACCESS_KEY: "PLANTED-variable" });
+  const text = "GET https://cdn.example/a?X-Amz-Signature=PLANTED: PLANTED-setting PLANTED-header PLANTED-variable";
+  const span = tracer.start("file");
+  span.waited({ cause: "origin-error", startMs: 1, endMs: 2, attributes: { "headpond.wait.detail": text } });
+  span.fail(new HeadpondError("under-store", text));
+  span.end();
+  assert.partialDeepStrictEqual(await collector.span("file"), {
+    status: { code: 2, message: "GET https://cdn.example/***?***: *** *** ***" },
+    attributes: { "error.type": "under-store", "service.name": "test" },
+  });
+  assert.equal((await collector.span("wait origin-error")).parentSpanId, span.context.spanId);
+  assert.partialDeepStrictEqual(collector.requests[0]?.headers, {
+    "x-team": "PLANTED-header",
+    "content-encoding": "gzip",
+  });
+  assert.doesNotMatch(collector.requests.map(({ body }) => body).join(""), /PLANTED/);
+});
+
+test(
+  "a collector that never responds costs a bounded queue, and does not keep the process from stopping",
+  options,
+  async (t) => {
+    const variables = { OTEL_BSP_MAX_QUEUE_SIZE: "100", OTEL_BSP_MAX_EXPORT_BATCH_SIZE: "10" };
+    const { collector, tracer, counts, emit } = await setUp(t, { ...variables, OTEL_EXPORTER_OTLP_TIMEOUT: "3600000" });
+    collector.respond = () => {};
+    emit(50);
+    while (collector.requests.length === 0) await sleep(10);
+    emit(9950);
+    assert.equal(await counts(), "exported=0 dropped=9900 failed=0");
+    await tracer.close();
+    assert.equal(await counts(), "exported=0 dropped=9900 failed=100");
+    assert.equal(collector.requests.length, 1);
+  },
+);
+
+test("a batch is sent again after a temporary failure only, and an outage is logged once", options, async (t) => {
+  const { collector, lines, until, emit } = await setUp(t);
+  const statuses = [503, 429];
+  collector.respond = (response) => {
+    response.writeHead(statuses.shift() ?? 500, { "retry-after": "0.01" }).end();
+    if (statuses.length === 0) collector.respond = undefined;
+  };
+  emit(3);
+  await until("exported=3 dropped=0 failed=0");
+  assert.equal(collector.spans.length, 3);
+  assert.equal(lines.filter((line) => /could not export traces|exported again/.test(line)).length, 2);
+
+  collector.respond = (response) => response.end('{"partialSuccess":{"rejectedSpans":"1"}}');
+  emit(3);
+  await until("exported=5 dropped=0 failed=1");
+  collector.respond = (response) => response.writeHead(401).end("PLANTED");
+  emit(3);
+  await until("exported=5 dropped=0 failed=4");
+  assert.equal(collector.requests.length, 5);
+  assert.match(lines.at(-1) ?? "", /status 401"/);
+});
+
+test("a ratio samples that share of the traces that begin here, and a caller's decision counts", options, async (t) => {
+  const { tracer } = await setUp(t, {
+    OTEL_TRACES_SAMPLER: "parentbased_traceidratio",
+    OTEL_TRACES_SAMPLER_ARG: "0.1",
+  });
+  const roots = Array.from({ length: 5000 }, () => tracer.start("root").context);
+  const sampled = roots.filter(({ isSampled }) => isSampled).length;
+  assert.ok(sampled > 300 && sampled < 700, String(sampled));
+  for (const root of roots.slice(0, 100)) {
+    const parent = { ...root, isSampled: !root.isSampled };
+    assert.equal(tracer.start("child", { parent }).context.isSampled, parent.isSampled);
+  }
+});
