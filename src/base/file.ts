@@ -21,7 +21,7 @@ export const ContentDigest = Type.Object({
 });
 export type ContentDigest = Static<typeof ContentDigest>;
 
-/** The type of an inode. There are no links. */
+/** The type of an inode. A symbolic link is a `file` with a `linkTarget`, because older clients refuse other kinds. */
 export const FileKind = oneOf("file", "directory");
 export type FileKind = Static<typeof FileKind>;
 
@@ -73,6 +73,8 @@ export const FileStatus = withHeldPosition(
     target: Type.Optional(PathSchema),
     /** For a file with the same bytes as an earlier one: the id under which both are cached. */
     cachedAs: Type.Optional(FileVersionIdSchema),
+    /** Present if this is a symbolic link: the text that it points to. A link has no content. Since 0.4.0. */
+    linkTarget: Type.Optional(Type.String()),
   }),
   20,
   { number: "childCount", string: "cachedAs" },

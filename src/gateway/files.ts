@@ -1,6 +1,7 @@
 /**
  * The plain HTTP gateway: GET and HEAD with ranges and conditions, directory listings as JSON or HTML, and PUT through
  * to the under store. ETags are the under store's. Links and redirects are relative, so they work behind any proxy.
+ * A GET of a symbolic link is redirected to its destination.
  *
  * Not supported: delete and rename (use the SDK or the CLI), multipart ranges (the whole file is sent) and directory
  * ETags.
@@ -9,9 +10,10 @@
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
-import { baseName, type Path } from "../base/path.ts";
+import { baseName, type Path, pathNames } from "../base/path.ts";
 import type { CallOptions, WrittenFile } from "../client/connect.ts";
 import type { HeadpondFile } from "../client/file.ts";
+import { followLinks, mayNeedFollowing } from "../client/links.ts";
 import type { Clock } from "../io/clock.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
 import { refuseCrossSiteRequest } from "../io/http/foreign-pages.ts";
@@ -114,8 +116,10 @@ export class FilesGateway {
         await this.#send(await client.open(path, call), path, request, response);
       }
     } catch (error) {
-      if (!isHeadpondError(error, "is-a-directory")) throw error;
-      await this.#list(client, path, request, response);
+      if (isHeadpondError(error, "is-a-directory")) return this.#list(client, path, request, response);
+      if (response.headSent || !mayNeedFollowing(error)) throw error;
+      const status = await followLinks(path, (each) => client.stat(each, call));
+      response.empty(307, { location: locationOf(status, request), "cache-control": "no-store" });
     }
   }
 
@@ -228,6 +232,14 @@ export class FilesGateway {
     await response.write(Buffer.from(text + format.end));
     response.end();
   }
+}
+
+/** The URL of a link's destination, relative to the request. */
+function locationOf({ path, kind }: FileStatus, request: HttpRequest): string {
+  const up = "../".repeat(request.path.split("/").length - 2) || "./";
+  const slash = kind === "directory" && path !== "/" && request.path.endsWith("/") ? "/" : "";
+  const query = request.query.size === 0 ? "" : `?${request.query.toString()}`;
+  return `${up}${pathNames(path).map(encodeURIComponent).join("/")}${slash}${query}`;
 }
 
 /** The file's etag, if the `If-Match` header lists it. Otherwise the header itself, which fails unless it is `*`. */

@@ -14,6 +14,7 @@ import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, parsePath, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
+import { mayNeedFollowing } from "../client/links.ts";
 
 export type GatewayClient = Pick<
   HeadpondClient,
@@ -53,13 +54,14 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
       throw redacted(error, path);
     });
   const shown = (status: FileStatus): FileStatus =>
-    status.kind === "file" || rights.mayDo("read", status.target ?? status.path) ? status : redactStatus(status);
+    (status.kind === "file" && status.linkTarget === undefined) || rights.mayDo("read", status.target ?? status.path)
+      ? status
+      : redactStatus(status);
   /** Reports hidden and missing paths with the same error. */
   const orHidden = <T>(request: Promise<T>, path: Path): Promise<T> =>
     request.catch((error: unknown) => {
       // A path that may be an alias is looked up before its permission is known.
-      const isHidden =
-        isHeadpondError(error, "not-found") || (isHeadpondError(error, "not-a-directory") && !rights.maySee(path));
+      const isHidden = isHeadpondError(error, "not-found") || (mayNeedFollowing(error) && !rights.maySee(path));
       throw isHidden ? hidden(path, rights) : redacted(error, path);
     });
   const stat: GatewayClient["stat"] = async (text, options) => {

@@ -125,6 +125,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     commitWrite: leader((request, context) => services.writes.commit(request, context)),
     abortWrite: leader((request) => services.writes.abort(request)),
     mkdir: leader((request, context) => namespace.mkdir(request, context)),
+    symlink: leader((request, context) => namespace.symlink(request, context)),
     remove: leader((request, context) => namespace.remove(request, context)),
     rename: leader((request, context) => namespace.rename(request, context)),
     setAttributes: leader((request) => namespace.setAttributes(request)),

@@ -63,6 +63,7 @@ const samples: readonly Command[] = [
     modifiedMs: 4,
     ifVersion: 0,
   },
+  { kind: "symlink", timeMs, path: at("/l"), target: '../"\u{1F600}"\n' },
   { kind: "pin", timeMs, path: at("/a"), pinned: true },
   { kind: "ttl", timeMs, path: at("/a"), ttlMs: null, action: "free" },
   { kind: "replicas", timeMs, path: at("/a"), min: 1, max: 2 },
@@ -156,7 +157,7 @@ test("every kind of command survives encoding, with and without origin and reque
       assert.deepEqual(decodeCommand(encodeCommand(command)), command);
     }
   }
-  assert.equal(kinds.size, 29);
+  assert.equal(kinds.size, 30);
 });
 
 test("an attempt differs from the first one only before the body", () => {

@@ -50,6 +50,7 @@ const kinds = [
   "begin-write",
   "commit-write",
   "abort-write",
+  "symlink",
 ] as const satisfies readonly CommandKind[];
 
 const kindNumbers = new Map<CommandKind, number>(kinds.map((kind, number) => [kind, number]));

@@ -114,6 +114,9 @@ export type Mkdir = Stamp &
     readonly attributes: Attributes;
   };
 
+/** Creates a symbolic link at a free name. Under a mount: an intent; the link appears with `finish-intent`. */
+export type Symlink = Stamp & { readonly kind: "symlink"; readonly path: Path; readonly target: string };
+
 /** Under a mount: an intent; the inode goes with `finish-intent`. */
 export type Remove = Stamp & {
   readonly kind: "remove";
@@ -237,7 +240,7 @@ export type FinishIntent = Stamp & {
   readonly intentId: number;
   readonly outcome: "done" | "undone";
   readonly error?: ErrorDocument;
-  /** Of a `publish` that is done. */
+  /** Of a `publish` or a `symlink` that is done. */
   readonly stored?: StoredContent;
 };
 
@@ -354,6 +357,7 @@ export type Command =
   | CommitWrite
   | AbortWrite
   | Mkdir
+  | Symlink
   | Remove
   | Rename
   | SetAttributes
@@ -436,6 +440,7 @@ export type CommandResults = {
     | { readonly ok: true; readonly intentId: number };
   "abort-write": { readonly ok: true; readonly aborted: boolean };
   mkdir: InodeDone & { readonly created: boolean };
+  symlink: InodeDone;
   /** `kind` and `inodeId` of what went. */
   remove: InodeDone & { readonly removed: FileKind };
   /** `replacedInodeId`: the file or empty directory that stood at the target. */

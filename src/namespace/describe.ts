@@ -38,6 +38,7 @@ export function statusOf(tree: Tree, inode: Inode, path: Path): FileStatus {
     pinned: inode.pinned || (holder !== undefined && holder.inheritedPinId !== 0),
   };
   if (isDirectory) status.childCount = inode.childCount;
+  if (inode.linkTarget !== "") status.linkTarget = inode.linkTarget;
   if (inode.etag !== "") status.etag = inode.etag;
   if (inode.digest !== undefined) status.digest = inode.digest;
   if (inode.cachedInodeId !== 0) {
@@ -55,9 +56,9 @@ export function statusOf(tree: Tree, inode: Inode, path: Path): FileStatus {
   return status;
 }
 
-/** What the caches need to know of the content that readers of a file see. Undefined of directories, and of files without one yet. */
+/** What the caches need to know of the content that readers of a file see. Undefined for directories, links, and files without one yet. */
 export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefined): FileDescriptor | undefined {
-  if (status.kind !== "file" || !status.complete) return undefined;
+  if (status.kind !== "file" || !status.complete || status.linkTarget !== undefined) return undefined;
   const { path, sizeBytes, modifiedMs, pinned, digest } = status;
   const { inodeId, contentVersion } = contentKeyOf(status);
   const descriptor: FileDescriptor = {

@@ -12,7 +12,7 @@ import type { Command, CommandKind } from "./command.ts";
 /** The level of a new state. */
 export const featureLevelMin = 1;
 /** Highest level that this software understands. */
-export const featureLevelMax = 7;
+export const featureLevelMax = 8;
 /** Beyond, it is a mistake and no level. */
 export const featureLevelLimit = 65_535;
 
@@ -37,6 +37,9 @@ export const hubRecordsLevel = 7;
 /** From this level on, policies may have owners and select workers by label, and workers can be forgotten. */
 const ownersLevel = 7;
 
+/** From this level on, the namespace has symbolic links. */
+export const symlinksLevel = 8;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -47,6 +50,7 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "begin-write": stagedWritesLevel,
   "commit-write": stagedWritesLevel,
   "abort-write": stagedWritesLevel,
+  symlink: symlinksLevel,
 };
 
 /** From this level on, a new leader honours the read leases of the previous one. */

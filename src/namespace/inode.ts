@@ -74,6 +74,8 @@ export class Inode {
   /** The file under whose id the caches have these bytes, with the content version there (contents.ts); 0: under its own. */
   cachedInodeId = 0;
   cachedVersion = 0;
+  /** Not empty: the file is a symbolic link, and has no content. */
+  linkTarget = "";
 
   // Of a directory.
   /** `version` of the state when a child last went other than by a sync: an older listing must not bring it back. */
@@ -104,6 +106,13 @@ export class Inode {
   get kind(): FileKind {
     return this.isDirectory ? "directory" : "file";
   }
+
+  /** Call when the inode gets content. A symbolic link then becomes a regular file. */
+  clearLink(): void {
+    if (this.linkTarget === "") return;
+    this.linkTarget = "";
+    this.mode = 0o644;
+  }
 }
 
 const isDirectoryFlag = 1;
@@ -120,6 +129,7 @@ const childRemovedFlag = 1024;
 const syncedFlag = 2048;
 const ttlDeleteFlag = 4096;
 const cachedFlag = 8192;
+const linkFlag = 16_384;
 
 export function writeInode(w: ByteWriter, inode: Inode): void {
   const hasAttributes = inode.attributes !== noAttributes;
@@ -136,7 +146,8 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
       (inode.mountId !== 0 ? mountFlag : 0) |
       (inode.childRemovedVersion !== 0 ? childRemovedFlag : 0) |
       (inode.syncedMs !== 0 ? syncedFlag : 0) |
-      (inode.cachedInodeId !== 0 ? cachedFlag : 0),
+      (inode.cachedInodeId !== 0 ? cachedFlag : 0) |
+      (inode.linkTarget !== "" ? linkFlag : 0),
   );
   w.varint(inode.parentId);
   w.string(inode.name);
@@ -164,6 +175,7 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
       w.varint(inode.cachedInodeId);
       w.varint(inode.cachedVersion);
     }
+    if (inode.linkTarget !== "") w.string(inode.linkTarget);
   }
   if (inode.ttlExpiresMs !== 0) w.uint48(inode.ttlExpiresMs);
   if (inode.replicasMax !== 0) {
@@ -241,6 +253,7 @@ function readFields(r: ByteReader, inode: Inode, flags: number): void {
     inode.digest = (flags & digestFlag) !== 0 ? readDigest(r) : undefined;
     inode.cachedInodeId = (flags & cachedFlag) !== 0 ? r.varint() : 0;
     inode.cachedVersion = (flags & cachedFlag) !== 0 ? r.varint() : 0;
+    inode.linkTarget = (flags & linkFlag) !== 0 ? r.string() : "";
   }
   inode.ttlExpiresMs = (flags & ttlFlag) !== 0 ? r.uint48() : 0;
   inode.ttlAction = (flags & ttlDeleteFlag) !== 0 ? "delete" : "free";

@@ -300,3 +300,41 @@ claim("a mount without a store is not taken away with files, and may be given ot
   ok(harness.run("unmount", { path: at("/runs"), force: true }));
   assert.equal(namespace.find(at("/runs/a")), undefined);
 });
+
+claim("a link appears only when its object exists, and a retry gets the final result", (shell, harness) => {
+  const { finish } = mounted(shell, harness);
+  const link = () => harness.run("symlink", { path: at("/m/l"), target: "f", requestId: "r" });
+  const { intentId } = ok(link());
+  assert.deepEqual(shell.names("/m"), []);
+  assert.equal(code(shell.symlink("/m/l", "other")), "unavailable");
+  ok(finish(intentId));
+  const { inodeId, version, linkTarget } = harness.namespace.stat(at("/m/l"));
+  assert.deepEqual([link(), linkTarget], [{ ok: true, inodeId, version }, "f"]);
+  assert.equal(code(shell.symlink("/m/l", "other")), "already-exists");
+
+  ok(finish(ok(shell.symlink("/m/refused", "f")).intentId, "undone"));
+  assert.deepEqual(shell.names("/m"), ["l"]);
+  ok(shell.mount("/frozen", { readOnly: true }));
+  assert.equal(code(shell.symlink("/frozen/l", "f")), "read-only");
+});
+
+claim("a link lasts while its object is empty, and content makes it a file", (shell, harness) => {
+  const { sync, gone, write, complete, finish } = mounted(shell, harness);
+  const shown = (name: string) => {
+    const { linkTarget, mode } = harness.namespace.stat(at(`/m/${name}`));
+    return [linkTarget, mode];
+  };
+  for (const name of ["kept", "overwritten", "written", "gone"])
+    ok(finish(ok(shell.symlink(`/m/${name}`, "f")).intentId));
+  ok(sync([file("kept", "copied", 0), file("overwritten", "new")]));
+  ok(gone(["gone"]));
+  const { inodeId, contentVersion } = write("/m/written");
+  assert.deepEqual(shown("written"), ["f", 0o777]);
+  ok(complete(inodeId, contentVersion));
+  assert.deepEqual(shell.names("/m"), ["kept", "overwritten", "written"]);
+  assert.deepEqual(["kept", "overwritten", "written"].map(shown), [
+    ["f", 0o777],
+    [undefined, 0o644],
+    [undefined, 0o644],
+  ]);
+});

@@ -40,7 +40,7 @@ function step(random: Random, shell: Shell, model: NamespaceModel, agree = true)
   let expected: ModelAnswer;
   let actual: CommandResult;
   let what: string;
-  switch (random.between(0, 9)) {
+  switch (random.between(0, 10)) {
     case 0:
     case 1:
     case 2:
@@ -80,6 +80,11 @@ function step(random: Random, shell: Shell, model: NamespaceModel, agree = true)
       [what, expected, actual] = ["set", model.set(path, "k", value), shell.set(path, { set: { k: value } })];
       break;
     }
+    case 9: {
+      const target = random.pick(["", "a", "../b", "/dd", "\u{1F600}/c"]);
+      [what, expected, actual] = [`symlink to ${target}`, model.symlink(path, target), shell.symlink(path, target)];
+      break;
+    }
     default:
       ok(shell.harness.run("reclaim", { limit: random.between(1, 5) }));
       return;
@@ -92,7 +97,7 @@ function step(random: Random, shell: Shell, model: NamespaceModel, agree = true)
 function snapshot(harness: NamespaceHarness): string[] {
   return [...harness.namespace.walk("/" as Path, 7)]
     .flat()
-    .map((row) => `${row.path} ${row.kind} ${row.inodeId} ${JSON.stringify(row.attributes)}`);
+    .map((row) => `${row.path} ${row.kind} ${row.inodeId} ${JSON.stringify(row.attributes)} ${row.linkTarget}`);
 }
 
 async function settle(random: Random, harness: NamespaceHarness): Promise<void> {

@@ -49,7 +49,7 @@ export function keyOf({ path: mountPath, root = "" }: Pick<MountRow, "path" | "r
 /** A change under a mount that is not complete: the under store may or may not have it yet. */
 export type Intent = {
   readonly id: number;
-  readonly kind: "create" | "mkdir" | "remove" | "rename" | "publish";
+  readonly kind: "create" | "mkdir" | "symlink" | "remove" | "rename" | "publish";
   readonly mountId: MountId;
   readonly path: Path;
   /** Relative to the mount. */
@@ -57,7 +57,7 @@ export type Intent = {
   /** Of a rename. */
   readonly toPath?: Path;
   readonly toKey?: string;
-  /** What is created, removed or renamed; of a mkdir: absent. */
+  /** What is created, removed or renamed; of a mkdir or symlink: absent. */
   readonly inodeId?: InodeId;
   readonly isDirectory: boolean;
   /** Of a create: the content being written. */
@@ -69,6 +69,8 @@ export type Intent = {
   /** Of a mkdir. */
   readonly ownership?: { readonly mode: number; readonly owner: string; readonly group: string };
   readonly attributes?: Readonly<Record<string, string>>;
+  /** Of a symlink. */
+  readonly linkTarget?: string;
   /** Of a publish: the staged write, and the conditions that the under store checks against outside writers. */
   readonly publish?: {
     readonly id: FileVersionId;

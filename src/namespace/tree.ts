@@ -84,11 +84,11 @@ export class Tree {
       const inode = this.resolve(at);
       if (inode === undefined) break;
       if (!inode.isDirectory)
-        return fail("not-a-directory", `${quote(at)} is a file: ${quote(path)} cannot be below it`);
+        return fail("not-a-directory", `${quote(at)} is ${nounOf(inode)}: ${quote(path)} cannot be below it`);
       at = joinPath(at, name);
     }
     const inode = this.resolve(at);
-    if (inode !== undefined) return fail("not-a-directory", `${quote(path)} is a file`);
+    if (inode !== undefined) return fail("not-a-directory", `${quote(path)} is ${nounOf(inode)}`);
     return fail(
       "not-found",
       at === path ? `no such path: ${quote(path)}` : `no such path: ${quote(path)} (${quote(at)} is missing)`,
@@ -140,7 +140,7 @@ export class Tree {
   makeDirectories(path: Path, like: NewInode): Inode | Failed {
     const existing = this.resolve(path);
     if (existing !== undefined) {
-      return existing.isDirectory ? existing : fail("not-a-directory", `${quote(path)} is a file`);
+      return existing.isDirectory ? existing : fail("not-a-directory", `${quote(path)} is ${nounOf(existing)}`);
     }
     const problem = pathProblem(path);
     if (problem !== undefined) return fail("invalid", problem);
@@ -157,7 +157,7 @@ export class Tree {
       at = joinPath(at, name);
       if (child === undefined) directory = this.add(directory, name, true, like);
       else if (child.isDirectory) directory = child;
-      else return fail("not-a-directory", `${quote(at)} is a file: ${quote(path)} cannot be below it`);
+      else return fail("not-a-directory", `${quote(at)} is ${nounOf(child)}: ${quote(path)} cannot be below it`);
     }
     return directory;
   }
@@ -301,4 +301,9 @@ export class Tree {
 export function splitPath(path: Path): { readonly parent: Path; readonly name: string } {
   const slash = lastSlash(path);
   return { parent: slash === 0 ? rootPath : (path.slice(0, slash) as Path), name: path.slice(slash + 1) };
+}
+
+/** For messages about an inode that is not a directory. */
+function nounOf({ linkTarget }: Inode): string {
+  return linkTarget === "" ? "a file" : "a symbolic link";
 }

@@ -148,6 +148,10 @@ export class Shell {
     return this.harness.run("mkdir", { ...given, ...fields });
   }
 
+  symlink(path: string, target: string): ResultOf<"symlink"> {
+    return this.harness.run("symlink", { path: path as Path, target });
+  }
+
   remove(path: string, fields: Partial<FieldsOf<"remove">> = {}): ResultOf<"remove"> {
     return this.harness.run("remove", { path: path as Path, recursive: false, ...fields });
   }

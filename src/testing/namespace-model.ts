@@ -7,6 +7,7 @@ export type ModelNode = {
   readonly id: number;
   readonly children: Map<string, ModelNode> | undefined;
   attributes: Record<string, string>;
+  linkTarget?: string;
 };
 
 export type ModelAnswer = { readonly code: string; readonly id?: number };
@@ -21,6 +22,13 @@ export class NamespaceModel {
 
   mkdir(path: string, exclusive: boolean, recursive: boolean): ModelAnswer {
     return this.#make(path, true, exclusive, recursive);
+  }
+
+  symlink(path: string, target: string): ModelAnswer {
+    if (target === "") return { code: "invalid" };
+    const answer = this.#make(path, false, true, false);
+    if (answer.code === "ok") (this.find(path) as ModelNode).linkTarget = target;
+    return answer;
   }
 
   remove(path: string, recursive: boolean): ModelAnswer {
@@ -80,7 +88,7 @@ export class NamespaceModel {
         const child = node.children?.get(name) as ModelNode;
         const childPath = `${path}/${name}`;
         lines.push(
-          `${childPath} ${child.children === undefined ? "file" : "directory"} ${child.id} ${JSON.stringify(child.attributes)}`,
+          `${childPath} ${child.children === undefined ? "file" : "directory"} ${child.id} ${JSON.stringify(child.attributes)} ${child.linkTarget}`,
         );
         visit(child, childPath);
       }

@@ -5,7 +5,7 @@ import { type TestContext, test } from "node:test";
 import type { Path } from "../base/path.ts";
 import { type ConnectOptions, connect } from "../client/connect.ts";
 import { FakeWorker, TestMaster } from "../master/master.test-support.ts";
-import { featureLevelMax } from "../namespace/feature-level.ts";
+import { featureLevelMax, symlinksLevel } from "../namespace/feature-level.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { MemoryStore } from "../namespace/store/memory-store.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
@@ -78,6 +78,16 @@ test("a client that may not raise the level gets the remedy, and a confirmation 
   assert.equal((await client.membership.confirmUpgrade()).to, featureLevelMax);
   await client.policies.set("chat", { match: ["/plain/*"] });
   assert.equal((await client.cluster()).featureLevelAvailable, undefined);
+});
+
+test("a symbolic link waits for the confirmation, and never raises the level itself", async (context) => {
+  const { master, client } = await upgradedFrom(context, symlinksLevel - 1);
+  const message = /a symbolic link needs feature level 8.*confirm-upgrade/;
+  await assert.rejects(client.symlink("a", "/link"), { code: "unsupported", message });
+  assert.equal(master.namespace.featureLevel, symlinksLevel - 1);
+  await client.membership.confirmUpgrade();
+  await client.symlink("a", "/link");
+  assert.equal((await client.stat("/link")).linkTarget, "a");
 });
 
 test("an old worker is shown with its version, and holds the level back", async (context) => {

@@ -55,7 +55,7 @@ export function redactProblems(problems: readonly string[]): string[] {
   return problems.map(() => "a problem whose details need `read` on /");
 }
 
-/** For a directory that the caller sees only because it leads to a readable path. */
-export function redactStatus({ childCount: _childCount, ...status }: FileStatus): FileStatus {
+/** For a directory or link that the caller sees only because it leads to a readable path. */
+export function redactStatus({ childCount: _childCount, linkTarget: _linkTarget, ...status }: FileStatus): FileStatus {
   return { ...status, attributes: {} };
 }

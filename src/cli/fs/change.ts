@@ -9,10 +9,12 @@ import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { knownModelPath, modelPath } from "../core/hub-path.ts";
 import { namedPaths } from "../core/path-arguments.ts";
+import { addFsLink } from "./links.ts";
 import { parseCount } from "./list.ts";
 
 export function addFsChange(commands: Commands): void {
   addNames(commands);
+  addFsLink(commands);
   addAttributes(commands);
   addCacheSettings(commands);
   addSync(commands);

@@ -5,7 +5,7 @@
 
 import { once } from "node:events";
 import { createReadStream, existsSync } from "node:fs";
-import { mkdir, open, rename, stat, unlink } from "node:fs/promises";
+import { lstat, mkdir, open, rename, stat, unlink } from "node:fs/promises";
 import { homedir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -19,10 +19,12 @@ import type { Context } from "../core/context.ts";
 import { localTree } from "../core/local-tree.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 import { ProgressBar } from "../core/progress.ts";
+import { createLink, createLocalLink, openFollowing } from "./links.ts";
 
 export function addFsCopy({ fs, signal }: Commands): void {
   leaf(fs, "cp", "Copy files to, from or within Headpond", "headpond fs cp -r ./model /models/org/name", {
-    details: "/path is a Headpond path. ./path and file:/path are local, and - is standard input or output.",
+    details:
+      "/path is a Headpond path. ./path and file:/path are local, and - is standard input or output. A symbolic link that you name is followed; those inside a Headpond tree are copied as links.",
   })
     .argument("<from-and-to...>", "One or more sources, followed by the destination")
     .option("-r, --recursive", "Copy directories with their contents")
@@ -107,7 +109,7 @@ class Copy {
   async needDirectory(to: Location, word: string): Promise<void> {
     const isOne =
       to.kind === "headpond"
-        ? await this.#isHeadpondDirectory(parsePath(to.path))
+        ? (await this.#directoryAt(parsePath(to.path))) !== undefined
         : to.kind === "local" && (await isDirectory(to.path));
     if (!isOne) throw new HeadpondError("not-a-directory", `${word} is not a directory: several files cannot go there`);
   }
@@ -124,16 +126,29 @@ class Copy {
   }
 
   async *#download(from: Path, to: string): AsyncGenerator<Step> {
-    const status = await this.#client.stat(from, { signal: this.#context.signal }).catch((error: unknown) => {
-      throw localHint(from, error);
-    });
+    const status = await this.#source(from);
     const target = (await isDirectory(to)) ? join(to, baseName(from)) : to;
     if (status.kind === "directory") this.#needRecursive(from);
-    for await (const { path, kind, sizeBytes } of this.#tree(status)) {
-      const local = path === status.path ? target : join(target, relativePath(path, from));
+    for await (const { path, kind, sizeBytes, linkTarget } of this.#tree(status)) {
+      const local = path === status.path ? target : join(target, relativePath(path, status.path));
       if (kind === "directory") yield { sizeBytes: 0, run: () => mkdir(local, { recursive: true }) };
+      else if (linkTarget !== undefined) yield { sizeBytes, run: () => this.#downloadLink(target, linkTarget, local) };
       else yield { sizeBytes, run: () => this.#downloadVerified(path, local) };
     }
+  }
+
+  #source(path: Path): Promise<FileStatus> {
+    return this.#client.followLinks(path, { signal: this.#context.signal }).catch((error: unknown) => {
+      throw localHint(path, error);
+    });
+  }
+
+  async #downloadLink(root: string, target: string, to: string): Promise<void> {
+    if (this.#options.exclusive && (await lstat(to).catch(() => undefined)) !== undefined) {
+      throw new HeadpondError("already-exists", `${to} exists`);
+    }
+    if (await createLocalLink(root, target, to)) this.#files++;
+    else this.#leftOut.push(`${to}: a link to ${target}, which may lead out of ${root}`);
   }
 
   /** A file, or a directory followed by everything below it. */
@@ -178,7 +193,7 @@ class Copy {
   }
 
   async #toStandardOutput(from: Path): Promise<void> {
-    const file = await this.#client.open(from, { signal: this.#context.signal });
+    const file = await openFollowing(this.#context, from);
     this.#bytesTotal = file.descriptor.sizeBytes;
     for await (const chunk of this.#counted(file.stream({ signal: this.#context.signal }))) {
       if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
@@ -196,7 +211,7 @@ class Copy {
     const local = await stat(from).catch((error: Error) => {
       throw new HeadpondError("not-found", `${from}: ${error.message}`, { cause: error });
     });
-    const target = (await this.#isHeadpondDirectory(to)) ? joinPath(to, from.split("/").at(-1) ?? "") : to;
+    const target = await this.#destination(to, from.split("/").at(-1) ?? "");
     if (!local.isDirectory()) {
       yield { sizeBytes: local.size, run: () => this.#uploadFile(from, target, local.size) };
       return;
@@ -226,21 +241,24 @@ class Copy {
   }
 
   async *#within(from: Path, to: Path): AsyncGenerator<Step> {
-    const { signal } = this.#context;
-    const status = await this.#client.stat(from, { signal }).catch((error: unknown) => {
-      throw localHint(from, error);
-    });
-    const target = (await this.#isHeadpondDirectory(to)) ? joinPath(to, baseName(from)) : to;
+    const status = await this.#source(from);
+    const target = await this.#destination(to, baseName(from));
     if (status.kind === "directory") {
       this.#needRecursive(from);
-      if (isWithin(target, from))
+      if (isWithin(target, status.path))
         throw new HeadpondError("invalid", `${target} is within ${from}: it would have no end`);
     }
-    for await (const { path, kind, sizeBytes } of this.#tree(status)) {
-      const copy = path === status.path ? target : parsePath(`${target}/${relativePath(path, from)}`);
-      if (kind !== "directory") yield { sizeBytes, run: () => this.#copyFile(path, copy) };
-      else yield this.#makeDirectory(copy);
+    for await (const { path, kind, sizeBytes, linkTarget } of this.#tree(status)) {
+      const copy = path === status.path ? target : parsePath(`${target}/${relativePath(path, status.path)}`);
+      if (kind === "directory") yield this.#makeDirectory(copy);
+      else if (linkTarget !== undefined) yield { sizeBytes, run: () => this.#copyLink(linkTarget, copy) };
+      else yield { sizeBytes, run: () => this.#copyFile(path, copy) };
     }
+  }
+
+  async #copyLink(target: string, to: Path): Promise<void> {
+    await createLink(this.#context, target, to, { replace: !this.#options.exclusive });
+    this.#files++;
   }
 
   async #copyFile(from: Path, to: Path): Promise<void> {
@@ -275,11 +293,19 @@ class Copy {
       throw new HeadpondError("is-a-directory", `${path} is a directory: add -r to copy it whole`);
   }
 
-  async #isHeadpondDirectory(path: Path): Promise<boolean> {
+  /** `to`, or `name` within it if it is a directory. */
+  async #destination(to: Path, name: string): Promise<Path> {
+    const directory = await this.#directoryAt(to);
+    return directory === undefined ? to : joinPath(directory, name);
+  }
+
+  /** The real path of the directory that `path` leads to, if any. */
+  async #directoryAt(path: Path): Promise<Path | undefined> {
     try {
-      return (await this.#client.stat(path, { signal: this.#context.signal })).kind === "directory";
+      const status = await this.#client.followLinks(path, { signal: this.#context.signal });
+      return status.kind === "directory" ? status.path : undefined;
     } catch (error) {
-      if (error instanceof HeadpondError && error.code === "not-found") return false;
+      if (isHeadpondError(error, "not-found")) return undefined;
       throw error;
     }
   }

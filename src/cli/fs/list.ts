@@ -14,16 +14,24 @@ const treeDepthMax = 64;
 const rowColumns: readonly Column<FileStatus>[] = [
   { title: "MODE", value: (row) => formatMode(row) },
   { title: "OWNER", value: (row) => row.owner || "-" },
-  { title: "SIZE", value: (row) => (row.kind === "directory" ? "-" : formatBytes(row.sizeBytes)), align: "right" },
+  {
+    title: "SIZE",
+    value: (row) => (row.kind === "directory" || row.linkTarget !== undefined ? "-" : formatBytes(row.sizeBytes)),
+    align: "right",
+  },
   { title: "CACHED", value: (row) => cachedShare(row), align: "right" },
   { title: "MODIFIED", value: (row) => formatTime(row.modifiedMs) },
-  { title: "NAME", value: (row) => (row.kind === "directory" ? `${baseName(row.path)}/` : baseName(row.path)) },
+  {
+    title: "NAME",
+    value: (row) => (row.kind === "directory" ? `${baseName(row.path)}/` : baseName(row.path) + arrow(row)),
+  },
 ];
 
 export function addFsList({ fs, signal }: Commands): void {
   leaf(fs, "ls", "List files and directories", "headpond fs ls '/models/org/*/*.json' --json")
     .argument("[paths...]", "Paths or glob patterns (default: /)")
     .option("-R, --recursive", "List the whole tree")
+    .option("-L, --dereference", "Follow symbolic links in the given paths")
     .option("--limit <n>", "Maximum number of rows")
     .addOption(habit("-l", "rows are long"))
     .addOption(habit("-a", "nothing is hidden"))
@@ -32,13 +40,18 @@ export function addFsList({ fs, signal }: Commands): void {
       const { limit } = flags;
       const most = limit === undefined ? Number.POSITIVE_INFINITY : parseCount(String(limit), "--limit");
       const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
-      await listAll(context, paths, { recursive: flags["recursive"] === true, most });
+      await listAll(context, paths, {
+        recursive: flags["recursive"] === true,
+        most,
+        follows: flags["dereference"] === true,
+      });
     });
 
   leaf(fs, "stat", "Show the metadata of a file or directory", "headpond fs stat /models/org/name/config.json")
-    .argument("<path>", "File or directory")
-    .run(signal, async (context, _flags, word: string) => {
-      const status = await context.client().stat(parsePath(word), { signal });
+    .argument("<path>", "File, directory or symbolic link")
+    .option("-L, --dereference", "Follow symbolic links in the path")
+    .run(signal, async (context, flags, word: string) => {
+      const status = await statusOf(context, parsePath(word), flags["dereference"] === true);
       context.output.result(status, () => context.output.facts(describeStatus(status)));
     });
 
@@ -52,7 +65,7 @@ export function addFsList({ fs, signal }: Commands): void {
       const visit = async (directory: FileStatus["path"], level: number): Promise<void> => {
         for await (const row of context.client().list(directory, { signal })) {
           context.output.item(row, () => {
-            const size = row.kind === "directory" ? "/" : `  ${formatBytes(row.sizeBytes)}`;
+            const size = row.kind === "directory" ? "/" : arrow(row) || `  ${formatBytes(row.sizeBytes)}`;
             context.output.line(`${"  ".repeat(level)}${baseName(row.path)}${size}`);
           });
           if (row.kind === "directory" && level < depth) await visit(row.path, level + 1);
@@ -70,15 +83,16 @@ export function addFsList({ fs, signal }: Commands): void {
     .argument("<path>", "Directory to search")
     .option("--name <pattern>", "Glob pattern for the base name, e.g. '*.json'")
     .option("--min-size <size>", "Minimum size, e.g. 1GiB")
-    .option("--type <kind>", "Type of entry: file (f) or directory (d)")
+    .option("--type <kind>", "Type of entry: file (f), directory (d) or link (l)")
     .run(signal, async (context, flags, word: string) => {
       const pattern = flags["name"] === undefined ? undefined : globPattern(String(flags["name"]));
       const kind = kinds[String(flags["type"] ?? "any")];
-      if (kind === undefined) throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file or directory`);
+      if (kind === undefined)
+        throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file, directory or link`);
       const least = flags["minSize"] === undefined ? 0 : parseSizeBytes(String(flags["minSize"]));
       for await (const row of context.client().list(parsePath(word), { recursive: true, signal })) {
         if (pattern !== undefined && !pattern.test(baseName(row.path))) continue;
-        if (row.sizeBytes < least || (kind !== "any" && row.kind !== kind)) continue;
+        if (row.sizeBytes < least || (kind !== "any" && typeOf(row) !== kind)) continue;
         context.output.item(row, () => context.output.line(row.path));
       }
     });
@@ -115,19 +129,38 @@ export function addFsList({ fs, signal }: Commands): void {
     });
 }
 
-const kinds: Readonly<Record<string, "any" | FileStatus["kind"]>> = {
+type EntryType = FileStatus["kind"] | "link";
+
+const kinds: Readonly<Record<string, "any" | EntryType>> = {
   any: "any",
   file: "file",
   f: "file",
   directory: "directory",
   d: "directory",
+  link: "link",
+  l: "link",
 };
+
+function typeOf({ kind, linkTarget }: FileStatus): EntryType {
+  return linkTarget === undefined ? kind : "link";
+}
+
+/** What follows the name of a symbolic link. Control characters are escaped, because any writer can choose them. */
+function arrow({ linkTarget }: FileStatus): string {
+  if (linkTarget === undefined) return "";
+  return ` -> ${/\p{Cc}/u.test(linkTarget) ? JSON.stringify(linkTarget) : linkTarget}`;
+}
+
+function statusOf(context: Context, path: Path, follows: boolean): Promise<FileStatus> {
+  const { signal } = context;
+  return follows ? context.client().followLinks(path, { signal }) : context.client().stat(path, { signal });
+}
 
 /** Lists like `ls`: files first, then each directory, with a heading if there are several paths. */
 async function listAll(
   context: Context,
   paths: readonly Path[],
-  { recursive, most }: { readonly recursive: boolean; readonly most: number },
+  { recursive, most, follows }: { readonly recursive: boolean; readonly most: number; readonly follows: boolean },
 ): Promise<void> {
   const { output, signal } = context;
   const client = context.client();
@@ -144,8 +177,8 @@ async function listAll(
   const files: FileStatus[] = [];
   const directories: Path[] = [];
   for (const path of paths) {
-    const status = await client.stat(path, { signal });
-    if (status.kind === "directory") directories.push(path);
+    const status = await statusOf(context, path, follows);
+    if (status.kind === "directory") directories.push(status.path);
     else files.push(status);
   }
   const ownRows = await collect(files);
@@ -154,7 +187,7 @@ async function listAll(
     const rows = await collect(client.list(path, { recursive, signal }));
     if (output.json) continue;
     if (paths.length > 1) output.line(`${ownRows.length > 0 || path !== directories[0] ? "\n" : ""}${path}:`);
-    const name = { title: "PATH", value: (row: FileStatus): string => relativePath(row.path, path) };
+    const name = { title: "PATH", value: (row: FileStatus): string => relativePath(row.path, path) + arrow(row) };
     output.table(rows, recursive ? [...rowColumns.slice(0, -1), name] : rowColumns);
   }
 }
@@ -182,19 +215,19 @@ async function usage(
 function describeStatus(status: FileStatus): readonly (readonly [string, string])[] {
   const facts: (readonly [string, string])[] = [
     ["path", status.path],
-    ["kind", status.kind],
+    ["kind", typeOf(status) + arrow(status)],
     ["inode", String(status.inodeId)],
     ["version", String(status.version)],
     ["mode", `${formatMode(status)} ${status.owner || "-"}:${status.group || "-"}`],
     ["modified", formatTime(status.modifiedMs)],
   ];
-  if (status.kind === "file") {
+  if (typeOf(status) === "file") {
     facts.push(
       ["size", `${formatBytes(status.sizeBytes)} (${status.sizeBytes} bytes)`],
       ["cached", cachedShare(status)],
     );
     if (!status.complete) facts.push(["state", "being written"]);
-  } else facts.push(["children", String(status.childCount ?? 0)]);
+  } else if (status.kind === "directory") facts.push(["children", String(status.childCount ?? 0)]);
   if (status.mount !== undefined) facts.push(["mount", status.mount]);
   if (status.etag !== undefined) facts.push(["etag", status.etag]);
   if (status.pinned) facts.push(["pinned", "yes"]);
@@ -205,14 +238,15 @@ function describeStatus(status: FileStatus): readonly (readonly [string, string]
 }
 
 function cachedShare(row: FileStatus): string {
-  if (row.kind === "directory") return "-";
+  if (typeOf(row) !== "file") return "-";
   return row.sizeBytes === 0 ? "100 %" : `${Math.floor((row.cachedBytes / row.sizeBytes) * 100)} %`;
 }
 
-function formatMode({ kind, mode }: FileStatus): string {
+function formatMode(status: FileStatus): string {
+  const { mode } = status;
   const letters = ["r", "w", "x"];
   const bits = Array.from({ length: 9 }, (_, i) => ((mode >> (8 - i)) & 1 ? (letters[i % 3] as string) : "-"));
-  return (kind === "directory" ? "d" : "-") + bits.join("");
+  return { file: "-", directory: "d", link: "l" }[typeOf(status)] + bits.join("");
 }
 
 export function formatTime(timeMs: number): string {

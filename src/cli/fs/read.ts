@@ -6,6 +6,7 @@ import { formatBytes, parseSizeBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedPaths } from "../core/path-arguments.ts";
+import { openFollowing } from "./links.ts";
 
 export function addFsRead({ fs, signal }: Commands): void {
   leaf(fs, "cat", "Write files to standard output", "headpond fs cat /models/org/name/config.json")
@@ -39,7 +40,7 @@ export function addFsRead({ fs, signal }: Commands): void {
     .argument("<path>", "File to read")
     .run(signal, async (context, _flags, word: string) => {
       const path = parsePath(word);
-      const file = await context.client().open(path, { signal });
+      const file = await openFollowing(context, path);
       // Imported lazily, because it compiles WebAssembly and would slow down the other commands.
       const { Digest } = await import("../../io/hash/hash.ts");
       const hash = new Digest("sha256");
@@ -56,7 +57,7 @@ async function print(
   word: string,
   choose: (sizeBytes: number) => { position?: number; length?: number },
 ): Promise<number> {
-  const file = await context.client().open(parsePath(word), { signal: context.signal });
+  const file = await openFollowing(context, parsePath(word));
   for await (const chunk of file.stream({ ...choose(file.descriptor.sizeBytes), signal: context.signal })) {
     if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
   }

@@ -40,7 +40,7 @@ export abstract class FilesApi extends NamespaceApi {
 
   /**
    * Opens the current version of a file. The result keeps reading that version if the path is replaced later. Throws
-   * `not-found` or `is-a-directory`.
+   * `not-found`, `is-a-directory`, or `invalid` for a symbolic link (see `followLinks`).
    *
    * @example
    * await using file = await client.open("/models/acme/tiny/model.safetensors");

@@ -4,9 +4,12 @@ import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { etagMismatch } from "../../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Attributes, FileKind, FileStatus, MountInfo, TtlAction } from "../../base/file.ts";
+import { parsePath } from "../../base/path.ts";
+import { linkTargetProblem } from "../../base/symlinks.ts";
 import type { CreatedFile, InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { ChangeEvent, SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { followLinks } from "../links.ts";
 import { listRows } from "../listing.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
@@ -162,7 +165,7 @@ export abstract class NamespaceApi {
   }
 
   /**
-   * Returns the metadata of a file or directory. Throws `not-found` if the path does not exist.
+   * Returns the metadata of a file, directory or symbolic link. Throws `not-found` if the path does not exist.
    *
    * @example
    * const { sizeBytes, cachedBytes } = await client.stat("/models/acme/tiny/config.json");
@@ -196,6 +199,31 @@ export abstract class NamespaceApi {
     const { recursive, mode, attributes } = options;
     const fields = defined({ recursive, mode, attributes });
     return this.#core.session.change(methods.mkdir, { path, ...fields, ...requested(options) }, options);
+  }
+
+  /**
+   * Creates a symbolic link at `path`. `target` is any text of at most 4,095 bytes, normally a path relative to the
+   * link's directory. `stat` and `list` show it as `linkTarget`. No call follows a link, except `followLinks`. Throws
+   * `already-exists`, and `unsupported` below feature level 8.
+   *
+   * @example
+   * await client.symlink("step-200", "/runs/7/latest");
+   */
+  async symlink(target: string, path: string, options: ChangeOptions = {}): Promise<InodeRef> {
+    const problem = linkTargetProblem(target);
+    if (problem !== undefined) throw new HeadpondError("invalid", `${path}: ${problem}`);
+    return this.#core.session.change(methods.symlink, { path, linkTarget: target, ...requested(options) }, options);
+  }
+
+  /**
+   * Like `stat`, but follows the symbolic links in `path`, each with this client's permissions. The result has the real
+   * path. Throws `not-found` for a link that is absolute or broken, and `invalid` for a loop.
+   *
+   * @example
+   * const { path } = await client.followLinks("/runs/7/latest/model.safetensors");
+   */
+  async followLinks(path: string, options: ReadOptions = {}): Promise<FileStatus> {
+    return followLinks(parsePath(path), (each) => this.stat(each, options));
   }
 
   /**

@@ -45,13 +45,18 @@ export class NamespaceTree implements Tree {
     return { file: file.descriptor };
   }
 
-  readLink(): Promise<string> {
-    return Promise.reject(new FuseError("EINVAL"));
+  async readLink(path: Path, signal: AbortSignal): Promise<string> {
+    const { client } = await this.#access.caller();
+    const { linkTarget } = await client.stat(below(this.#root, path), { signal, timeoutMs });
+    if (linkTarget === undefined) throw new FuseError("EINVAL");
+    return linkTarget;
   }
 }
 
 function entryOf(status: FileStatus): Entry {
-  const { kind, inodeId: ino, sizeBytes, mode, modifiedMs } = status;
+  const { kind, inodeId: ino, sizeBytes, mode, modifiedMs, linkTarget } = status;
+  if (linkTarget !== undefined)
+    return { kind: "symlink", ino, sizeBytes: Buffer.byteLength(linkTarget), mode, modifiedMs };
   if (kind !== "file") return { kind, ino, sizeBytes, mode, modifiedMs };
   const { inodeId, contentVersion } = contentKeyOf(status);
   return { kind, ino, sizeBytes, mode, modifiedMs, content: fileVersionId(inodeId, contentVersion) };

@@ -134,11 +134,13 @@ async function rowsBefore(
 
 const slashCode = "/".charCodeAt(0);
 
-/** Returns undefined for a file that has no content yet. */
+/** Returns undefined for a symbolic link, and for a file that has no content yet. */
 function rowOf(base: string, status: FileStatus): KeyRow | undefined {
   const name = baseName(status.path as Path);
   if (status.kind === "directory") return { key: `${base}${name}/`, status };
-  return status.complete && status.etag !== undefined ? { key: base + name, status } : undefined;
+  return status.complete && status.etag !== undefined && status.linkTarget === undefined
+    ? { key: base + name, status }
+    : undefined;
 }
 
 async function hasChildren(client: GatewayClient, path: Path, signal: AbortSignal): Promise<boolean> {

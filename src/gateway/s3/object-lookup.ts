@@ -1,8 +1,9 @@
 /** Looks objects up in the cluster. */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
+import { isNotFollowed } from "../../base/symlinks.ts";
 import type { CallOptions } from "../../client/connect.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { GatewayClient } from "../gateway-client.ts";
@@ -22,7 +23,7 @@ const attemptsMax = 3;
 /** Throws the errors of the client's `open`. */
 export async function openObject(client: GatewayClient, path: Path, options: CallOptions = {}): Promise<OpenObject> {
   for (let attempt = 1; ; attempt++) {
-    const file = await client.open(path, options);
+    const file = await client.open(path, options).catch(hideLink);
     let { metadata } = file;
     // Masters of an older release do not send it.
     if (metadata === undefined) {
@@ -36,6 +37,11 @@ export async function openObject(client: GatewayClient, path: Path, options: Cal
     if (digest !== undefined) stored.digest = digest;
     return { file, stored, etag: objectEtag(stored) };
   }
+}
+
+/** S3 has no symbolic links, so they are not objects. */
+function hideLink(error: unknown): never {
+  throw isNotFollowed(error) ? new HeadpondError("not-found", (error as Error).message, { cause: error }) : error;
 }
 
 export async function statOrNothing(

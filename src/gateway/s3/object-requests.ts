@@ -129,7 +129,7 @@ export class ObjectRequests {
     const path = objectPath(bucketPath, key);
     if (path === undefined) throw noSuchKey(key);
     const status = await client.stat(path);
-    if (status.kind === "directory") throw noSuchKey(key);
+    if (status.kind === "directory" || status.linkTarget !== undefined) throw noSuchKey(key);
     await serveTags(client, exchange, path, status);
   }
 }

@@ -138,6 +138,8 @@ export const rules: Rules = {
   commitWrite: to("write"),
   abortWrite: to("write"),
   mkdir: to("write"),
+  // The target needs no permission: a reader follows the link with its own.
+  symlink: to("write"),
   remove: to("write"),
   rename: {
     allows: (requester, request) => requester.may("write", request.from) && requester.may("write", request.to),

@@ -36,6 +36,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   commitWrite: "change",
   abortWrite: "quiet",
   mkdir: "change",
+  symlink: "change",
   remove: "change",
   rename: "change",
   setAttributes: "change",

@@ -98,6 +98,7 @@ const requests: { readonly [K in keyof typeof methods]?: { readonly takes: Name;
   setAttributes: { takes: "writer", request: { path: "/m/open/a", set: { k: "v" } } },
   ttl: { takes: "writer", request: { path: "/m/open/a" } },
   mkdir: { takes: "writer", request: { path: "/m/open/new/dir", recursive: true } },
+  symlink: { takes: "writer", request: { path: "/m/open/new/link", linkTarget: "../secret" } },
   create: { takes: "writer", request: { path: "/m/open/new/file" } },
   rename: { takes: "writer", request: { from: "/m/open/new/file", to: "/m/open/new/other" } },
   remove: { takes: "writer", request: { path: "/m/open/new", recursive: true } },
@@ -152,6 +153,16 @@ test("no spelling of a path, no rename and no number leads to what a caller may 
   const whole = { ...written, sizeBytes: 1, etag: "mine", modifiedMs: 1 };
   assert.equal(await code(writer, methods.complete, whole), "denied");
   assert.equal(await code(as("root"), methods.abandon, written), "ok");
+});
+
+test("a symbolic link gives no access to its target", async () => {
+  const writer = as("writer");
+  await writer.call(methods.symlink, { path: "/m/open/door", linkTarget: "../secret/b" });
+  assert.equal(await code(writer, methods.open, { path: "/m/open/door" }), "invalid");
+  assert.equal(await code(writer, methods.open, { path: "/m/open/door/model.safetensors" }), "not-a-directory");
+  assert.equal(await code(writer, methods.stat, { path: "/m/open/door/model.safetensors" }), "not-a-directory");
+  assert.deepEqual(await names(writer, { path: "/m/open/door", recursive: true }), ["/m/open/door"]);
+  await writer.call(methods.remove, { path: "/m/open/door" });
 });
 
 test("listings, mounts, models and jobs name what a caller may see, and the way to it", async () => {

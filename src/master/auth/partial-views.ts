@@ -10,7 +10,9 @@ import type { NamedReader, Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";
 
 export function shownStatus(status: FileStatus, requester: Requester): FileStatus {
-  return status.kind === "file" || requester.may("read", status.path) ? status : redactStatus(status);
+  return (status.kind === "file" && status.linkTarget === undefined) || requester.may("read", status.path)
+    ? status
+    : redactStatus(status);
 }
 
 /** The store behind a mount is shown only to callers that may read the whole mount. */

@@ -65,7 +65,7 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     readLeaseRecalls releaseReadLeases estimate
     holders signpost masters members renewCertificate identify openSession keepSession closeSession stat list mounts
     watch sync open location workers authorize confirm revision models aliases create complete abandon beginWrite
-    renewWrite commitWrite abortWrite mkdir remove setAttributes clusterStatus journalStatus serverInfo drains versions
+    renewWrite commitWrite abortWrite mkdir symlink remove setAttributes clusterStatus journalStatus serverInfo drains versions
     planLoad load jobs job watchJob leases prepareLease ttl`;
   assert.deepEqual(
     callable({ name: "gpu", isPart: true, limitedTo: "worker" }).sort(),

@@ -77,6 +77,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   commitWrite: true,
   abortWrite: true,
   mkdir: true,
+  symlink: true,
   remove: true,
   setAttributes: true,
   mount: "hub-mount",

@@ -99,9 +99,10 @@ async function listPage(
   return entries;
 }
 
-function nameOf({ path, kind, pinned }: FileStatus): Content {
+function nameOf({ path, kind, pinned, linkTarget }: FileStatus): Content {
   return [
     kind === "file" ? baseName(path) : link("files", { path }, `${baseName(path)}/`),
+    linkTarget !== undefined && ` → ${linkTarget}`,
     pinned && [" ", badge("pinned", "idle")],
   ];
 }

@@ -35,6 +35,15 @@ const changes: readonly Change[] = [
     isDone: async (test) => (await exists(test, "/m/made")) && (await test.memory.head("made"))?.kind === "directory",
   },
   {
+    name: "symlink",
+    operation: "write",
+    make: (test) => test.client.call(methods.symlink, { path: "/m/link", linkTarget: "d/file" }),
+    isDone: async (test) =>
+      (await exists(test, "/m/link")) &&
+      (await test.client.call(methods.stat, { path: "/m/link" })).status.linkTarget === "d/file" &&
+      test.memory.peek("link")?.length === 0,
+  },
+  {
     name: "removal of a file",
     operation: "remove",
     make: (test) => test.client.call(methods.remove, { path: "/m/d/file" }),

@@ -233,6 +233,8 @@ export class Intents {
         case "mkdir":
           await store.makeDirectory(intent.key, { signal });
           break;
+        case "symlink":
+          return { outcome: "done", stored: storedOf(await writeIfAbsent(store, intent.key, signal)) };
         case "remove":
           await this.#markers.beforeRemoval(store, intent, signal);
           if (!intent.isDirectory) await store.remove(intent.key, { signal });
@@ -271,8 +273,8 @@ export class Intents {
     const handle = this.#deps.namespace.stagedWrite(id)?.handle ?? "";
     try {
       const staging = present(store.staging, "the store of a staged write has staging");
-      const { sizeBytes, etag, modifiedMs } = await staging.publish(key, handle, { receipt, ifAbsent, ifEtag, signal });
-      return { outcome: "done", stored: { sizeBytes, etag, modifiedMs: Math.floor(modifiedMs) } };
+      const info = await staging.publish(key, handle, { receipt, ifAbsent, ifEtag, signal });
+      return { outcome: "done", stored: storedOf(info) };
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       const message = `${path} was not written: ${error.message}`;
@@ -391,6 +393,10 @@ export class Intents {
     if (next === undefined) this.#active--;
     else next();
   }
+}
+
+function storedOf({ sizeBytes, etag, modifiedMs }: Omit<ObjectInfo, "key">): StoredContent {
+  return { sizeBytes, etag, modifiedMs: Math.floor(modifiedMs) };
 }
 
 /** Never replaces an object. An existing empty one counts as the result of an earlier attempt. */

@@ -5,6 +5,7 @@ import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId } from "../../base/ids.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { notFollowed } from "../../base/symlinks.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -47,12 +48,13 @@ export class TreeFiles implements JobFiles {
 
   /** The files of a model, refreshed from its under stores. */
   collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
-    const { sync } = this.#leadership;
+    const { namespace, sync } = this.#leadership;
     const aborted = signal ?? new AbortController().signal;
     return this.#leadership.steadily(path, async () => {
       for (const each of this.#leadership.mountsWithin(path)) {
         await sync.freshen(each.path, each.mount, aborted, belongsToModel);
       }
+      if (namespace.find(path)?.linkTarget !== undefined) throw notFollowed(path);
       return this.#askStores(() => this.known(path, max, signal, belongsToModel), signal);
     });
   }
@@ -172,7 +174,7 @@ export class TreeFiles implements JobFiles {
     return file?.pinned === false && this.#held.has(file.id) ? { ...file, pinned: true } : file;
   }
 
-  /** Undefined for directories and for files that are being written. */
+  /** Undefined for directories, symbolic links and files that are being written. */
   describe(status: FileStatus): FileDescriptor | undefined {
     const mount = this.#leadership.mountOfStatus(status);
     // The status may predate a switch of the mount's root.

@@ -33,6 +33,7 @@ const refused = [
     "beginWrite",
     "commitWrite",
     "mkdir",
+    "symlink",
     "remove",
     "setAttributes",
     "pin",

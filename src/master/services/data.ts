@@ -5,6 +5,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -61,6 +62,7 @@ export class DataService {
     const relaxed = read !== undefined;
     const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
     if (status.kind === "directory") throw new HeadpondError("is-a-directory", `${path} is a directory`);
+    if (status.linkTarget !== undefined) throw notFollowed(path);
     const file = relaxed ? this.#deps.files.describe(status) : await this.#deps.files.describeOpened(status);
     // A direct write (`create`, then `complete`) has made the inode, but the file has no content yet.
     if (file === undefined) throw new HeadpondError("not-found", `${path} does not exist yet: it is being written`);

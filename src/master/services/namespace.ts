@@ -152,6 +152,26 @@ export class NamespaceService {
     return refOf(leadership.namespace.stat(path));
   }
 
+  async symlink(request: Request<"symlink">, context: RequestContext): Promise<InodeRef> {
+    const leadership = this.#leadership;
+    const path = parsePath(request.path);
+    await (leadership.beforeChange(path) ?? leadership.backPressure());
+    const done = await leadership.proposer.propose({
+      kind: "symlink",
+      path,
+      target: request.linkTarget,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    if (done.intentId === undefined) return { inodeId: done.inodeId, version: done.version, contentVersion: 1 };
+    await leadership.intents.settle(done.intentId, context.remainingMs());
+    leadership.sync.nameMade(path);
+    const made = leadership.namespace.find(path);
+    if (made !== undefined) return refOf(made);
+    // Another client has removed it already. A repeated request gets the stored result, which names the inode.
+    if (request.origin !== undefined || request.requestId !== undefined) return this.symlink(request, context);
+    throw new HeadpondError("unknown-outcome", `${path} was changed while the link was created`);
+  }
+
   async remove(request: Request<"remove">, context: RequestContext): Promise<Reply<"remove">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);

@@ -29,6 +29,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       enables:
         "file selections in loads and policies, policies with owners or worker labels, serving Hub models through outages and deletions, changing hub.* settings, read leases",
     },
+    { level: 8, release: "0.4.0", enables: "symbolic links" },
   ];
 
 /** Maximum nodes named in one message. */

@@ -46,6 +46,7 @@ export function changeScope(command: Command, state: ScopeState): readonly Path[
       return everything;
     // These never change a complete file, or what a path resolves to.
     case "mkdir":
+    case "symlink":
     case "begin-write":
     case "abort-write":
     case "ttl":

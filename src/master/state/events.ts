@@ -100,6 +100,9 @@ export class EventLog {
         if ("created" in result && result.created) this.#add(index, command.timeMs, "created", command.path, inodeId);
         else this.#unreportedIndex = index;
         return;
+      case "symlink":
+        this.#add(index, command.timeMs, "created", command.path, inodeId);
+        return;
       case "complete":
         this.#add(index, command.timeMs, "completed", this.#pathOf(command.inodeId), inodeId);
         return;
@@ -193,7 +196,7 @@ export class EventLog {
 
   #addOfIntent(index: number, command: Command, intent: Intent, inodeId: number): void {
     const { kind, path } = intent;
-    if (kind === "mkdir") this.#add(index, command.timeMs, "created", path, inodeId);
+    if (kind === "mkdir" || kind === "symlink") this.#add(index, command.timeMs, "created", path, inodeId);
     else if (kind === "publish") this.#add(index, command.timeMs, "completed", path, inodeId);
     else if (kind === "remove") this.#add(index, command.timeMs, "removed", path, inodeId);
     else if (kind === "rename") this.#add(index, command.timeMs, "renamed", path, inodeId, intent.toPath);

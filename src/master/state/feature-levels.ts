@@ -60,6 +60,7 @@ export class FeatureLevels {
 /** A name that users recognize, such as `policy chat`. */
 function nameOf(command: Command): string {
   if (command.kind === "put-job") return "a load with --weights, --include or --exclude";
+  if (command.kind === "symlink") return "a symbolic link";
   const isNamed = command.kind === "set-setting" && command.key.includes("/");
   return isNamed ? command.key.replace("/", " ") : command.kind;
 }

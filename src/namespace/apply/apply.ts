@@ -34,6 +34,7 @@ import { PlainCreate } from "./plain-create.ts";
 import { applyExpireTtl, applyReclaim, forgetRequestIds } from "./reclaim.ts";
 import { applyMoveRoot } from "./roots.ts";
 import { applyCloseSession, applyExpireSessions, applyOpenSession, applyRenewSessions } from "./sessions.ts";
+import { applySymlink } from "./symlinks.ts";
 import { applyAbortWrite, applyBeginWrite, applyCommitWrite } from "./writes.ts";
 
 /** Request ids are promised for 10 minutes, so when there are too many, new ones are refused rather than old ones forgotten. */
@@ -221,6 +222,8 @@ function dispatch(tree: Tree, command: Command): CommandResult {
       return applyAbortWrite(tree, command);
     case "mkdir":
       return applyMkdir(tree, command);
+    case "symlink":
+      return applySymlink(tree, command);
     case "remove":
       return applyRemove(tree, command);
     case "rename":

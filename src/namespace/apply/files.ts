@@ -117,6 +117,7 @@ export function applyComplete(tree: Tree, command: CommandOf<"complete">): Resul
   }
   state.inodes.touch(inode);
   tree.contents.leave(inode);
+  inode.clearLink();
   state.header.sizeBytes += command.sizeBytes - inode.sizeBytes;
   inode.contentVersion = contentVersion;
   inode.contentVersionPending = 0;
@@ -359,7 +360,7 @@ type BeginningIntent = Omit<Intent, "id" | "startedMs" | "origin" | "requestId">
 /** Returns the new intent's id. The intent records the requester, because its end decides the result. */
 export function beginIntent(
   tree: Tree,
-  command: CommandOf<"create" | "mkdir" | "remove" | "rename" | "commit-write">,
+  command: CommandOf<"create" | "mkdir" | "symlink" | "remove" | "rename" | "commit-write">,
   intent: BeginningIntent,
 ): number {
   const { header } = tree.state;

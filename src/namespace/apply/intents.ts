@@ -7,6 +7,7 @@ import type { Inode } from "../inode.ts";
 import { type Intent, undoneError } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";
 import { frozenAttributes, renamed, undoContent } from "./files.ts";
+import { finishSymlink } from "./symlinks.ts";
 import { finishPublish } from "./writes.ts";
 
 /** Puts the final result in the place of the first one, which said that the request waits. */
@@ -34,7 +35,7 @@ export function applyFinishIntent(
     return "inodeId" in commit ? { ok: true, inodeId: commit.inodeId, commit } : { ok: true, commit };
   }
   tree.registry.removeIntent(intent);
-  const result = finishDone(tree, intent);
+  const result = finishDone(tree, intent, command);
   amend(intent, result);
   return "inodeId" in result ? { ok: true, inodeId: result.inodeId } : { ok: true };
 }
@@ -47,10 +48,16 @@ export function giveUpIntent(tree: Tree, intent: Intent, error: ErrorDocument, a
   else amend(intent, { ok: false, error });
 }
 
-function finishDone(tree: Tree, intent: Intent): ResultOf<"mkdir"> | ResultOf<"remove"> | ResultOf<"rename"> {
+function finishDone(
+  tree: Tree,
+  intent: Intent,
+  { stored }: CommandOf<"finish-intent">,
+): ResultOf<"mkdir" | "symlink" | "remove" | "rename"> {
   switch (intent.kind) {
     case "mkdir":
       return finishMkdir(tree, intent);
+    case "symlink":
+      return finishSymlink(tree, intent, stored?.etag ?? "");
     case "remove":
       return finishRemove(tree, intent);
     default:

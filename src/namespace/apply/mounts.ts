@@ -196,6 +196,8 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   child.contentVersionIssued++;
   child.version = state.header.version;
   tree.contents.leave(child);
+  // The empty object of a link may get another etag when it is renamed.
+  if (row.sizeBytes > 0) child.clearLink();
   setContent(tree, child, row);
   return "changed";
 }

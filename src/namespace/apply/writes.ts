@@ -145,6 +145,7 @@ function install(
   const inode = existing ?? tree.add(parent, name, false, newFile);
   inodes.touch(inode);
   tree.contents.leave(inode);
+  inode.clearLink();
   header.sizeBytes += sizeBytes - inode.sizeBytes;
   inode.contentVersion = ++inode.contentVersionIssued;
   inode.sizeBytes = sizeBytes;

@@ -154,6 +154,12 @@ export const namespaceChangeMethods = {
     }),
     InodeRef,
   ),
+  /** Creates a symbolic link at `path`, which must not exist. Since 0.4.0. */
+  symlink: unary(
+    "symlink",
+    Type.Object({ path: PathText, linkTarget: Type.String({ maxLength: 4096 }), ...mutation }),
+    InodeRef,
+  ),
   remove: unary(
     "remove",
     Type.Object({

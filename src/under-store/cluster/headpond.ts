@@ -368,10 +368,10 @@ export class HeadpondUnderStore implements UnderStore {
   }
 }
 
-/** Undefined for an incomplete file. */
+/** Undefined for an incomplete file or a symbolic link. */
 function entryOf(status: FileStatus, key: string): ListEntry | undefined {
   if (status.kind === "directory") return { kind: "directory", key };
-  if (!status.complete) return undefined;
+  if (!status.complete || status.linkTarget !== undefined) return undefined;
   const { inodeId, contentVersion, sizeBytes, etag, modifiedMs, digest } = status;
   const id = fileVersionId(inodeId, contentVersion);
   return { kind: "file", info: infoOf({ id, sizeBytes, etag: etag ?? "", modifiedMs, digest }, key) };
