@@ -72,15 +72,15 @@ export class Metrics {
   }
 
   /** A gauge; `read` is called at each scrape. */
-  gauge(name: string, help: string, read: () => number): void {
+  gauge(name: string, help: string, read: () => number | Promise<number>): void {
     assert(!name.endsWith("_total"), `${name} is named as a counter`);
     this.#make(name);
     new Gauge({
       name,
       help,
       registers: [this.#registry],
-      collect() {
-        this.set(read());
+      async collect() {
+        this.set(await read());
       },
     });
   }
@@ -125,7 +125,10 @@ export class Metrics {
 
   /** The Prometheus text exposition of everything. */
   async text(): Promise<string> {
-    return this.#registry.metrics();
+    const text = await this.#registry.metrics();
+    // Stock dashboards and alerts expect the process metrics under their standard names too.
+    const standard = text.match(/^(?:# \w+ )?headpond_process_.*\n/gm) ?? [];
+    return text + standard.map((line) => line.replace("headpond_", "")).join("");
   }
 
   get contentType(): string {

@@ -56,6 +56,8 @@ export class PendingRead {
   file: FileDescriptor | undefined;
   /** The next byte that the read needs. Undefined: the first block of the file that is being fetched. */
   position: number | undefined;
+  /** Bytes that were passed to a sink of `follow`. */
+  sentBytes = 0;
   /** The error that ended the read, or that it is waiting out. */
   error: unknown;
   /** Called when a wait ends or changes its cause; at the latest in `end`. */
@@ -81,6 +83,7 @@ export class PendingRead {
     this.position = position;
     const advance = (bytes: number): number => {
       this.position = (this.position ?? 0) + bytes;
+      this.sentBytes += bytes;
       return bytes;
     };
     const write = (bytes: Uint8Array): Promise<void> => {
@@ -112,6 +115,8 @@ export class ReadWaits {
   readonly #observer: ReadObserver;
   /** Bounded by the servers' limits on connections and requests. */
   readonly #pending = new Map<PendingRead, CurrentWait | undefined>();
+  /** Of the reads that have ended, by gateway. */
+  readonly #sentBytes = new Map<string, number>();
   #sampledMs = Number.NEGATIVE_INFINITY;
   #isSampling = false;
 
@@ -129,9 +134,17 @@ export class ReadWaits {
     return read;
   }
 
+  /** By gateway, including the reads that are pending. */
+  sentBytes(): ReadonlyMap<string, number> {
+    const totals = new Map(this.#sentBytes);
+    for (const read of this.#pending.keys()) addSent(totals, read);
+    return totals;
+  }
+
   readonly #end = (read: PendingRead, isFailed: boolean): void => {
     const wait = this.#pending.get(read);
     if (!this.#pending.delete(read)) return;
+    addSent(this.#sentBytes, read);
     if (wait !== undefined) read.onWait?.({ ...wait.cause, startMs: wait.startMs, endMs: this.#clock.monotonicMs() });
     this.#observer.onEnd(read, isFailed, wait?.cause);
   };
@@ -161,4 +174,8 @@ export class ReadWaits {
     this.#sampledMs = nowMs;
     this.#observer.onSample(waiting);
   }
+}
+
+function addSent(totals: Map<string, number>, { gateway, sentBytes }: PendingRead): void {
+  if (sentBytes > 0) totals.set(gateway, (totals.get(gateway) ?? 0) + sentBytes);
 }

@@ -3,6 +3,7 @@
 import { HeadpondError } from "../base/errors.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
 import { parsePath, rootPath } from "../base/path.ts";
+import type { MountHealth } from "../base/status/store-requests.ts";
 import type { AuditLog } from "../io/audit-log.ts";
 import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
@@ -60,6 +61,7 @@ export type Services = {
   readonly summaries: ModelSummaries;
   readonly activity: Activity;
   readonly waits: Waits;
+  readonly mountHealth: () => MountHealth[];
   readonly events: EventLog;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
@@ -192,6 +194,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       return { models: await services.summaries.of(request) };
     },
     activity: () => services.activity.read(),
+    mountHealth: () => ({ mounts: services.mountHealth() }),
     why: (request, context) => {
       const waits = services.waits.withoutLeader(request);
       return waits === undefined ? whyOnLeader(request, context) : { waits };
@@ -230,7 +233,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     audit: async ({ limit, ...query }) => ({ entries: (await services.audit?.search(query, limit)) ?? [] }),
     secretKeys: (request, { signal }) => secrets.step(request, signal),
     renewCertificate: (request, context) => renewCertificate(services.signCertificate, request, context),
-    serverInfo: () => status.serverInfo(),
+    serverInfo: async () => ({
+      ...(await status.serverInfo()),
+      ...(backups.lastWallMs !== undefined && { lastBackupMs: Math.round(backups.lastWallMs) }),
+    }),
 
     logLevel: () => diagnostics().logLevel(),
     setLogLevel: (request) => diagnostics().setLogLevel(request),

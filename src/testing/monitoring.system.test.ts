@@ -11,6 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
 import { freePorts } from "../cli/roles/role-process.ts";
+import { metricsReference } from "./docs/metrics-reference.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
@@ -35,7 +36,7 @@ const twins: Record<string, string> = {
   ),
 };
 
-test("every alert has a test and a troubleshooting section, and uses documented metrics", () => {
+test("every alert has a test and a troubleshooting section, and uses documented metrics", async () => {
   const headings = readFileSync(join(root, "docs/operations/troubleshooting.md"), "utf8").match(/^#+ .*/gm) ?? [];
   const anchors = headings.map((heading) =>
     heading
@@ -44,7 +45,7 @@ test("every alert has a test and a troubleshooting section, and uses documented 
       .replace(/[^\w -]/g, "")
       .replaceAll(" ", "-"),
   );
-  const reference = readFileSync(join(root, "docs/reference/metrics.md"), "utf8");
+  const reference = await metricsReference();
   for (const { alert, expr, annotations } of rules) {
     assert.equal(read("alerts.test.yaml").match(new RegExp(`${alert}\\b`, "g"))?.length, 2, alert);
     assert.ok(anchors.includes(annotations.runbook.split("#")[1] ?? ""), annotations.runbook);
@@ -112,7 +113,7 @@ test("for a cluster in trouble, Prometheus raises the expected alerts and has da
       await run("fs", "ls", "/models/acme/gone");
       await rm(join(store, "acme/gone/model.safetensors"));
       await cluster.run("load", "/models/acme/gone");
-      await run("egress", "budget", "set", "all", "--limit", "1MB", "--hard");
+      await run("egress", "budget", "set", "all", "--limit", "1MB", "--hard", "--readers", "refuse");
       await run("load", "/models/acme/dear", "--detach");
       await cluster.workers[1]?.process.stop("SIGKILL");
 
@@ -121,6 +122,13 @@ test("for a cluster in trouble, Prometheus raises the expected alerts and has da
       const raised = async () => (await results("ALERTS")).map(({ metric }) => metric["alertname"] ?? "");
       await until(async () => raised().then((names) => expected.filter((name) => !names.includes(name))));
       assert.deepEqual((await raised()).sort(), expected);
+      const refused = await fetch(`${files}/models/acme/dear/model.safetensors`);
+      assert.match(await refused.text(), /budget/);
+      await until(async () =>
+        (await results('headpond_worker_waiting_readers{cause="budget"} == 1')).length === 1
+          ? []
+          : ["a waiting reader"],
+      );
       await until(async () =>
         (await Promise.all(queries.map(async (query) => ((await results(query)).length > 0 ? [] : [query])))).flat(),
       );

@@ -6,6 +6,7 @@ import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
 import type { Place } from "../base/place.ts";
 import type { StagedUploads } from "../base/staged-uploads.ts";
+import { storeRequestLimits } from "../base/status/store-requests.ts";
 import { waitLimits } from "../base/status/waits.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { Bottleneck } from "./bottleneck.ts";
@@ -13,10 +14,12 @@ import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";
 import type { WrittenFile } from "./cache/written-file.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
+import type { WorkerHistory } from "./history.ts";
 import type { LoadRunner } from "./loads/load-runner.ts";
 import type { WorkerView } from "./masters/master-link.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
+import type { OriginShares } from "./origin/shares.ts";
 import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
 import type { DataServer } from "./serve/data-server.ts";
@@ -74,6 +77,8 @@ export type WorkerStatusDependencies = {
   readonly bottleneck: Bottleneck | undefined;
   readonly causes: Pick<ReadCauses, "slowPeer">;
   readonly readers: Pick<WaitingReaders, "list">;
+  readonly history: WorkerHistory;
+  readonly origins: Pick<OriginShares, "of">;
   readonly tls: MutualTls | undefined;
 };
 
@@ -137,7 +142,12 @@ export class WorkerStatus implements WorkerView {
   }
 
   heartbeat(): ReturnType<WorkerView["heartbeat"]> {
-    const { cache, files, fetcher, loads, metrics, prices } = this.#deps;
+    const { cache, files, fetcher, loads, metrics, prices, history, origins } = this.#deps;
+    const originRequests = history.originRequests
+      .read()
+      .slice(0, storeRequestLimits.mountsReportedMax)
+      .map(({ mountId, requests }) => ({ mountId, requests, bytesPerSecond: origins.of(mountId).bytesPerSecond }));
+    const evictions = history.evictions();
     const { usedBytes, capacityBytes } = cache.usage();
     const limit = this.#deps.bottleneck?.limit();
     const readers = this.#deps.readers.list().slice(0, waitLimits.readersReportedMax);
@@ -160,6 +170,8 @@ export class WorkerStatus implements WorkerView {
       ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
       ...(readers.length === 0 ? {} : { readers }),
       ...(slowPeer === undefined ? {} : { slowPeer }),
+      ...(originRequests.length === 0 ? {} : { originRequests }),
+      ...(evictions.length === 0 ? {} : { evictions }),
     };
   }
 

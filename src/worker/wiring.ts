@@ -44,6 +44,7 @@ import { PeerClient } from "./fetch/peer-client.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import { FillBuffers } from "./fill/buffers.ts";
 import { readsKept } from "./fill/resources.ts";
+import { WorkerHistory } from "./history.ts";
 import type { WorkerLimits } from "./limits.ts";
 import { Claims } from "./loads/claims.ts";
 import { LoadReports } from "./loads/load-reports.ts";
@@ -77,6 +78,7 @@ import { leaseHandlers } from "./serve/lease-handlers.ts";
 import { ObjectRoutes } from "./serve/object-routes.ts";
 import { PeerRoutes } from "./serve/peer-routes.ts";
 import { Reader } from "./serve/reader.ts";
+import { addStateGauges } from "./state-gauges.ts";
 import { WorkerStatus } from "./status.ts";
 import { BackgroundScrub } from "./verify/background-scrub.ts";
 import { DamageLog } from "./verify/damage-log.ts";
@@ -211,6 +213,8 @@ export function makeWorker(given: Given) {
     bottleneck,
     causes: waiting.causes,
     readers: waiting.readers,
+    history: origin.history,
+    origins: origin.origins,
     tls,
   });
   status.labels = given.labels ?? {};
@@ -228,8 +232,25 @@ export function makeWorker(given: Given) {
     admits: "pages",
     handler: (request, response) => admin.serve(request, response),
   });
-  listenToCache(cache, { links, stores: origin.stores, fetcher, digests, scrub, files, damage, metrics });
+  listenToCache(cache, {
+    links,
+    stores: origin.stores,
+    fetcher,
+    digests,
+    scrub,
+    files,
+    damage,
+    metrics,
+    history: origin.history,
+  });
   addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, threads, access: given.access });
+  addStateGauges(given.metrics, {
+    cache,
+    unevictableBytes: () => cache.keptBytes((file) => loads.isLoading(file)),
+    sentBytes: () => waiting.waits.sentBytes(),
+    problemCount: () => status.report().problems.length,
+    limit: () => bottleneck?.limit(),
+  });
   addWaitingReaderMetrics(given.metrics, waiting.readers);
   return { masters, peering, origin, fetching, waiting, serving, status, http };
 }
@@ -297,6 +318,7 @@ function makePeering(given: Given, metrics: WorkerMetrics, links: MasterLinks) {
 /** Under stores, with their rate limits and egress accounting. */
 function makeOrigin(given: Given, metrics: WorkerMetrics, { links, prices }: Masters) {
   const { place, clock, logger, limits } = given;
+  const history = new WorkerHistory(given);
   const stores = new UnderStores({ open: given.openUnderStore, logger });
   const origins = new OriginShares({
     clock,
@@ -305,6 +327,7 @@ function makeOrigin(given: Given, metrics: WorkerMetrics, { links, prices }: Mas
     readsMax: limits.fetcher.originReadsMax,
     lease: (demands) => links.leaseOrigins(demands),
     onWaited: (mountId, ms) => metrics.originWaited(ms, stores.path(mountId)),
+    onThrottled: (mountId) => history.originRequests.throttled(mountId),
   });
   const self = locationOfPlace(place);
   const allowances = new Allowances({
@@ -334,7 +357,7 @@ function makeOrigin(given: Given, metrics: WorkerMetrics, { links, prices }: Mas
     logger,
     limits: limits.egressReports,
   });
-  return { stores, origins, allowances, egress, egressReports };
+  return { history, stores, origins, allowances, egress, egressReports };
 }
 
 /** Fetches blocks for readers and loads, and verifies cached ones. */
@@ -404,7 +427,12 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       onUnused: ({ file: { descriptor } }, bytes) => {
         egress.moved({ file: descriptor, from: stores.spot(descriptor.mountId), store: true, bytes });
       },
-      onFailure: ({ file }, error) => failures.note(file.id, error),
+      onFirstBytes: ({ file: { descriptor } }, afterMs) =>
+        origin.history.firstByte({ id: descriptor.mountId, path: stores.path(descriptor.mountId) }, afterMs),
+      onFailure: ({ file }, error) => {
+        failures.note(file.id, error);
+        origin.history.originRequests.failed(file.descriptor.mountId, error);
+      },
       hasMaster: () => links.attached().length > 0,
       nameOf: (mountId) => stores.path(mountId),
       onRestarted: ({ file }) => metrics.readRestarted(stores.path(file.descriptor.mountId)),
@@ -674,13 +702,14 @@ type Listeners = {
   readonly digests: FileDigests;
   readonly scrub: BackgroundScrub;
   readonly damage: DamageLog;
+  readonly history: WorkerHistory;
   readonly metrics: WorkerMetrics;
   readonly files: ModelFiles | undefined;
 };
 
 function listenToCache(
   cache: BlockCache,
-  { links, stores, fetcher, digests, scrub, files, damage, metrics }: Listeners,
+  { links, stores, fetcher, digests, scrub, files, damage, metrics, history }: Listeners,
 ): void {
   cache.listen({
     onChange: (file, change) => {
@@ -699,7 +728,10 @@ function listenToCache(
       links.hurry();
     },
     onTouched: (file) => scrub.hurry(file),
-    onEvicted: () => metrics.evicted(),
+    onEvicted: (file, bytes) => {
+      metrics.evicted();
+      history.evicted(file, bytes);
+    },
     onDiscarded: (id) => links.noteChange(id, { gone: true }),
     withdraw: () => links.reported(),
     isNowhereElse: (file) => isNowhereElse(file, stores),

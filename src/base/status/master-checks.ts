@@ -21,7 +21,7 @@ export function checkVoters({ masters }: ClusterStatus): Finding {
 }
 
 /** Masters that have applied the same entries have the same state. */
-export function checkStates({ masters }: ClusterStatus): Finding {
+export function checkStates({ masters }: Pick<ClusterStatus, "masters">): Finding {
   const known = masters.filter(({ digest, digestIndex, reachable }) => {
     return reachable !== false && digest !== "" && digestIndex !== undefined;
   });

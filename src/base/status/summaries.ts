@@ -23,6 +23,17 @@ export type ModelSummary = Static<typeof ModelSummary>;
 export const ThroughputSample = Type.Object({ timeMs: TimeMs, originRate: Type.Number(), peerRate: Type.Number() });
 export type ThroughputSample = Static<typeof ThroughputSample>;
 
+/** Files of one Hub repository or directory that a worker has evicted together. */
+export const Eviction = Type.Object({
+  path: PathSchema,
+  /** By the worker's clock. With the path, it identifies the eviction in repeated reports. */
+  timeMs: TimeMs,
+  bytes: Count,
+  /** For how long none of the files had been read. */
+  idleMs: Count,
+});
+export type Eviction = Static<typeof Eviction>;
+
 export const ClusterEvent = Type.Object({
   timeMs: TimeMs,
   kind: oneOf("leader", "worker", "model", "load", "budget"),
@@ -32,5 +43,7 @@ export const ClusterEvent = Type.Object({
   path: Type.Optional(PathSchema),
   /** Free text that may name any path. */
   detail: Type.Optional(Type.String()),
+  /** Set for an eviction: the workers, at most 100. Since 0.4.0. */
+  evictedOn: Type.Optional(Type.Array(WorkerIdSchema)),
 });
 export type ClusterEvent = Static<typeof ClusterEvent>;

@@ -56,6 +56,8 @@ export type CachedModelStatus = {
   readonly loadedBytes?: number;
   readonly bytesPerSecond?: number;
   readonly secondsLeft?: number;
+  /** The most urgent cause that `headpond why` gives for the model's loads. */
+  readonly cause?: string;
   readonly pendingNodes?: readonly PendingNode[];
   readonly size?: string;
   readonly nodes?: string;

@@ -142,16 +142,23 @@ export class Controller {
       logger.info("forgot the worker of a removed Node", { worker });
     });
     if (awaitsWorkers === true) return undefined;
-    const [all, jobs] =
+    const [all, jobs, waits] =
       resources.length === 0
-        ? [[], []]
+        ? [[], [], []]
         : await Promise.all([
             client.policies.versions({ signal }),
             client.jobs({ limit: controllerLimits.jobsRead, signal }),
+            client.why({ limit: controllerLimits.jobsRead, signal }),
           ]);
     const byPolicy = Map.groupBy(all, ({ policy }) => policy);
     const observations = Array.from(applied, ([resource, policy]) => {
-      const view = { workers, versions: byPolicy.get(policyNameOf(resource)) ?? [], jobs, nowMs: clock.wallMs() };
+      const view = {
+        workers,
+        versions: byPolicy.get(policyNameOf(resource)) ?? [],
+        jobs,
+        waits,
+        nowMs: clock.wallMs(),
+      };
       return [resource, policy === undefined ? undefined : observe(resource, policy, view)] as const;
     });
     return { workers, resources: new Map(observations) };

@@ -6,6 +6,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { type Area, areasOf, parseSpread } from "../../base/models/placement.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { isWithin } from "../../base/path.ts";
+import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import {
   type CachedModel,
@@ -43,6 +44,8 @@ export type ClusterView = {
   readonly versions: readonly VersionStatus[];
   /** Newest first. */
   readonly jobs: readonly Pick<JobStatus, "path" | "state" | "workers" | "failed" | "rate" | "etaSeconds">[];
+  /** Most urgent first. */
+  readonly waits: readonly Pick<Wait, "kind" | "path" | "cause" | "message" | "remedy">[];
   readonly nowMs: number;
 };
 
@@ -60,7 +63,7 @@ type Verdict = { readonly state: Condition["type"] | undefined; readonly reason:
 export function observe(
   resource: CachedModel,
   policy: (Policy & { readonly to: string }) | HeadpondError,
-  { workers, versions, jobs, nowMs }: ClusterView,
+  { workers, versions, jobs, waits, nowMs }: ClusterView,
 ): Observation {
   const none = new Set<string>();
   if (policy instanceof HeadpondError) {
@@ -77,13 +80,21 @@ export function observe(
   const live = workers.filter(({ state }) => state === "live");
   const areas = areasOf(parseSpread(policy.to), live);
   const { awaited, ...progress } = progressOf(newest, areas, ready, jobs);
-  const verdict = verdictOf(policy, { versions, newest, ...progress });
+  const found = verdictOf(policy, { versions, newest, ...progress });
+  const concerned = newest.length > 0 ? newest : versions;
+  const wait =
+    found.state === "Ready"
+      ? undefined
+      : waits.find(({ kind, path }) => kind !== "reader" && concerned.some((version) => isWithin(path, version.path)));
+  const explained = found.reason === "Loading" && wait?.remedy !== undefined;
+  const verdict = explained ? { ...found, message: `${found.message}; ${wait.message}. ${wait.remedy}` } : found;
   const [only] = newest.length === 1 ? newest : [];
   const status = {
     ...baseStatus(resource, verdict, nowMs),
     policy: policyNameOf(resource),
     ...(only === undefined ? {} : { path: only.path, commit: only.commit }),
     ...progress,
+    ...(wait === undefined ? {} : { cause: wait.cause }),
   };
   const { alias } = policy;
   const holders = alias === undefined ? ready : holdersOf(versions.filter(({ aliases }) => aliases.includes(alias)));

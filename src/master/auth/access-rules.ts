@@ -288,6 +288,13 @@ export const rules: Rules = {
       show: ({ models }) => ({ models: models.filter(({ path }) => requester.may("read", path)) }),
     }),
   },
+  mountHealth: {
+    ...member,
+    // An error may name any file of the mount.
+    view: (requester) => ({
+      show: ({ mounts }) => ({ mounts: mounts.filter(({ path }) => requester.may("read", path)) }),
+    }),
+  },
   why: {
     allows: (requester, { path, job }, where) =>
       member.allows(requester, {}, where) &&

@@ -65,6 +65,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   modelPaths: "quiet",
   modelSummaries: "quiet",
   activity: "quiet",
+  mountHealth: "quiet",
   why: "quiet",
   load: "change",
   free: "change",

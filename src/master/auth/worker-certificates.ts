@@ -93,6 +93,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   modelPaths: false,
   modelSummaries: false,
   activity: false,
+  mountHealth: false,
   why: false,
   load: true,
   jobs: true,

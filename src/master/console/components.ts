@@ -123,3 +123,8 @@ export function reasonOf(visit: Visit, error: HeadpondError): Content {
 export function sentence(text: string): string {
   return `${text.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase())}${/[.?!]$/.test(text) ? "" : "."}`;
 }
+
+/** Shows the parts of a message that stand in backticks as code. */
+export function withCode(text: string): Content {
+  return text.split(/`([^`]+)`/).map((part, i) => (i % 2 === 1 ? html`<code>${part}</code>` : part));
+}

@@ -39,7 +39,7 @@ export function framedPage(frame: Frame, page: Page): Html {
     frame.assetsTag,
     html`<a class="skip" href="#main">Skip to content</a>
 <nav aria-label="Views"><p class="brand">${logo}<span><b>Headpond</b><small>${frame.clusterName}</small></span></p>${navigation}<p class="foot">${frame.footer}</p></nav>
-<header class="top"><form role="search" action="${address("search")}"><input id="search" type="search" name="q" value="${frame.search}" aria-label="Search" placeholder="Search for a model, worker, address or load"></form>
+<header class="top"><form role="search" action="${address("search")}"><input id="search" type="search" name="q" value="${frame.search}" aria-label="Search" placeholder="Search for a pod, model, worker, address or load"></form>
 ${page.isStatic !== true && html`<button id="live" type="button" aria-pressed="true" hidden>Live</button>`}
 ${frame.user !== undefined && html`<form method="post" action="sign-out">${frame.user} <button>Sign out</button></form>`}</header>
 <main id="main" tabindex="-1"><div role="status">${frame.banners.map((banner) => html`<p class="banner">${banner}</p>`)}</div>

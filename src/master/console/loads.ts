@@ -26,8 +26,7 @@ import {
 } from "./components.ts";
 import { type Content, type Html, html } from "./html.ts";
 import { matches, type View, type Visit, wholeParameter } from "./view.ts";
-import { waitCard, waitsOf } from "./waits.ts";
-import { limitNames } from "./workers.ts";
+import { toneOf, waitCard, waitsOf } from "./waits.ts";
 
 const jobsRead = 500;
 const runningShownMax = 5;
@@ -72,15 +71,13 @@ export const load: View = async (visit) => {
     job.workers.toSorted((a, b) => a.bytesDone - b.bytesDone),
   );
   const seconds = ((job.finishedMs ?? visit.nowMs) - (job.startedMs ?? job.createdMs)) / 1000;
-  const limitOf = (worker: (typeof rows)[number]): Content => {
-    const { limit, state: now } = workers.get(worker.worker) ?? { state: "lost" };
-    return worker.ready
-      ? badge("ready", "good")
-      : now === "lost"
-        ? badge("lost", "bad")
-        : isRunning && limit !== undefined
-          ? badge(`limited by ${limitNames[limit]}`, "warn")
-          : badge(isRunning ? "arriving" : "incomplete", isRunning ? "busy" : "warn");
+  const waits = await waitsOf(visit, { job: id });
+  const unnamed = waits.filter(({ workers: named = [], workerCount = 0 }) => workerCount > named.length);
+  const causeOf = ({ worker, ready }: (typeof rows)[number]): Content => {
+    if (ready) return badge("ready", "good");
+    const wait =
+      waits.find((each) => each.workers?.includes(worker)) ?? (unnamed.length === 1 ? unnamed[0] : undefined);
+    return wait === undefined ? badge("incomplete", "idle") : badge(wait.cause, toneOf(wait));
   };
   return {
     title: `Load ${id}`,
@@ -92,8 +89,8 @@ export const load: View = async (visit) => {
         ? actionLink("cancel", { id }, "Cancel")
         : state !== "succeeded" && actionLink("retry", { id }, "Retry")),
     body: [
-      job.reason !== undefined && html`<p class="banner">${sentence(job.reason)}</p>`,
-      waitCard(visit, await waitsOf(visit, { job: id }), { withDetails: false }),
+      waits.length === 0 && job.reason !== undefined && html`<p class="banner">${sentence(job.reason)}</p>`,
+      waitCard(visit, waits),
       tiles(
         ["Ready", `${job.workers.filter(({ ready }) => ready).length} of ${job.workers.length}`, "workers"],
         [
@@ -144,7 +141,7 @@ export const load: View = async (visit) => {
           [
             { title: "Worker", cell: ({ worker }) => workerLink(worker) },
             { title: "Location", cell: ({ worker }) => workers.get(worker)?.place },
-            { title: "State", cell: limitOf },
+            { title: "State", cell: causeOf },
             {
               title: "Progress",
               cell: ({ bytesDone, bytesTotal, ready }) =>

@@ -70,6 +70,13 @@ export const masters: View = async (visit) => {
           ["Feature level", describeFeatureLevel(cluster)],
           ["Cluster id", html`<code>${cluster.clusterId}</code>`],
           [`${self} started`, server && ago(visit, server.startedMs)],
+          [
+            "Last backup",
+            server &&
+              (server.lastBackupMs === undefined
+                ? `none from ${self} since it started`
+                : ago(visit, server.lastBackupMs)),
+          ],
           ["Journal space", server && `${formatBytes(server.freeBytes)} free on ${self}`],
         ),
       ),

@@ -21,12 +21,14 @@ import {
   tiles,
   workerLink,
 } from "./components.ts";
+import { eventList } from "./events.ts";
 import { type Content, type Html, html } from "./html.ts";
 import { loadTable } from "./loads.ts";
 import { optional, parameter, type View, type Visit } from "./view.ts";
 import { waitCard, waitsOf } from "./waits.ts";
 
 const loadsShownMax = 10;
+const eventsShownMax = 10;
 const leasesShownMax = 50;
 
 export const models: View = async (visit) => {
@@ -52,13 +54,16 @@ export const model: View = async (visit) => {
   const path = parsePath(parameter(query, "path"));
   const [summary] = (await api.modelSummaries({ paths: [path], withWorkers: true }, context)).models;
   if (summary === undefined) throw new HeadpondError("not-found", `${path} is not a model that the masters know`);
-  const [status, egress, jobs, aliases, leases] = await Promise.all([
+  const [status, egress, jobs, aliases, leases, waits, activity] = await Promise.all([
     optional(() => api.stat({ path, consistency: "local" }, context)),
     optional(() => api.egress({ by: ["way"], path }, context)),
     optional(() => api.jobs({}, context)),
     optional(() => api.aliases({}, context)),
     optional(() => api.leases({ path }, context)),
+    waitsOf(visit, { path }),
+    api.activity({}, context),
   ]);
+  const events = activity.events.filter((event) => event.path !== undefined && isWithin(event.path, path));
   const isPinned = status?.status.pinned === true;
   const sum = (name: "ready" | "workers"): number => summary.regions.reduce((total, region) => total + region[name], 0);
   const own = (aliases?.aliases ?? []).filter(
@@ -82,7 +87,7 @@ export const model: View = async (visit) => {
       may("admin", path) && actionLink("alias", { target: path }, "Set an alias"),
     ],
     body: [
-      waitCard(visit, await waitsOf(visit, { path })),
+      waitCard(visit, waits),
       tiles(
         ["Ready", `${sum("ready")} of ${sum("workers")}`, "workers"],
         ["Size", formatBytes(summary.bytes), link("files", { path }, formatCount(summary.files, "file"))],
@@ -116,6 +121,7 @@ export const model: View = async (visit) => {
           ),
         ),
       loads.length > 0 && card("Loads", loadTable(visit, loads.slice(0, loadsShownMax))),
+      events.length > 0 && card("Latest events", eventList(visit, events.slice(0, eventsShownMax))),
     ],
   };
 };

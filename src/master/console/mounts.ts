@@ -1,46 +1,74 @@
-/** The mounts, and a browser of the namespace that shows how much of each file is cached. */
+/** The mounts with the health of their stores, and a browser of the namespace that shows how much of each file is cached. */
 
-import type { FileStatus } from "../../base/file.ts";
+import type { FileStatus, MountInfo } from "../../base/file.ts";
 import { baseName, type Path, parentPath, parsePath } from "../../base/path.ts";
+import { type MountHealth, noRequests, type StoreRequests, sumRequests } from "../../base/status/store-requests.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { actionLink, ago, badge, bar, card, link, paged, pageRows, quiet, table } from "./components.ts";
+import { rate } from "./chart.ts";
+import {
+  actionLink,
+  ago,
+  badge,
+  bar,
+  card,
+  link,
+  paged,
+  pageRows,
+  quiet,
+  sentence,
+  type Tone,
+  table,
+} from "./components.ts";
 import { type Content, html } from "./html.ts";
 import { attempt, type View, type Visit } from "./view.ts";
 
+/** More failed requests than this make a store count as failing. */
+const failingShare = 0.05;
+
 export const mounts: View = async (visit) => {
-  const { mounts: all } = await visit.api.mounts({ consistency: "local" }, visit.context);
-  const { rows, pager } = paged(visit, all);
+  const { api, context, may } = visit;
+  const [{ mounts: all }, reported] = await Promise.all([
+    api.mounts({ consistency: "local" }, context),
+    api.mountHealth({}, context),
+  ]);
+  const health = new Map(reported.mounts.map((mount) => [mount.path, mount]));
+  const isTroubled = ({ path }: MountInfo): number => Number(["bad", "warn"].includes(stateOf(health.get(path))[1]));
+  const { rows, pager } = paged(
+    visit,
+    all.toSorted((a, b) => isTroubled(b) - isTroubled(a)),
+  );
+  /** A cell for callers that may read the whole mount. */
+  const ofHealth =
+    (cell: (known: MountHealth) => Content) =>
+    ({ path }: MountInfo): Content => {
+      const known = health.get(path);
+      return known !== undefined && cell(known);
+    };
   return {
     title: "Mounts",
     section: "mounts",
+    subtitle: "Requests to each under store in the last five minutes: the workers' reads, and this master's lookups.",
     actions: html`<a class="button" href="./files">Browse files</a>`,
     body: card(formatCount(all.length, "mount"), [
       table(
         "Mounts",
         rows,
         [
-          { title: "Path", cell: ({ path }) => link("files", { path }, path) },
+          { title: "Mount", cell: (mount) => describeMount(mount, health.get(mount.path)) },
+          { title: "State", cell: ofHealth((known) => badge(...stateOf(known))) },
+          { title: "First byte", cell: ofHealth(({ reads }) => latencyOf(reads)), isNumber: true },
+          { title: "Lookups", cell: ofHealth(({ lookups }) => latencyOf(lookups)), isNumber: true },
+          { title: "Errors", cell: ofHealth(errorsOf), isNumber: true },
+          { title: "Throttled", cell: ofHealth((known) => requestsOf(known).throttled), isNumber: true },
+          { title: "Reading", cell: ofHealth(readingOf), isNumber: true },
           {
-            title: "Under store",
-            cell: ({ uri, warning }) => [
-              html`<code>${uri}</code>`,
-              warning !== undefined && [html`<br>`, quiet(warning)],
-            ],
-          },
-          { title: "Location", cell: ({ spot }) => (spot === "internet" ? quiet("unknown") : spot) },
-          { title: "Access", cell: ({ readOnly }) => (readOnly ? "read-only" : "read and write") },
-          {
-            title: "Options",
-            cell: ({ options }) =>
-              quiet(
-                Object.entries(options)
-                  .map((pair) => pair.join("="))
-                  .join(", "),
-              ),
+            title: "Last listing",
+            cell: ofHealth(({ listedMs }) => (listedMs === undefined ? quiet("none") : ago(visit, listedMs))),
+            isNumber: true,
           },
           {
             title: "Actions",
-            cell: ({ path }) => visit.may("load", path) && actionLink("sync", { path }, "Sync", `Sync ${path}`),
+            cell: ({ path }) => may("load", path) && actionLink("sync", { path }, "Sync", `Sync ${path}`),
             isNumber: true,
           },
         ],
@@ -50,6 +78,49 @@ export const mounts: View = async (visit) => {
     ]),
   };
 };
+
+function describeMount({ path, uri, spot, readOnly, options }: MountInfo, health: MountHealth | undefined): Content {
+  const notes = [
+    spot !== "internet" && spot,
+    readOnly && "read-only",
+    ...Object.entries(options).map((pair) => pair.join("=")),
+  ];
+  const error = health && requestsOf(health).lastError;
+  return [
+    link("files", { path }, path),
+    html` <code>${uri}</code><p class="quiet">${notes.filter(Boolean).join(", ")}</p>`,
+    error !== undefined && html`<p class="bad note">${sentence(`last error: ${error}`)}</p>`,
+  ];
+}
+
+function requestsOf({ lookups, reads }: MountHealth): StoreRequests {
+  return sumRequests([lookups, reads]);
+}
+
+function stateOf(health: MountHealth | undefined): readonly [text: string, tone: Tone] {
+  const { succeeded, failed, throttled } = health === undefined ? noRequests : requestsOf(health);
+  if (failed > failingShare * (succeeded + failed)) return ["failing", "bad"];
+  if (throttled > 0 || health?.isThrottled === true) return ["throttled", "warn"];
+  return succeeded === 0 ? ["idle", "idle"] : ["healthy", "good"];
+}
+
+function latencyOf({ succeeded, latencySumMs, latencyMaxMs }: StoreRequests): Content {
+  const format = (ms: number): string => (ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`);
+  if (succeeded === 0) return quiet("–");
+  return html`${format(latencySumMs / succeeded)}<p class="quiet">max ${format(latencyMaxMs)}</p>`;
+}
+
+function errorsOf(health: MountHealth): Content {
+  const { succeeded, failed } = requestsOf(health);
+  return html`${failed.toLocaleString("en")}<p class="quiet">of ${(succeeded + failed).toLocaleString("en")}</p>`;
+}
+
+function readingOf({ bytesPerSecond = 0, bytesPerSecondMax }: MountHealth): Content {
+  return [
+    rate(bytesPerSecond),
+    bytesPerSecondMax !== undefined && html`<p class="quiet">of ${rate(bytesPerSecondMax)}</p>`,
+  ];
+}
 
 export const files: View = async (visit) => {
   const { query, may } = visit;

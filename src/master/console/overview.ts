@@ -1,41 +1,45 @@
-/** The overview: one verdict, the problems, throughput, running loads and the latest events. Also the search results. */
+/** The overview: one verdict, the problems and waits, throughput, running loads and the latest events. Also the search results. */
 
 import { formatDollars } from "../../base/egress/price-input.ts";
+import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { rate, throughputChart } from "./chart.ts";
-import { ago, badge, card, empty, link, orReason, quiet, sentence, tiles } from "./components.ts";
+import { ago, badge, card, empty, link, orReason, quiet, sentence, tiles, withCode } from "./components.ts";
 import { eventList } from "./events.ts";
 import { type Html, html } from "./html.ts";
 import { loadTable, runningLoads } from "./loads.ts";
 import { modelTable } from "./models.ts";
 import { type Problem, problemsOf } from "./problems.ts";
 import { attempt, matches, optional, type View, type Visit } from "./view.ts";
-import { waitCard, waitsOf } from "./waits.ts";
+import { toneOf, waitCard, waitsOf } from "./waits.ts";
 import { workerTable } from "./workers.ts";
 
 const problemsShownMax = 10;
+const waitsShownMax = 5;
 const eventsShownMax = 6;
 const resultsShownMax = 10;
 const jobsRead = 100;
+const clientCharactersMax = 500;
 const dayMs = 86_400_000;
 
 export const overview: View = async (visit) => {
   const { api, context, cluster, nowMs } = visit;
-  const [jobs, budgets, policies, today, activity] = await Promise.all([
+  const [jobs, budgets, policies, today, activity, all] = await Promise.all([
     attempt(() => api.jobs({ limit: jobsRead }, context)),
     optional(() => api.egressBudgets({}, context)),
     optional(() => api.policies({}, context)),
     optional(() => api.egress({ by: ["way"], sinceMs: nowMs - (nowMs % dayMs) }, context)),
     api.activity({}, context),
+    waitsOf(visit, {}),
   ]);
   const known = "jobs" in jobs ? jobs.jobs : [];
   const problems = problemsOf({
     cluster,
-    jobs: known,
     budgets: budgets?.budgets ?? [],
     policies: policies?.policies ?? [],
-    nowMs,
   });
+  // Loads that advance are shown below, and the lack of a leader is a problem.
+  const waits = all.filter((wait) => wait.kind === "reader" || (wait.kind !== "cluster" && toneOf(wait) !== "busy"));
   const serving = cluster.workers.filter(({ state }) => state === "live" || state === "draining");
   const sum = (of: (worker: (typeof serving)[number]) => number | undefined): number =>
     serving.reduce((total, worker) => total + (of(worker) ?? 0), 0);
@@ -45,8 +49,9 @@ export const overview: View = async (visit) => {
     title: "Overview",
     section: "",
     body: [
-      verdict(problems, running.length),
+      verdict(problems, waits, running.length),
       problems.length > 0 && card("Problems", problemList(visit, problems)),
+      waitCard(visit, waits, waitsShownMax),
       tiles(
         ["Workers", `${serving.length} of ${cluster.workers.length}`, `in ${formatCount(regions.size, "region")}`],
         [
@@ -81,7 +86,7 @@ export const search: View = async (visit) => {
   const term = query.get("q")?.trim() ?? "";
   const page = { title: term === "" ? "Search" : `Search: ${term}` };
   if (term === "")
-    return { ...page, body: empty("Type a model, a worker, an address, a label or the number of a load.") };
+    return { ...page, body: empty("Type a pod, a model, a worker, an address, a label or the number of a load.") };
   const { paths } = await api.modelPaths({ search: term }, context);
   const { models } = await api.modelSummaries({ paths: paths.slice(0, resultsShownMax) }, context);
   const workers = cluster.workers.filter(({ id, place, data, labels = {} }) =>
@@ -92,12 +97,18 @@ export const search: View = async (visit) => {
   );
   const more = (view: string, count: number) => count > resultsShownMax && link(view, { q: term }, `All ${count}`);
   const [worker] = workers;
-  const waits =
+  const asked = await Promise.all([
+    waitsOf(visit, { client: term.slice(0, clientCharactersMax) }),
     worker !== undefined && workers.length === 1 && paths.length === 0
-      ? await waitsOf(visit, { worker: worker.id })
-      : (await waitsOf(visit, {})).filter(
-          ({ path, job }) => matches(term, path) || paths.includes(path) || jobs.some(({ id }) => id === job),
-        );
+      ? waitsOf(visit, { worker: worker.id })
+      : waitsOf(visit, paths.length === 1 ? { path: paths[0] as string } : {}).then((all) =>
+          all.filter(
+            ({ kind, path, job }) =>
+              kind === "cluster" || matches(term, path) || paths.includes(path) || jobs.some(({ id }) => id === job),
+          ),
+        ),
+  ]);
+  const waits = [...new Map(asked.flat().map((wait) => [wait.message, wait])).values()];
   const found = [
     waitCard(visit, waits),
     models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
@@ -105,19 +116,20 @@ export const search: View = async (visit) => {
       card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),
     jobs.length > 0 && card("Loads", loadTable(visit, jobs.slice(0, resultsShownMax)), more("loads", jobs.length)),
   ];
-  return { ...page, body: found.some(Boolean) ? found : empty("No model, worker or load matches.") };
+  return { ...page, body: found.some(Boolean) ? found : empty("No model, worker, load or waiting client matches.") };
 };
 
-function verdict(problems: readonly Problem[], runningCount: number): Html {
-  const severe = problems.filter(({ isSevere }) => isSevere).length;
-  const loads = runningCount === 0 ? "No load is running." : `${formatCount(runningCount, "load")} running.`;
-  const [tone, text] =
-    severe > 0
-      ? ["bad", formatCount(severe, "problem")]
-      : problems.length > 0
-        ? ["warn", formatCount(problems.length, "warning")]
-        : ["good", "Healthy"];
-  return html`<p class="verdict ${tone}"><b>${text}</b>${quiet(loads)}</p>`;
+function verdict(problems: readonly Problem[], waits: readonly Wait[], runningCount: number): Html {
+  const tones = [...problems.map(({ isSevere }) => (isSevere ? "bad" : "warn")), ...waits.map(toneOf)];
+  const [severe = 0, warnings = 0] = ["bad", "warn"].map((wanted) => tones.filter((tone) => tone === wanted).length);
+  const counts = [severe > 0 && formatCount(severe, "problem"), warnings > 0 && formatCount(warnings, "warning")];
+  const readers = waits.reduce((sum, { readerCount = 0 }) => sum + readerCount, 0);
+  const notes = [
+    runningCount === 0 ? "No load is running." : `${formatCount(runningCount, "load")} running.`,
+    readers > 0 && ` ${formatCount(readers, "client")} waiting.`,
+  ];
+  const tone = severe > 0 ? "bad" : warnings > 0 ? "warn" : "good";
+  return html`<p class="verdict ${tone}"><b>${counts.filter(Boolean).join(", ") || "Healthy"}</b>${quiet(notes)}</p>`;
 }
 
 function problemList(visit: Visit, problems: readonly Problem[]): Html {
@@ -125,7 +137,7 @@ function problemList(visit: Visit, problems: readonly Problem[]): Html {
     .slice(0, problemsShownMax)
     .map(
       ({ isSevere, message, remedy, sinceMs, address }) =>
-        html`<li><div class="row">${isSevere ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(message)} ${remedy !== undefined && quiet(remedy)} <a href="${address}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
+        html`<li><div class="row">${isSevere ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(message)} ${remedy !== undefined && quiet(withCode(remedy))} <a href="${address}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
     );
   const left = problems.length - items.length;
   return html`<ul class="list">${items}${left > 0 && html`<li>${quiet(`${left} more; headpond doctor lists them all.`)}</li>`}</ul>`;

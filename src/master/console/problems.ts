@@ -1,6 +1,6 @@
 /** Finds the cluster's problems, worst first. Pure. The rules are those of `doctor` that a master can check itself. */
 
-import type { ClusterStatus, JobStatus } from "../../base/cluster.ts";
+import type { ClusterStatus } from "../../base/cluster.ts";
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
 import { checkStates, checkVoters } from "../../base/status/master-checks.ts";
 import { address } from "./html.ts";
@@ -16,22 +16,18 @@ export type Problem = {
 
 export type Findings = {
   readonly cluster: ClusterStatus;
-  readonly jobs: readonly JobStatus[];
   readonly budgets: readonly BudgetStatus[];
   readonly policies: readonly { readonly name: string; readonly problems: readonly string[] }[];
-  readonly nowMs: number;
 };
 
-/** A failed load stays a problem for this long, unless the model is loaded again. */
-const failedLoadMs = 3600_000;
+/** More lost workers are one problem. */
+const lostNamedMax = 3;
 
-export function problemsOf(findings: Findings): Problem[] {
-  const { cluster, budgets, policies } = findings;
+export function problemsOf({ cluster, budgets, policies }: Findings): Problem[] {
   const warning = (message: string, view: string): Problem => ({ isSevere: false, message, address: address(view) });
   return [
     ...masterProblems(cluster),
     ...workerProblems(cluster),
-    ...loadProblems(findings),
     ...budgets.flatMap(budgetProblem),
     ...policies.flatMap(({ name, problems }) => problems.map((text) => warning(`policy ${name}: ${text}`, "models"))),
     ...(cluster.hubWarnings ?? []).map((text) => warning(text, "mounts")),
@@ -78,6 +74,22 @@ function workerProblems({ workers }: ClusterStatus): Problem[] {
       },
     ];
   }
+  const lost = workers.filter(({ state }) => state === "lost");
+  if (lost.length > lostNamedMax) {
+    const sinceMs = lost.reduce((earliest, { lastSeenMs }) => Math.min(earliest, lastSeenMs), Number.POSITIVE_INFINITY);
+    const others = workers.filter(({ state }) => state !== "lost");
+    const problem = {
+      isSevere: true,
+      message: `${lost.length} workers are lost`,
+      remedy: "Check their processes and their network.",
+      sinceMs,
+    };
+    return [{ ...problem, address: address("workers", { q: "lost" }) }, ...problemsOfEach(others)];
+  }
+  return problemsOfEach(workers);
+}
+
+function problemsOfEach(workers: ClusterStatus["workers"]): Problem[] {
   return workers.flatMap(({ id, state, problems, lastSeenMs }): Problem[] => {
     const about = { isSevere: true, address: address("worker", { id }) };
     if (state !== "lost") return problems.map((text) => ({ ...about, message: `worker ${id}: ${text}` }));
@@ -85,21 +97,6 @@ function workerProblems({ workers }: ClusterStatus): Problem[] {
       { ...about, message: `worker ${id} is lost`, remedy: "Check its process and its network.", sinceMs: lastSeenMs },
     ];
   });
-}
-
-/** `jobs` are sorted newest first. */
-function loadProblems({ jobs, nowMs }: Findings): Problem[] {
-  const latest = [...Map.groupBy(jobs, ({ path }) => path).values()].flatMap(([job]) => job ?? []);
-  return latest
-    .filter(
-      ({ state, finishedMs = 0 }) => (state === "failed" || state === "partial") && nowMs - finishedMs < failedLoadMs,
-    )
-    .map(({ id, path, reason, failed, finishedMs = nowMs }) => ({
-      isSevere: false,
-      message: `load ${id} of ${path} failed: ${failed[0]?.message ?? reason ?? "see its details"}`,
-      sinceMs: finishedMs,
-      address: address("load", { id }),
-    }));
 }
 
 function budgetProblem(budget: BudgetStatus): Problem[] {

@@ -57,6 +57,10 @@ h2 { font-size: 1rem; font-weight: 600; } h3 { font-size: 1rem; font-weight: 500
 .list { list-style: none; padding: 0; } .list li { display: grid; gap: .45rem; padding: .8rem 1.1rem; } .list li + li { border-top: 1px solid var(--line); }
 .row { display: flex; align-items: baseline; gap: .7rem; } .row > :nth-child(2) { flex: 1; min-width: 0; overflow-wrap: anywhere; } .row > .quiet:last-child { white-space: nowrap; }
 
+.list .wait { grid-template-columns: 8.5rem minmax(0, 1fr) auto; gap: .8rem; } .wait > div:nth-child(2) { display: grid; gap: .2rem; overflow-wrap: anywhere; }
+.message { font-weight: 550; } .when { text-align: right; white-space: nowrap; } .wait .actions { gap: .4rem 1rem; margin-top: .25rem; } .note { color: var(--tone); }
+p code { color: var(--text); }
+
 .scroll { overflow-x: auto; outline-offset: -2px; } table { width: 100%; border-collapse: collapse; }
 th, td { padding: .6rem .7rem; text-align: left; } th:first-child, td:first-child { padding-left: 1.1rem; } th:last-child, td:last-child { padding-right: 1.1rem; }
 th { font-size: .85rem; font-weight: 500; color: var(--quiet); white-space: nowrap; } td { border-top: 1px solid var(--line); } tbody tr:hover { background: var(--hover); }
@@ -85,6 +89,6 @@ pre { width: 100%; padding: .75rem 1rem; border-radius: .45rem; background: #0f1
 
 @media (max-width: 50rem) {
   body:has(nav) { display: block; } nav { position: static; height: auto; flex-flow: row wrap; } .brand { width: 100%; padding-bottom: .5rem; } .foot { display: none; }
-  main, .top { padding-inline: .9rem; } .facts > div { grid-template-columns: 1fr; gap: 0; } .row { flex-wrap: wrap; }
+  main, .top { padding-inline: .9rem; } .facts > div { grid-template-columns: 1fr; gap: 0; } .row { flex-wrap: wrap; } .list .wait { grid-template-columns: 1fr; gap: .3rem; } .when { text-align: left; }
 }
 `;

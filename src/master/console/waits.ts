@@ -1,26 +1,98 @@
-/** The card that says why loads and rollouts are waiting, in the words of `headpond why`. */
+/** The card that says why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
 
-import type { Wait } from "../../base/status/waits.ts";
+import { describeReader, type Wait, type WaitCause } from "../../base/status/waits.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
-import { ago, badge, card, duration, quiet, sentence } from "./components.ts";
-import { type Content, html } from "./html.ts";
+import {
+  actionLink,
+  ago,
+  badge,
+  card,
+  duration,
+  link,
+  quiet,
+  sentence,
+  type Tone,
+  withCode,
+  workerLink,
+} from "./components.ts";
+import { type Content, type Html, html } from "./html.ts";
 import { optional, type Visit } from "./view.ts";
 
 const waitsShownMax = 10;
 
-/** Empty on a standby. */
-export async function waitsOf({ api, context }: Visit, request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
-  const reply = await optional(() => api.why({ ...request, withReaders: true }, context));
-  return (reply?.waits ?? []).filter(({ kind }) => kind !== "model");
+/** `busy`: data moves as fast as the hardware allows. `warn`: slower than it should. Any other cause stops it. */
+const tones: Readonly<Partial<Record<WaitCause, Tone>>> = {
+  ready: "good",
+  "not-requested": "idle",
+  "alias-held": "idle",
+  "upload-incomplete": "idle",
+  planning: "busy",
+  transferring: "busy",
+  verifying: "busy",
+  queued: "busy",
+  network: "busy",
+  disk: "busy",
+  cpu: "busy",
+  "origin-slow": "busy",
+  "origin-throttled": "warn",
+  "peer-slow": "warn",
+  "metadata-slow": "warn",
+};
+
+export function toneOf({ cause }: Pick<Wait, "cause">): Tone {
+  return tones[cause] ?? "bad";
 }
 
-export function waitCard(visit: Visit, waits: readonly Wait[], { withDetails = true } = {}): Content {
-  const items = waits.slice(0, waitsShownMax).map(({ cause, message, detail, remedy, sinceMs, etaSeconds }) => {
-    const notes = [withDetails && detail !== undefined && sentence(detail), remedy].filter(Boolean).join(" ");
-    const left = etaSeconds !== undefined && `, ${duration(etaSeconds)} left`;
-    return html`<li><div class="row">${badge(cause, remedy === undefined ? "busy" : "warn")}<span>${sentence(message)} ${quiet(notes)}</span>${sinceMs !== undefined && quiet([ago(visit, sinceMs), left])}</div></li>`;
-  });
-  const more = waits.length > items.length && html`<li>${quiet("There are more: see headpond why.")}</li>`;
-  return items.length > 0 && card("Why it is not ready", html`<ul class="list">${items}${more}</ul>`);
+/** Empty on a standby that knows the leader. */
+export async function waitsOf({ api, context }: Visit, request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
+  return (await optional(() => api.why({ ...request, withReaders: true }, context)))?.waits ?? [];
+}
+
+export function waitCard(visit: Visit, waits: readonly Wait[], shownMax = waitsShownMax): Content {
+  if (waits.length === 0) return false;
+  const left = waits.length - shownMax;
+  const more = left > 0 && html`<li>${quiet(withCode(`${left} more. \`headpond why\` lists them all.`))}</li>`;
+  const title = waits.every(({ kind }) => kind === "model") ? "Status" : "What is waiting, and why";
+  return card(title, html`<ul class="list">${waits.slice(0, shownMax).map((wait) => item(visit, wait))}${more}</ul>`);
+}
+
+function item(visit: Visit, wait: Wait): Html {
+  const { cause, message, detail, remedy, sinceMs, etaSeconds, readers = [], readerCount = 0 } = wait;
+  const others = readerCount > readers.length && ` and ${readerCount - readers.length} more`;
+  const lines = [
+    detail !== undefined && withCode(sentence(detail)),
+    readers.length > 0 && ["Waiting: ", readers.map(describeReader).join(", "), others, "."],
+    remedy !== undefined && withCode(remedy),
+  ];
+  const times = [
+    sinceMs !== undefined && ago(visit, sinceMs),
+    etaSeconds !== undefined && `${duration(etaSeconds)} left`,
+  ];
+  const actions = [...actionsOf(visit, wait), ...linksOf(visit, wait)].filter(Boolean);
+  return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${sentence(message)}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;
+}
+
+function actionsOf({ may }: Visit, { kind, cause, path, job, budget, remedy }: Wait): Content[] {
+  const isUnloaded = cause === "not-requested" || (kind === "reader" && cause === "origin-slow");
+  const hasFailed = kind === "load" && remedy?.includes("jobs retry") === true;
+  return [
+    budget !== undefined &&
+      may("admin", "/") &&
+      actionLink("budget", { budget }, "Change limit", `Change limit of ${budget}`),
+    hasFailed && may("load", path) && actionLink("retry", { id: job }, "Retry", `Retry load ${job}`),
+    isUnloaded && may("load", path) && actionLink("load", { path }, "Load", `Load ${path}`),
+  ];
+}
+
+/** The pages of the parts at fault, other than the current one. */
+function linksOf({ view }: Visit, { cause, job, peer, workers = [], workerCount }: Wait): Content[] {
+  const [only] = workerCount === 1 ? workers : [];
+  return [
+    job !== undefined && view !== "load" && link("load", { id: job }, `Load ${job}`),
+    only !== undefined && view !== "worker" && workerLink(only),
+    peer !== undefined && link("worker", { id: peer }, `Peer ${peer}`),
+    cause.startsWith("origin-") && link("mounts", {}, "Mounts"),
+    cause === "no-leader" && link("masters", {}, "Masters"),
+  ];
 }

@@ -24,10 +24,13 @@ import {
   tiles,
   workerLink,
 } from "./components.ts";
+import { eventList } from "./events.ts";
 import { type Content, type Html, html } from "./html.ts";
 import { attempt, matches, optional, parameter, type View } from "./view.ts";
+import { waitCard, waitsOf } from "./waits.ts";
 
-export const limitNames: Readonly<Record<WorkerLimit, string>> = {
+const evictionsShownMax = 10;
+const limitNames: Readonly<Record<WorkerLimit, string>> = {
   card: "network",
   disk: "disk",
   cores: "CPU",
@@ -86,10 +89,13 @@ export const worker: View = async (visit) => {
   const status = cluster.workers.find(({ id }) => id === wanted);
   if (status === undefined) throw new HeadpondError("not-found", `there is no worker ${wanted}`);
   const { id, state, usedBytes, capacityBytes, keptBytes = 0, labels = {} } = status;
-  const [ready, drains] = await Promise.all([
+  const [ready, drains, waits, { events }] = await Promise.all([
     attempt(() => api.models({ readyOn: id }, context)),
     optional(() => api.drains({}, context)),
+    waitsOf(visit, { worker: id }),
+    api.activity({}, context),
   ]);
+  const evictions = events.filter(({ evictedOn }) => evictedOn?.includes(id)).slice(0, evictionsShownMax);
   const drain = drains?.drains.find((each) => each.worker === id);
   return {
     title: id,
@@ -104,6 +110,7 @@ export const worker: View = async (visit) => {
       [...status.problems, ...(drain?.problems ?? [])].map(
         (problem) => html`<p class="banner">${sentence(problem)}</p>`,
       ),
+      waitCard(visit, waits),
       tiles(
         ["Not evictable", formatBytes(keptBytes), "pinned, leased or being read"],
         ["Evictable", formatBytes(Math.max(0, usedBytes - keptBytes)), formatCount(status.files, "cached file")],
@@ -147,6 +154,7 @@ export const worker: View = async (visit) => {
           ],
         ),
       )}</div>`,
+      evictions.length > 0 && card("Latest evictions", eventList(visit, evictions)),
     ],
   };
 };

@@ -30,6 +30,10 @@ export type ModelLimits = {
 /** A scan is cached for this many times its duration, so small trees are always current. */
 const cacheTimeFactor = 10;
 
+/** From this many models on, views get a scan of up to `staleMs` ago while the next one runs. */
+const manyModels = 1000;
+const staleMs = 60_000;
+
 export const modelLimits: ModelLimits = { visitedMax: 500_000, modelsMax: 10_000, rememberedMs: 1000 };
 
 type Model = {
@@ -127,12 +131,17 @@ export class Models {
 
   /** The known model that contains a directory, if any. */
   async holding(directory: Path): Promise<{ readonly path: Path; readonly commit: string } | undefined> {
-    const { byPath } = await this.#all();
-    for (let path = directory; path.length > 1; path = path.slice(0, Math.max(1, path.lastIndexOf("/"))) as Path) {
-      const model = byPath.get(path);
-      if (model !== undefined) return model;
-    }
-    return undefined;
+    return modelAbove((await this.#all()).byPath, directory);
+  }
+
+  /** For views that refresh themselves: they neither wait for every scan of a large namespace, nor keep one running. */
+  async recent(): Promise<{ readonly models: readonly Model[]; holding(directory: Path): Model | undefined }> {
+    let found = this.#found;
+    const ageMs = this.#deps.clock.monotonicMs() - (found?.atMs ?? 0);
+    if (found === undefined || found.models.length < manyModels || ageMs > staleMs) found = await this.#all();
+    else if (ageMs > found.costMs * cacheTimeFactor) this.#all().catch(() => {});
+    const { models, byPath } = found;
+    return { models, holding: (directory) => modelAbove(byPath, directory) };
   }
 
   /** Status of a given commit, which may have been overwritten since. */
@@ -224,6 +233,11 @@ export class Models {
     { id, address, shown, leases: all = [] }: Pick<RegisteredWorker, "id" | "address" | "shown" | "leases">,
     { bytes, complete }: { readonly bytes: number; readonly complete: number },
   ): Place {
+    const state = complete === files.length ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT";
+    // This runs for every pair of model and worker, and most have nothing else to report.
+    if (subsets.length === 0 && all.length === 0 && shownAt(shown, path).length === 0) {
+      return { worker: id, place: address.place, state, bytes };
+    }
     const exportOf = (wanted: string | undefined): Pick<Place, "directory" | "inUse"> => {
       // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
       const there = shownAt(shown, path).find(
@@ -244,17 +258,24 @@ export class Models {
         }),
       );
     const leases = all.filter((lease) => lease.path === path);
-    const isReady = complete === files.length || selections.length > 0;
     return {
       worker: id,
       place: address.place,
-      state: isReady ? "READY" : bytes > 0 || complete > 0 ? "FILLING" : "ABSENT",
+      state: selections.length > 0 ? "READY" : state,
       bytes,
       ...exportOf(subset),
       ...(leases.length === 0 ? {} : { leases }),
       ...(selections.length === 0 ? {} : { selections }),
     };
   }
+}
+
+function modelAbove(byPath: ReadonlyMap<Path, Model>, directory: Path): Model | undefined {
+  for (let path = directory; path.length > 1; path = path.slice(0, Math.max(1, path.lastIndexOf("/"))) as Path) {
+    const model = byPath.get(path);
+    if (model !== undefined) return model;
+  }
+  return undefined;
 }
 
 function statusAt({ path, commit, files }: Model, places: Place[]): ModelStatus {
@@ -290,7 +311,8 @@ type Shown = NonNullable<RegisteredWorker["shown"]>;
 /** Index of each worker's exported models, because thousands of models are looked up in each list. */
 const shownByPath = new WeakMap<Shown, ReadonlyMap<Path, Shown>>();
 
-function shownAt(shown: Shown = [], path: Path): Shown {
+function shownAt(shown: Shown | undefined, path: Path): Shown {
+  if (shown === undefined) return [];
   const byPath = getOrCreate(shownByPath, shown, () => Map.groupBy(shown, (model) => model.path as Path));
   return byPath.get(path) ?? [];
 }

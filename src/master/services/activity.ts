@@ -7,7 +7,7 @@ import type { JobStatus, WorkerState } from "../../base/cluster.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { rootPath } from "../../base/path.ts";
 import type { ClusterEvent, ThroughputSample } from "../../base/status/summaries.ts";
-import { formatCount } from "../../base/units.ts";
+import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { NewestNotices, Notice } from "../state/notices.ts";
@@ -19,6 +19,9 @@ export const activityLimits = {
   eventsMax: 1000,
   /** More workers with the same change in one sample make one event. */
   workersNamedMax: 3,
+  /** Workers that an eviction lists, and evicted models per sample. */
+  evictedOnMax: 100,
+  evictionsMax: 10,
 } as const;
 
 type Event = Omit<ClusterEvent, "timeMs">;
@@ -48,6 +51,7 @@ export class Activity {
   #workers = new Map<WorkerId, WorkerState>();
   /** Undefined until this master has seen the stored jobs, whose ends are not news. */
   #endedJobs: ReadonlySet<JobId> | undefined;
+  #evictions = new Set<string>();
   #lastNotice: Notice | undefined;
 
   constructor(dependencies: ActivityDependencies) {
@@ -76,6 +80,7 @@ export class Activity {
       ...this.#workerEvents(),
       ...this.#jobEvents(isLeading),
       ...this.#noticeEvents(),
+      ...this.#evictionEvents(),
     ];
     this.#events.push(...events.map((event) => ({ ...event, timeMs: sample.timeMs })));
     this.#events.splice(0, Math.max(0, this.#events.length - activityLimits.eventsMax));
@@ -98,10 +103,7 @@ export class Activity {
     this.#workers = now;
     return [...Map.groupBy(changed, ([, state]) => state)].flatMap(([state, workers]): Event[] => {
       const change = workerChanges[state];
-      const who =
-        workers.length > activityLimits.workersNamedMax
-          ? `${workers.length} workers`
-          : `${workers.length === 1 ? "worker" : "workers"} ${workers.map(([id]) => id).join(", ")}`;
+      const who = nameWorkers(workers.map(([id]) => id));
       return change === undefined ? [] : [{ kind: "worker", level: change[0], message: `${who} ${change[1]}` }];
     });
   }
@@ -112,12 +114,32 @@ export class Activity {
     return known === undefined ? [] : ended.filter(({ id }) => !known.has(id)).map(jobEvent);
   }
 
+  #evictionEvents(): Event[] {
+    const reported = [...this.#deps.registry.all()].flatMap(({ id, evictions }) =>
+      evictions.map((eviction) => ({ ...eviction, worker: id, key: `${id} ${eviction.timeMs} ${eviction.path}` })),
+    );
+    const fresh = reported.filter(({ key }) => !this.#evictions.has(key));
+    this.#evictions = new Set(reported.map(({ key }) => key));
+    return [...Map.groupBy(fresh, ({ path }) => path)].slice(0, activityLimits.evictionsMax).map(([path, all]) => {
+      const workers = all.map(({ worker }) => worker);
+      const bytes = formatBytes(all.reduce((sum, each) => sum + each.bytes, 0));
+      const idle = formatDuration(all.reduce((least, { idleMs }) => Math.min(least, idleMs), Number.MAX_SAFE_INTEGER));
+      const message = `${path} was evicted from ${nameWorkers(workers)} to free ${bytes}, ${idle} after its last use`;
+      return { kind: "model", level: "info", message, path, evictedOn: workers.slice(0, activityLimits.evictedOnMax) };
+    });
+  }
+
   #noticeEvents(): Event[] {
     const { newest } = this.#deps.notices;
     const first = this.#lastNotice === undefined ? 0 : newest.lastIndexOf(this.#lastNotice) + 1;
     this.#lastNotice = newest.at(-1);
     return newest.slice(first).map(noticeEvent);
   }
+}
+
+function nameWorkers(ids: readonly WorkerId[]): string {
+  if (ids.length > activityLimits.workersNamedMax) return `${ids.length} workers`;
+  return `${ids.length === 1 ? "worker" : "workers"} ${ids.join(", ")}`;
 }
 
 function jobEvent({ id, path, state, workers, reason }: JobStatus): Event {

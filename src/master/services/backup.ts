@@ -25,6 +25,8 @@ const chunkBytes = 256 * 1024;
 const entriesPerItem = 1024;
 
 export class BackupService {
+  /** When this master last sent a complete backup. */
+  lastWallMs: number | undefined;
   readonly #deps: BackupServiceDependencies;
 
   constructor(dependencies: BackupServiceDependencies) {
@@ -60,6 +62,7 @@ export class BackupService {
         yield { state: buffer.subarray(0, count) };
       }
       if (toIndex >= from) yield* this.#entries(from, toIndex, signal);
+      if (!stateOnly) this.lastWallMs = clock.wallMs();
     } finally {
       await file?.close();
     }

@@ -48,10 +48,12 @@ import { DataService } from "./data.ts";
 import { DeadVersions } from "./dead-versions.ts";
 import { EgressService } from "./egress.ts";
 import type { ForgottenWorkers } from "./forgotten-workers.ts";
+import { addHealthMetrics } from "./health-metrics.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
 import { LeaseService } from "./leases.ts";
 import { MemberService } from "./members.ts";
 import { ModelSummaries } from "./model-summaries.ts";
+import { mountHealth } from "./mount-health.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceService } from "./namespace.ts";
 import { PriceService } from "./prices.ts";
@@ -235,14 +237,18 @@ export function makeServices(context: MasterContext, parts: Components) {
     originLimits,
     automation,
     models,
-    id: context.id,
+    id,
     knowsLeader: () => leadership.knowsLeader,
     clock,
     logger,
   });
   addWaitMetrics(context.metrics, waits);
+  const backups = new BackupService({ id, clusterId, leadership, disk: context.disk, clock });
+  const health = () => mountHealth({ mounts: namespace.mounts(), registry, sync, originLimits });
+  addHealthMetrics(context, { masters: () => members.statuses(), mounts: health, backups });
   const handlers = masterHandlers({
     waits,
+    mountHealth: health,
     activity,
     summaries: new ModelSummaries({ models, policies, jobs, blockMap }),
     readLeases,
@@ -283,7 +289,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       egress: recorder,
       writeTargets,
     }),
-    backups: new BackupService({ id, clusterId, leadership, disk: context.disk, clock }),
+    backups,
     status: new StatusService({
       master: context,
       leadership,

@@ -15,7 +15,7 @@ import type { BlockMap } from "../workers/block-map.ts";
 const behindMax = 10;
 
 export type ModelSummariesDependencies = {
-  readonly models: Pick<Models, "all" | "statusOf">;
+  readonly models: Pick<Models, "recent" | "statusOf">;
   readonly policies: Pick<PolicyService, "labelled">;
   readonly jobs: Pick<Jobs, "workersLoading">;
   readonly blockMap: Pick<BlockMap, "holders">;
@@ -36,7 +36,7 @@ export class ModelSummaries {
       .toLowerCase()
       .replace(/^hf:\/\//, "");
     // The Hub mount spells `org/name` as `models--org--name`.
-    const found = (await models.all()).filter(({ path }) =>
+    const found = (await models.recent()).models.filter(({ path }) =>
       [path, path.replaceAll("--", "/")].some((text) => text.toLowerCase().includes(wanted)),
     );
     const groups = Map.groupBy(found, ({ files }) =>
@@ -49,7 +49,8 @@ export class ModelSummaries {
   async of({ paths, withWorkers = false }: RequestOf<MasterMethods["modelSummaries"]>): Promise<ModelSummary[]> {
     const { models, policies, jobs } = this.#deps;
     const wanted = new Set(paths);
-    const found = (await models.all())
+    const regionOf = new Map<string, string>();
+    const found = (await models.recent()).models
       .filter(({ path }) => wanted.has(path))
       .sort((a, b) => paths.indexOf(a.path) - paths.indexOf(b.path));
     return policies.labelled(found.map((model) => models.statusOf(model))).map(({ places, ...model }, i) => {
@@ -57,7 +58,7 @@ export class ModelSummaries {
       const regions = new Map<string, ModelSummary["regions"][number]>();
       const behind: NonNullable<ModelSummary["behind"]> = [];
       for (const { worker, place, state, bytes } of places) {
-        const region = egressDomain(place);
+        const region = getOrCreate(regionOf, place, () => egressDomain(place));
         const counts = getOrCreate(regions, region, () => ({ region, workers: 0, ready: 0, arriving: 0, partial: 0 }));
         const isArriving = loading.has(worker);
         counts.workers++;

@@ -45,7 +45,7 @@ export type WaitsDependencies = {
   readonly budgets: Pick<EgressBudgets, "refusing">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
   readonly automation: Pick<Automation, "obstacles">;
-  readonly models: Pick<Models, "list" | "holding">;
+  readonly models: Pick<Models, "list" | "holding" | "recent" | "statusOf">;
   /** This master's id. */
   readonly id: string;
   /** False while this master neither leads nor knows which one does. */
@@ -159,10 +159,12 @@ export class Waits {
 
   async #readerWaits(readers: readonly ReportedReader[]): Promise<Wait[]> {
     const { models } = this.#deps;
-    const known = new Map<Path, ModelStatus | undefined>();
+    if (readers.length === 0) return [];
+    const { holding } = await models.recent();
+    const known = new Map<Path, ModelStatus>();
     for (const path of [...new Set(readers.map(({ reader }) => reader.path))].slice(0, readModelsMax)) {
-      const root = (await models.holding(path))?.path;
-      if (root !== undefined) known.set(path, (await models.list(root, 1))[0]);
+      const model = holding(path);
+      if (model !== undefined) known.set(path, models.statusOf(model));
     }
     return readerWaits(readers, (path) => known.get(path));
   }

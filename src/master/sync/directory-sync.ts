@@ -8,6 +8,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ListedRow } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
@@ -41,6 +42,8 @@ type DirectorySyncDependencies = {
   readonly proposer: Proposer;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   readonly slices: TimeSlices;
+  readonly requests: Pick<RecentStoreRequests, "measure">;
+  readonly onListed: (mount: SyncedMount) => void;
 };
 
 export class DirectorySync {
@@ -148,7 +151,9 @@ export class DirectorySync {
     const directories: string[] = [];
     let isComplete = true;
     do {
-      const page = await listPage(store, key, { isMount: directory === mount.path, continuation, signal });
+      const options = { isMount: directory === mount.path, continuation, signal };
+      const page = await this.#deps.requests.measure(mount.id, () => listPage(store, key, options));
+      this.#deps.onListed(mount);
       signal.throwIfAborted();
       if (page.partial === true) isComplete = false;
       const { rows, goneNames } = merge.page(page.entries);

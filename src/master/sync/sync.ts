@@ -11,6 +11,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
+import { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -82,6 +83,9 @@ export type MetadataSyncDependencies = {
 };
 
 export class MetadataSync {
+  /** This master's listings and lookups, and when it last listed a directory of each mount. */
+  readonly requests: RecentStoreRequests;
+  readonly listedWallMs = new Map<MountId, number>();
   readonly #deps: MetadataSyncDependencies;
   readonly #limits: SyncLimits;
   readonly #directories: DirectorySync;
@@ -108,7 +112,10 @@ export class MetadataSync {
     this.#absent = new BoundedMap(size);
     this.#checked = new BoundedMap(size);
     this.#fresh = new BoundedMap(size);
-    this.#directories = new DirectorySync(dependencies);
+    const { clock } = dependencies;
+    this.requests = new RecentStoreRequests(() => clock.monotonicMs());
+    const onListed = ({ id }: SyncedMount): void => void this.listedWallMs.set(id, Math.round(clock.wallMs()));
+    this.#directories = new DirectorySync({ ...dependencies, requests: this.requests, onListed });
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
     this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestTimeoutMs });
   }
@@ -423,7 +430,8 @@ export class MetadataSync {
     const listingBeganVersion = view.version;
     let entry: ListEntry | undefined;
     try {
-      entry = await store.head(keyOf(now, path), { isKnown: view.inode(path) !== undefined });
+      const options = { isKnown: view.inode(path) !== undefined };
+      entry = await this.requests.measure(mount.id, () => store.head(keyOf(now, path), options));
     } catch (thrown) {
       if (isWithdrawn(thrown)) {
         this.#checked.set(path, clock.monotonicMs());

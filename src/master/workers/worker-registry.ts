@@ -26,6 +26,8 @@ import type { WorkerId } from "../../base/ids.ts";
 import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
+import type { MountRequests } from "../../base/status/store-requests.ts";
+import type { Eviction } from "../../base/status/summaries.ts";
 import type { WaitingReader } from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -102,6 +104,8 @@ export type Heartbeat = {
   readonly uploads?: StagedUploads;
   readonly readers?: readonly WaitingReader[];
   readonly slowPeer?: WorkerId;
+  readonly originRequests?: readonly MountRequests[];
+  readonly evictions?: readonly Eviction[];
 };
 
 export type RegisteredWorker = {
@@ -150,6 +154,9 @@ export type RegisteredWorker = {
   readersWallMs: number;
   /** The peer that holds back its loads. */
   slowPeer?: WorkerId | undefined;
+  /** Its recent reads of under stores, and its latest evictions. */
+  originRequests: readonly MountRequests[];
+  evictions: readonly Eviction[];
 };
 
 export type RegistryEvents = {
@@ -363,6 +370,8 @@ export class WorkerRegistry {
       limit: undefined,
       readers: [],
       readersWallMs: 0,
+      originRequests: [],
+      evictions: [],
     };
     this.#workers.set(id, worker);
     this.#blockMap.addWorker(id);
@@ -421,6 +430,8 @@ export class WorkerRegistry {
     worker.readers = beat.readers ?? [];
     worker.readersWallMs = worker.seenWallMs;
     worker.slowPeer = beat.slowPeer;
+    worker.originRequests = beat.originRequests ?? [];
+    worker.evictions = beat.evictions ?? [];
     if (beat.shown !== undefined) worker.shown = beat.shown;
     if (beat.leases !== undefined) worker.leases = beat.leases;
   }

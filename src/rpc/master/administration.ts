@@ -51,6 +51,8 @@ export const ServerInfo = Type.Object({
   clusterMs: Type.Optional(TimeMs),
   /** This master's settings for model names. Since 0.3.0. */
   hub: Type.Optional(HubSettings),
+  /** When this master last sent a complete backup, if it has since it started. Since 0.4.0. */
+  lastBackupMs: Type.Optional(TimeMs),
 });
 export type ServerInfo = Static<typeof ServerInfo>;
 

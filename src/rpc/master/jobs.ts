@@ -5,6 +5,7 @@ import { DrainStatus, JobStatus, LoadPlan, ModelStatus } from "../../base/cluste
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
+import { MountHealth } from "../../base/status/store-requests.ts";
 import { ClusterEvent, ModelSummary, ThroughputSample } from "../../base/status/summaries.ts";
 import { Wait } from "../../base/status/waits.ts";
 import { stream, unary } from "../method.ts";
@@ -70,6 +71,8 @@ export const jobMethods = {
     Empty,
     Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
   ),
+  /** Latency, errors and throttling of each mount's under store in the last five minutes. Any master answers. Since 0.4.0. */
+  mountHealth: unary("mountHealth", Empty, Type.Object({ mounts: Type.Array(MountHealth) })),
   /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
   why: unary(
     "why",

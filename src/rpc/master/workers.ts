@@ -16,6 +16,8 @@ import {
   WorkerIdSchema,
 } from "../../base/schema.ts";
 import { StagedUploads } from "../../base/staged-uploads.ts";
+import { MountRequests } from "../../base/status/store-requests.ts";
+import { Eviction } from "../../base/status/summaries.ts";
 import { WaitingReader } from "../../base/status/waits.ts";
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
@@ -95,6 +97,9 @@ export const workerMethods = {
       readers: Type.Optional(Type.Array(WaitingReader, { maxItems: 1000 })),
       /** The peer that holds back this worker's loads. */
       slowPeer: Type.Optional(WorkerIdSchema),
+      /** Its reads of under stores in the last minutes, and its latest evictions. */
+      originRequests: Type.Optional(Type.Array(MountRequests, { maxItems: 1000 })),
+      evictions: Type.Optional(Type.Array(Eviction, { maxItems: 1000 })),
     }),
     Type.Object({
       workersVersion: Count,

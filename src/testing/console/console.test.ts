@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
-import type { ClusterStatus, JobStatus } from "../../base/cluster.ts";
+import type { ClusterStatus } from "../../base/cluster.ts";
 import { address, html } from "../../master/console/html.ts";
 import { problemsOf } from "../../master/console/problems.ts";
 import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
@@ -177,11 +177,9 @@ test("problems come worst first, and masters at different entries do not count a
     workers: [{ id: "w1", state: "lost", problems: [], lastSeenMs: 5 }],
     warnings: ["open ports"],
   } as unknown as ClusterStatus;
-  const job = (id: number, path: string, state: string) =>
-    ({ id, path, state, failed: [], reason: "no space", finishedMs: 9 }) as unknown as JobStatus;
-  const jobs = [job(3, "/a", "succeeded"), job(2, "/a", "failed"), job(1, "/b", "failed")];
-  assert.deepEqual(
-    problemsOf({ cluster, jobs, budgets: [], policies: [], nowMs: 10 }).map(({ message }) => message),
-    ["worker w1 is lost", "load 1 of /b failed: no space", "open ports"],
-  );
+  const messages = (status: ClusterStatus) =>
+    problemsOf({ cluster: status, budgets: [], policies: [] }).map(({ message }) => message);
+  assert.deepEqual(messages(cluster), ["worker w1 is lost", "open ports"]);
+  const workers = Array.from({ length: 200 }, () => cluster.workers).flat();
+  assert.deepEqual(messages({ ...cluster, workers }), ["200 workers are lost", "open ports"]);
 });

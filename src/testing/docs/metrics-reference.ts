@@ -19,11 +19,14 @@ import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
+import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
+import { WorkerHistory } from "../../worker/history.ts";
 import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metrics.ts";
+import { addStateGauges } from "../../worker/state-gauges.ts";
 import { addWaitingReaderMetrics } from "../../worker/waits/waiting-readers.ts";
 import { code, table } from "./markdown.ts";
 
@@ -34,6 +37,8 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addWorkerGauges(metrics, inert()),
     addWorkerInfo(metrics, "", ""),
     addWaitingReaderMetrics(metrics, inert()),
+    addStateGauges(metrics, inert()),
+    new WorkerHistory(inert({ metrics })),
   ],
   Gateways: (metrics) => [gatewayMetrics(metrics, inert())],
   Master: (metrics) => [
@@ -41,6 +46,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
+    addHealthMetrics(inert({ metrics }), inert()),
     addHubMetrics(metrics, inert()),
     addBudgetMetrics(metrics, inert()),
   ],

@@ -76,7 +76,7 @@ export type CacheEvents = {
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
   /** Another process wrote to the data file, so any block may be damaged. */
   readonly onTouched: (file: CachedFile) => void;
-  readonly onEvicted: (file: CachedFile) => void;
+  readonly onEvicted: (file: CachedFile, bytes: number) => void;
   /** A staged write of this version was discarded. */
   readonly onDiscarded: (id: FileVersionId) => void;
   /**
@@ -446,8 +446,9 @@ export class BlockCache {
     for (const victim of victims) {
       this.#logger.info("evicted", { id: victim.id, path: victim.descriptor.path, bytes: victim.heldBytes });
     }
+    const sizes = victims.map((victim) => [victim, victim.heldBytes] as const);
     await this.#withdrawAndErase(this.#forget(victims));
-    for (const victim of victims) this.#events.onEvicted(victim);
+    for (const [victim, bytes] of sizes) this.#events.onEvicted(victim, bytes);
   }
 
   #scheduleSpaceCheck(delayMs: number): void {

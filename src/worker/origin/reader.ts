@@ -94,7 +94,10 @@ export class OriginReader {
     const patience = {
       late,
       standsAside: (silentMs: number) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
-      onFirstBytes: (afterMs: number) => this.#stalled.firstBytes(run, afterMs),
+      onFirstBytes: (afterMs: number) => {
+        this.#stalled.firstBytes(run, afterMs);
+        origin.onFirstBytes?.(run, afterMs);
+      },
     };
     const end = await beginEgress(this.#deps, run, placeOf(mountId), true);
     try {

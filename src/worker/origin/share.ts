@@ -39,6 +39,7 @@ export class OriginShare {
   readonly #usedRequests: RateMeter;
   readonly #onNews: () => void;
   readonly #onWaited: (ms: number) => void;
+  readonly #onThrottled: (() => void) | undefined;
   /** Its mount has a rate limit, so nothing is allowed without a lease. */
   isBudgeted = false;
   #lease: Lease | undefined;
@@ -57,6 +58,7 @@ export class OriginShare {
     readonly onNews: () => void;
     /** A read was held back for so long. */
     readonly onWaited?: (ms: number) => void;
+    readonly onThrottled?: () => void;
   }) {
     const { clock, mountId } = options;
     this.mountId = mountId;
@@ -64,6 +66,7 @@ export class OriginShare {
     this.#readsMax = options.readsMax;
     this.#onNews = options.onNews;
     this.#onWaited = options.onWaited ?? (() => {});
+    this.#onThrottled = options.onThrottled;
     this.slots = new Slots({ name: `origin reads of mount ${mountId}`, limit: options.readsMax });
     this.#bytes = new RateLimiter({ clock, burstMs, burstMin: burstBytesMin });
     this.#requests = new RateLimiter({ clock, burstMs, burstMin: 1 });
@@ -88,6 +91,10 @@ export class OriginShare {
   get isLimited(): boolean {
     const { bytesPerSecond, requests, requestsPerSecond } = this.limits;
     return bytesPerSecond !== undefined || requests !== undefined || requestsPerSecond !== undefined;
+  }
+
+  get bytesPerSecond(): number {
+    return this.#usedBytes.rate();
   }
 
   get isThrottled(): boolean {
@@ -143,6 +150,7 @@ export class OriginShare {
   throttled(pauseMs: number): void {
     this.#throttledMs = Math.max(this.#throttledMs ?? 0, pauseMs);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + pauseMs);
+    this.#onThrottled?.();
     this.#onNews();
   }
 

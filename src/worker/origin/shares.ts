@@ -28,6 +28,7 @@ export type OriginSharesDependencies = {
   /** Asks the leader. Throws when there is none, or it does not know of leases (`unsupported`). */
   readonly lease: (demands: OriginDemand[]) => Promise<readonly OriginLease[]>;
   readonly onWaited?: (mountId: MountId, ms: number) => void;
+  readonly onThrottled?: (mountId: MountId) => void;
 };
 
 export class OriginShares {
@@ -66,6 +67,7 @@ export class OriginShares {
         readsMax,
         onNews: () => this.#wake.abort(),
         onWaited: (ms) => onWaited?.(mountId, ms),
+        onThrottled: () => this.#deps.onThrottled?.(mountId),
       });
       share.isBudgeted = this.#budgeted.has(mountId);
       share.apply();

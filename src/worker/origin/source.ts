@@ -67,6 +67,7 @@ export type OriginDependencies = {
   /** Bytes that arrived in addition to the requested ones. */
   readonly onUnused?: (run: Pick<Fill, "file">, bytes: number) => void;
   readonly onRestarted: (run: Pick<Fill, "file">) => void;
+  readonly onFirstBytes?: (run: Pick<Fill, "file">, afterMs: number) => void;
   /** An attempt has failed, and may be repeated. */
   readonly onFailure?: (run: Pick<Fill, "file">, error: HeadpondError) => void;
   /** Whether any master can be reached. */

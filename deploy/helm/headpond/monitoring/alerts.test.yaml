@@ -340,3 +340,63 @@ tests:
     input_series:
       - { series: "headpond_master_block_map_refused_total", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBlockMapFull }]
+  - interval: 1m
+    input_series:
+      - { series: "headpond_worker_oldest_wait_seconds{cause=\"budget\"}", values: "121x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondReaderWaiting
+        exp_alerts:
+          - exp_labels: { severity: critical, cause: budget }
+            exp_annotations:
+              summary: A reader has waited for two minutes. headpond why names it and the cause.
+              runbook: docs/operations/troubleshooting.md#a-reader-is-waiting
+  - interval: 1m
+    input_series:
+      - { series: "headpond_worker_oldest_wait_seconds{cause=\"transferring\"}", values: "600x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondReaderWaiting }]
+  - interval: 1m
+    input_series:
+      - { series: "headpond_master_states_differ", values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMastersDiverged
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Masters that have applied the same entries have different states.
+              runbook: docs/operations/troubleshooting.md#the-masters-states-differ
+  - interval: 1m
+    input_series:
+      - { series: "headpond_master_states_differ", values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMastersDiverged }]
+  - interval: 1m
+    input_series:
+      - { series: "headpond_master_disk_free_bytes", values: "1000000x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMasterDiskFull
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A master's disk has less than 1 GiB free. A master stops when it cannot write its journal.
+              runbook: docs/operations/troubleshooting.md#a-disk-is-full-or-has-failed
+  - interval: 1m
+    input_series:
+      - { series: "headpond_master_disk_free_bytes", values: "2000000000x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterDiskFull }]
+  - interval: 1m
+    input_series:
+      - { series: "headpond_worker_directory_state{state=\"failed\"}", values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondCacheDirectoryFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, state: failed }
+            exp_annotations:
+              summary: A cache directory is out of service.
+              runbook: docs/operations/troubleshooting.md#a-disk-is-full-or-has-failed
+  - interval: 1m
+    input_series:
+      - { series: "headpond_worker_directory_state{state=\"failed\"}", values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCacheDirectoryFailed }]

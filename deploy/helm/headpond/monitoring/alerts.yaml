@@ -45,6 +45,26 @@ groups:
         annotations:
           summary: A running load receives no data.
           runbook: docs/operations/troubleshooting.md#a-load-is-slow
+      - alert: HeadpondReaderWaiting
+        expr: max by (cause) (headpond_worker_oldest_wait_seconds{cause!~"transferring|verifying"}) > 120
+        labels: { severity: critical }
+        annotations:
+          summary: A reader has waited for two minutes. headpond why names it and the cause.
+          runbook: docs/operations/troubleshooting.md#a-reader-is-waiting
+      - alert: HeadpondMastersDiverged
+        expr: max(headpond_master_states_differ) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Masters that have applied the same entries have different states.
+          runbook: docs/operations/troubleshooting.md#the-masters-states-differ
+      - alert: HeadpondMasterDiskFull
+        expr: headpond_master_disk_free_bytes < 2^30
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A master's disk has less than 1 GiB free. A master stops when it cannot write its journal.
+          runbook: docs/operations/troubleshooting.md#a-disk-is-full-or-has-failed
       - alert: HeadpondCertificateExpiring
         expr: headpond_tls_expiry_days < 7
         labels: { severity: critical }
@@ -92,6 +112,13 @@ groups:
         annotations:
           summary: A worker is much slower than its peers.
           runbook: docs/operations/troubleshooting.md#a-load-is-slow
+      - alert: HeadpondCacheDirectoryFailed
+        expr: headpond_worker_directory_state{state="failed"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A cache directory is out of service.
+          runbook: docs/operations/troubleshooting.md#a-disk-is-full-or-has-failed
       - alert: HeadpondCorruptData
         expr: increase(headpond_worker_damaged_total[1h]) > 0
         labels: { severity: warning }

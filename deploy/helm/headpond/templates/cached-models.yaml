@@ -23,6 +23,7 @@ spec:
         - { name: Size, type: string, jsonPath: .status.size }
         - { name: Progress, type: string, jsonPath: .status.progress }
         - { name: Time-Left, type: string, jsonPath: .status.timeLeft }
+        - { name: Cause, type: string, jsonPath: .status.cause }
         - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
         - { name: Commit, type: string, priority: 1, jsonPath: .status.commit }
         - { name: Message, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Ready")].message' }
@@ -127,6 +128,7 @@ spec:
                 loadedBytes: { type: integer, description: The total over the wanted nodes. }
                 bytesPerSecond: { type: integer, description: The total over the running loads. }
                 secondsLeft: { type: integer }
+                cause: { type: string, description: Why the model is not ready; see headpond why. }
                 pendingNodes:
                   type: array
                   description: Up to ten nodes that lack the model, failed and slowest first.

@@ -1,0 +1,49 @@
+/** Metrics of the masters as a group, of this master's disk and backups, and of the mounts' listings. */
+
+import type { MasterStatus } from "../../base/cluster.ts";
+import { checkStates } from "../../base/status/master-checks.ts";
+import type { MountHealth } from "../../base/status/store-requests.ts";
+import type { MasterContext } from "../options.ts";
+
+export type HealthSources = {
+  readonly masters: () => MasterStatus[];
+  readonly mounts: () => readonly MountHealth[];
+  readonly backups: { readonly lastWallMs: number | undefined };
+};
+
+export function addHealthMetrics(
+  { metrics, disk, directory }: Pick<MasterContext, "metrics" | "disk" | "directory">,
+  sources: HealthSources,
+): void {
+  metrics.gaugeVector(
+    "headpond_master_member_lag_entries",
+    "Committed journal entries that each master has not applied yet, as this master knows it",
+    ["member"],
+    () => sources.masters().map(({ id, lagEntries }) => ({ labels: { member: id }, value: lagEntries })),
+  );
+  metrics.gauge("headpond_master_states_differ", "1 while masters that have applied the same entries differ", () =>
+    Number(checkStates({ masters: sources.masters() }).state !== "ok"),
+  );
+  metrics.gauge("headpond_master_disk_free_bytes", "Free space on the file system of this master's directory", () =>
+    disk.space(directory).then(
+      ({ freeBytes }) => freeBytes,
+      () => Number.NaN,
+    ),
+  );
+  metrics.gauge(
+    "headpond_master_last_backup_timestamp_seconds",
+    "When this master last sent a complete backup; 0 if it has sent none since it started",
+    () => (sources.backups.lastWallMs ?? 0) / 1000,
+  );
+  metrics.gaugeVector(
+    "headpond_master_last_listing_timestamp_seconds",
+    "When this master last listed a directory of each mount's under store",
+    ["mount"],
+    () =>
+      sources
+        .mounts()
+        .flatMap(({ path, listedMs }) =>
+          listedMs === undefined ? [] : { labels: { mount: path }, value: listedMs / 1000 },
+        ),
+  );
+}

@@ -1,0 +1,54 @@
+/** Metrics of a worker's condition: its cache directories, problems, bottleneck, and what each gateway has sent. */
+
+import type { WorkerLimit } from "../base/cluster.ts";
+import { limitCauses } from "../base/status/waits.ts";
+import type { Metrics } from "../io/metrics.ts";
+import type { BlockCache } from "./cache/block-cache.ts";
+
+export type StateGauges = {
+  readonly cache: Pick<BlockCache, "directories">;
+  readonly unevictableBytes: () => number;
+  readonly sentBytes: () => ReadonlyMap<string, number>;
+  readonly problemCount: () => number;
+  readonly limit: () => WorkerLimit | undefined;
+};
+
+export function addStateGauges(metrics: Metrics, parts: StateGauges): void {
+  metrics.gaugeVector(
+    "headpond_worker_directory_state",
+    "1 for the state of each cache directory: `healthy`, `full` (its file system) or `failed`.",
+    ["directory", "state"],
+    () =>
+      parts.cache.directories.flatMap(({ path: directory, state: now }) =>
+        ["healthy", "full", "failed"].map((state) => ({ labels: { directory, state }, value: Number(state === now) })),
+      ),
+  );
+  metrics.gauge(
+    "headpond_worker_unevictable_bytes",
+    "Cache space that is pinned, leased or being read, apart from running loads.",
+    parts.unevictableBytes,
+  );
+  metrics.totalVector(
+    "headpond_gateway_sent_bytes_total",
+    "File bytes sent to clients of each gateway. `sdk` is the data port.",
+    ["gateway"],
+    () => {
+      const totals = parts.sentBytes();
+      return ["s3", "hf", "files", "sdk"].map((gateway) => ({ labels: { gateway }, value: totals.get(gateway) ?? 0 }));
+    },
+  );
+  metrics.gauge(
+    "headpond_worker_problems",
+    "Problems that `headpond status` lists for this worker.",
+    parts.problemCount,
+  );
+  metrics.gaugeVector(
+    "headpond_worker_bottleneck",
+    "1 for the resource that limits this worker, if it is busy: `network`, `cpu`, `disk` or `origin-slow`.",
+    ["cause"],
+    () => {
+      const now = parts.limit();
+      return Object.entries(limitCauses).map(([limit, cause]) => ({ labels: { cause }, value: Number(limit === now) }));
+    },
+  );
+}
