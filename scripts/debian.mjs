@@ -46,6 +46,7 @@ const programs = [
     gates: ["e2e", "system", "soak", "bench"],
   },
   { package: "fuse3", program: "fusermount3", purpose: "FUSE mounts without root", gates: ["system", "bench"] },
+  { package: "rsync", program: "rsync", purpose: "writes to a FUSE mount", gates: ["system"] },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
   { package: "prometheus", program: "promtool", purpose: "alert rules and dashboards", gates: ["system"] },

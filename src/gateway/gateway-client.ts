@@ -18,7 +18,7 @@ import { mayNeedFollowing } from "../client/links.ts";
 
 export type GatewayClient = Pick<
   HeadpondClient,
-  "stat" | "list" | "open" | "write" | "mkdir" | "remove" | "setAttributes"
+  "stat" | "list" | "open" | "write" | "mkdir" | "symlink" | "remove" | "rename" | "setAttributes"
 >;
 
 /** A caller's permissions, evaluated by `base/auth/access.ts`. */
@@ -117,9 +117,18 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
       writable(path);
       return orRedacted(client.mkdir(path, options), path);
     },
+    symlink: async (target, path, options) => {
+      writable(path);
+      return orRedacted(client.symlink(target, path, options), path);
+    },
     remove: async (path, options) => {
       writable(path);
       return orRedacted(client.remove(path, options), path);
+    },
+    rename: async (from, to, options) => {
+      writable(from);
+      writable(to);
+      return orRedacted(client.rename(from, to, options), from);
     },
     setAttributes: async (path, changes, options) => {
       writable(path);

@@ -1,11 +1,14 @@
 /** Chooses the server of a mount: this machine's worker, or else one in this process. */
 
+import { homedir } from "node:os";
 import { join, resolve } from "node:path";
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { ChannelToServer, MountCredentials } from "../../gateway/fuse/messages.ts";
 import { FuseServer } from "../../gateway/fuse/server.ts";
+import { unmanagedSpace } from "../../gateway/fuse/write/spool.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { Channel, closeAll, connectSocket, socketPair } from "../../io/fuse/channel.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -81,7 +84,10 @@ export function serveHere(
   const client = connectAs({ context, credentials }, worker?.place);
   // The masters and workers check this client's permissions themselves.
   const caller = { client, require: () => {}, requireBytes: async () => {} };
+  const disk = new NodeDisk({ isPrivate: true });
+  const path = join(process.env["XDG_CACHE_HOME"] || join(homedir(), ".cache"), "headpond", "spool");
   const server = new FuseServer({
+    spools: { disk, path, space: unmanagedSpace(disk, path) },
     ...{ linux, logger, version, clock: context.clock, metrics: new Metrics() },
     ...{ directories: [], cache: undefined, worker: worker?.id },
     accessFor: () => ({ client, caller: async () => caller }),

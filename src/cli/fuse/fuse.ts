@@ -1,4 +1,4 @@
-/** `fuse mount|unmount|status`: the namespace or one model as a local, read-only directory. */
+/** `fuse mount|unmount|status`: the namespace or one model as a local directory. */
 
 import { spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
@@ -19,7 +19,7 @@ import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { userHubToken } from "../core/hub-path.ts";
 import { keep } from "./keep.ts";
-import { Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
+import { type ControlChannel, Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
 
 type Flags = Readonly<Record<string, unknown>>;
 type Outcome = { readonly status: MountStatus } | { readonly error: unknown };
@@ -30,19 +30,20 @@ const runDirectoryHelp =
 const mountDetails = `A model is shown at one commit for the life of the mount. Engines can start at once: reads wait for their bytes, and the first read of a shard loads the model. Restarting the worker pauses the mount without failing any call.
 
 Options for -o:
+  rw                       Allow writing; a file is published when it is closed (default: ro)
   prefetch=model|file|off  What the first read of a file's body loads (default: model)
   passthrough=on|off       Let the kernel read complete files from the cache (default: on)
   live                     Show files as they are now, without commits and links
   timeout=DURATION         How long a call waits through an outage (default: 10m)
   cache=DURATION           How long names and attributes are cached (default: 1s)
-  uid=N,gid=N              Owner of all files (default: the user who mounts)
+  uid=N,gid=N              Owner of all files (default: the user who mounts; with rw, their creator)
   allow_other=on|off       Let other users in (default: on for root)
   ready=DIR                Without passthrough, link READY models to the worker's files/ at DIR`;
 
 export function addFuse({ program, signal }: Commands): void {
   const fuse = program.command("fuse").description("Mount the namespace or a model as a local directory");
   const example = "headpond fuse mount /mnt/model hf://org/name";
-  leaf(fuse, "mount", "Mount the namespace, a directory or a model, read-only", example, { details: mountDetails })
+  leaf(fuse, "mount", "Mount the namespace, a directory or a model", example, { details: mountDetails })
     .argument("<dir>", "Existing local directory, or /dev/fd/N for a FUSE descriptor that is already mounted")
     .argument("[path]", "Path, org/name or hf://org/name, optionally with @alias, @tag or @commit", "/")
     .option("-o, --option <options>", "Comma-separated mount options", (text, all?: string[]) => [...(all ?? []), text])
@@ -159,6 +160,7 @@ async function unmount(context: Context, flags: Flags, word: string): Promise<vo
   const isForced = flags["force"] === true;
   const kept = mounted === undefined ? await keepers.connectAll(directory) : [keepers.connect(mounted) ?? []].flat();
   try {
+    if (!isForced) for (const keeper of kept) await waitForPublishes(context, keeper);
     if (mounted !== undefined) await detachFileSystem(linux, mounted, isForced);
     else if (kept.length === 0) throw notMounted(directory);
     else if (!isForced) {
@@ -173,6 +175,17 @@ async function unmount(context: Context, flags: Flags, word: string): Promise<vo
     for (const keeper of kept) keeper.close();
   }
   context.output.message({ directory }, `unmounted ${directory}`);
+}
+
+/** The last close of a file may leave its publish to the background. */
+async function waitForPublishes({ clock, signal, output }: Context, keeper: ControlChannel): Promise<void> {
+  for (let round = 0; ; round++) {
+    const count =
+      (await keeper.call("status", null).catch(() => undefined))?.value.server?.unpublished?.closedFiles ?? 0;
+    if (count === 0) return;
+    if (round === 10) output.note(`waiting for ${count} closed files to be published`);
+    await clock.sleep(100, signal);
+  }
 }
 
 async function status(context: Context, flags: Flags, word: string | undefined): Promise<number> {
@@ -216,13 +229,18 @@ function factsOf(mounted: MountStatus | UnkeptMount, nowMs: number): (readonly [
     ],
     ["kernel read-ahead", formatBytes(readAheadBytes)],
     server && ["open files", `${server.openFiles.passthrough} with passthrough, ${server.openFiles.cached} without`],
+    server?.unpublished && [
+      "unpublished",
+      `${server.unpublished.files} files, ${formatBytes(server.unpublished.bytes)}`,
+    ],
     server?.slowest && ["waiting", `${server.waitingRequests} calls; ${problem(server.slowest)}`],
     ...(server?.problems ?? []).map((each) => ["error", problem(each)] as const),
   ];
   return facts.filter((fact) => fact !== undefined);
 }
 
-function describeView({ source, view }: MountStatus): string {
+function describeView({ source, view, options }: MountStatus): string {
+  if (options.writable === true) return `${source} (writable)`;
   return view.kind === "commit" ? `${source} (commit ${view.commit.slice(0, 12)})` : source;
 }
 

@@ -80,7 +80,13 @@ async function create(plan: MountPlan, server: ServerLink): Promise<MountDescrip
   if (handedDescriptor(directory) === undefined && !statSync(directory).isDirectory()) {
     throw new HeadpondError("not-a-directory", `${directory} is not a directory`);
   }
-  const request = { ...plan.credentials(), directory, source, live: plan.options.live };
+  const request = {
+    ...plan.credentials(),
+    directory,
+    source,
+    live: plan.options.live,
+    writable: plan.options.writable === true,
+  };
   const { value: view } = await callServer(linux, server, context.signal, (channel) =>
     channel.call("prepare", request),
   );

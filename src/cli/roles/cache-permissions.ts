@@ -10,7 +10,7 @@ import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 
 /** Entries of a cache directory that contain file contents or namespace paths. */
-const privateDirectories = ["versions", "packs", "leases", "uploads", "set-aside"];
+const privateDirectories = ["versions", "packs", "leases", "uploads", "spool", "set-aside"];
 const privateFiles = ["headpond-egress"];
 const groupAndOthers = 0o077;
 

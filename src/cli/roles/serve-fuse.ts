@@ -18,7 +18,7 @@ import type { Runtime } from "./serve.ts";
 /** Undefined where mounts are not possible. A worker runs without them. */
 export async function serveFuse(
   config: Config,
-  { clock, logger }: Runtime,
+  { clock, logger, disk }: Runtime,
   parts: {
     readonly client: HeadpondClient;
     readonly callers: GatewayCallers;
@@ -36,6 +36,7 @@ export async function serveFuse(
     logger: logger.child({ gateway: "fuse" }),
     metrics,
     directories,
+    spools: { disk, path: join(directories[0] ?? "", "spool"), space: worker.cache.uploads },
     cache: worker.heldFiles,
     waits: worker.waits,
     worker: worker.id,
@@ -66,6 +67,7 @@ export async function serveFuse(
       socket,
       code: errnoOf(error),
     });
+    await server.close();
     return undefined;
   }
 }

@@ -8,7 +8,7 @@ import type { Linux } from "../../io/fuse/linux.ts";
 import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { attachFileSystem, detachFileSystem, setReadAhead } from "../../io/fuse/mounting.ts";
 import { kernelMounts } from "../../io/system/mount-table.ts";
-import { encodeHeader, type MountRecord, stateBytes } from "./mount-state.ts";
+import { encodeHeader, layoutOf, type MountRecord, stateBytes } from "./mount-state.ts";
 import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { initReply, protocolMinorMin, seal } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
@@ -30,9 +30,10 @@ export function handedDescriptor(directory: string): number | undefined {
 export async function createMount(mount: NewMount): Promise<MountDescriptors> {
   const { linux, clock, directory, source, view, options, socket } = mount;
   const handed = handedDescriptor(directory);
+  const isWritable = options.writable === true;
   const { descriptor, method } =
     handed === undefined
-      ? await attachFileSystem(linux, { directory, source, allowsOthers: options.allowOther })
+      ? await attachFileSystem(linux, { directory, source, isWritable, allowsOthers: options.allowOther })
       : { descriptor: handed, method: "descriptor" as const };
   const attached = kernelMounts().findLast((each) => each.directory === directory);
   const device = new LinuxFuseDevice(linux, descriptor);
@@ -41,6 +42,7 @@ export async function createMount(mount: NewMount): Promise<MountDescriptors> {
     const obstacle = obstacleToPassthrough(options.passthrough, socket !== undefined, method);
     const { reply, ...kernel } = initReply(init, {
       wantsPassthrough: obstacle === undefined,
+      isWritable,
       pageBytes: linux.pageBytes,
     });
     device.write(seal(reply, init.unique));
@@ -53,7 +55,8 @@ export async function createMount(mount: NewMount): Promise<MountDescriptors> {
       ...(kernel.passthrough ? {} : { noPassthrough }),
       readAheadBytes: isTuned ? transferBytesMax : defaultReadAheadBytes,
     };
-    return { device, file: MemoryFile.create(linux, "headpond-fuse", stateBytes(), encodeHeader(record)) };
+    const header = encodeHeader(record);
+    return { device, file: MemoryFile.create(linux, "headpond-fuse", stateBytes(layoutOf(header)), header) };
   } catch (error) {
     device.close();
     if (attached !== undefined) await detachFileSystem(linux, attached, true).catch(() => {});

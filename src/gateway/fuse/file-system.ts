@@ -1,17 +1,19 @@
 /**
- * The operations of a read-only mount, on a `Tree`. Names and attributes are cached by the kernel for a short time, and missing
- * names not at all. Opens are close-to-open consistent: each asks the tree, and an open file keeps its content. Pure.
+ * The reading operations of a mount, on a `Tree`. Names and attributes are cached by the kernel for a short time, and
+ * missing names not at all. Opens are close-to-open consistent: each asks the tree, and an open file keeps its content.
+ * `write/writable-file-system.ts` adds the changes. Pure.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { MountRecord, StateTables, Table } from "./mount-state.ts";
-import { type Node, Nodes } from "./nodes.ts";
+import type { Node, Nodes } from "./nodes.ts";
 import { type ContentSource, OpenFiles } from "./open-files.ts";
-import { FuseError, type Request, rootNodeId } from "./protocol.ts";
+import { FuseError, type Request } from "./protocol.ts";
 import {
   attributesReply,
   bytesReply,
@@ -24,15 +26,32 @@ import {
   spaceReply,
 } from "./replies.ts";
 import type { Answer, CallContext, Handlers, Operations } from "./session.ts";
-import { contentOf, type Entry, type Opened, type Tree } from "./tree.ts";
+import { contentOf, type Entry, type NamedEntry, type Opened, type Tree } from "./tree.ts";
+
+/** What a writable mount knows better than its tree. */
+export type LocalChanges = {
+  /** Monotonic time at which the mount last changed the tree. */
+  readonly changedMs: number;
+  /** The node of the file that is being written at this path. */
+  nodeAt(path: Path): number | undefined;
+  /** The current attributes of a file that is being written. */
+  entryOf(node: number): Entry | undefined;
+  /** The files that are being written in this directory. */
+  entriesIn(directory: Path): readonly NamedEntry[];
+  /** Runs `read` again if the mount has changed its path meanwhile. */
+  read<T>(pathOf: () => Path, read: (path: Path) => Promise<T>): Promise<T>;
+};
 
 export type FileSystemParts = {
   readonly state: StateTables;
+  readonly nodes: Nodes;
   readonly tree: Tree;
+  /** Absent in a read-only mount. */
+  readonly changes?: LocalChanges;
   readonly contents: ContentSource;
   readonly clock: Clock;
   readonly metrics: Pick<FuseMetrics, "opened">;
-  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "cacheMs">;
+  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "forcesUid" | "forcesGid" | "cacheMs">;
   readonly space: () => { readonly totalBytes: number; readonly freeBytes: number };
   /** Makes the kernel look a name up again. Best effort. */
   readonly expire: (parent: number, name: string) => void;
@@ -50,26 +69,38 @@ export const fileSystemLimits = {
 const foreverMs = 365 * 24 * 3_600_000;
 /** `.` and `..` come before a directory's entries. */
 const dotNames = [".", ".."];
+const noChanges: LocalChanges = {
+  changedMs: Number.NEGATIVE_INFINITY,
+  nodeAt: () => undefined,
+  entryOf: () => undefined,
+  entriesIn: () => [],
+  read: (pathOf, read) => read(pathOf()),
+};
 
 export class FileSystem implements Operations {
   readonly nodes: Nodes;
   readonly files: OpenFiles;
   readonly directories: Directories;
   readonly #parts: FileSystemParts;
+  readonly #changes: LocalChanges;
   /** Files that an open found replaced, with the wall time until which their names are not cached. Oldest first. */
   readonly #changing: Table<Path, number>;
 
-  readonly handlers: Handlers = {
+  readonly handlers = {
     lookup: (request, call) => this.#lookup(request, call),
-    getattr: ({ node }) => attributesReply(this.#entryOf(node, this.nodes.get(node))),
+    getattr: ({ node }) => attributesReply(this.entryOf(node)),
     readlink: async ({ node }, call) => {
-      const { path } = this.nodes.get(node);
-      return bytesReply(Buffer.from(await call.retrying(() => this.#parts.tree.readLink(path, call.signal))));
+      const read = (path: Path) => call.retrying(() => this.#parts.tree.readLink(path, call.signal));
+      return bytesReply(Buffer.from(await this.#changes.read(() => this.nodes.get(node).path, read)));
     },
     statfs: () => spaceReply(this.#parts.space()),
-    open: (request, call) => this.#open(request, call),
+    open: async (request, call) => {
+      if (request.isForWriting) throw new FuseError("EROFS");
+      return this.reopen(request, call) ?? this.open(request, await this.contentNow(request.node, call));
+    },
     read: ({ handle, position, lengthBytes }, call) => this.files.content(handle).read(position, lengthBytes, call),
     flush: () => emptyReply(),
+    fsync: () => emptyReply(),
     release: ({ handle }) => {
       this.files.close(handle);
       return emptyReply();
@@ -80,13 +111,13 @@ export class FileSystem implements Operations {
       this.directories.close(handle);
       return emptyReply();
     },
-  };
+  } satisfies Partial<Handlers>;
 
   constructor(parts: FileSystemParts) {
     const { state, clock } = parts;
     this.#parts = parts;
-    const root: Entry = { kind: "directory", ino: rootNodeId, sizeBytes: 0, mode: 0o755, modifiedMs: clock.wallMs() };
-    this.nodes = new Nodes(state, root);
+    this.#changes = parts.changes ?? noChanges;
+    this.nodes = parts.nodes;
     this.files = new OpenFiles(state, parts.contents);
     this.directories = new Directories(state, clock, parts.pageEntries);
     this.#changing = state.table("changing");
@@ -118,25 +149,14 @@ export class FileSystem implements Operations {
     this.nodes.retire(node);
   }
 
-  async #lookup({ node: parent, name }: Request<"lookup">, call: CallContext): Promise<Answer> {
-    const path = this.#childPath(parent, name);
-    const { tree } = this.#parts;
-    const node = await call.retrying(async (): Promise<Node> => {
-      const entry = await tree.lookup(path, call.signal);
-      if (entry.kind !== "file" || !this.#isChanging(path)) return { path, entry };
-      const opened = await tree.open(path, call.signal);
-      return { path, entry: { ...entry, ...contentOf(opened) }, opened };
-    });
-    const id = this.nodes.remember(node);
-    return { reply: entryReply(this.#entryOf(id, node)), after: this.#undoing([id]) };
+  /** The reply of an earlier server that has opened the file for this request. */
+  reopen({ unique }: Request<"open">, call: CallContext): Answer | undefined {
+    const earlier = call.isReplay ? this.files.madeBy(unique) : undefined;
+    return earlier && { reply: openReply(earlier) };
   }
 
-  async #open({ unique, node: id, isForWriting }: Request<"open">, call: CallContext): Promise<Answer> {
-    if (isForWriting) throw new FuseError("EROFS");
-    const earlier = call.isReplay ? this.files.madeBy(unique) : undefined;
-    if (earlier !== undefined) return { reply: openReply(earlier) };
-    const node = this.nodes.get(id);
-    const mode = await this.files.open(unique, id, node.path, await this.#contentNow(node, call));
+  async open({ unique, node: id }: Request<"open">, opened: Opened): Promise<Answer> {
+    const mode = await this.files.open(unique, id, this.nodes.get(id).path, opened);
     this.#parts.metrics.opened(mode.backingId === undefined ? "cached" : "passthrough");
     return { reply: openReply(mode), after: (isDelivered) => isDelivered || this.files.close(mode.handle) };
   }
@@ -145,12 +165,64 @@ export class FileSystem implements Operations {
    * If the node's content was replaced, ESTALE makes the kernel look the name up again and repeat the open. It does so
    * only once, so that lookup fixes the content (`Node.opened`).
    */
-  async #contentNow({ path, entry, opened }: Node, call: CallContext): Promise<Opened> {
-    const now = await call.retrying(() => this.#parts.tree.open(path, call.signal)).catch(orReplaced);
+  async contentNow(id: number, call: CallContext): Promise<Opened> {
+    const open = (path: Path) => call.retrying(() => this.#parts.tree.open(path, call.signal));
+    const now = await this.#changes.read(() => this.nodes.get(id).path, open).catch(orReplaced);
+    const { path, entry, opened } = this.nodes.get(id);
     if (now !== undefined && contentOf(now).content === entry.content) return now;
     if (now !== undefined && opened !== undefined) return opened;
     this.#markChanging(path);
     throw new FuseError(now === undefined && opened !== undefined ? "ENOENT" : "ESTALE");
+  }
+
+  childPath(parent: number, name: string): Path {
+    const path = joinPath(this.nodes.get(parent).path, name);
+    if (Buffer.byteLength(name) > nameBytesMax || Buffer.byteLength(path) > pathBytesMax) {
+      throw new FuseError("ENAMETOOLONG");
+    }
+    return path;
+  }
+
+  /** `ageMs` is the time since the tree was asked. */
+  entryOf(id: number, node: Node = this.nodes.get(id), ageMs = 0): NodeEntry {
+    const { options, changes } = this.#parts;
+    const written = changes?.entryOf(id);
+    const entry = written ?? node.entry;
+    const { kind, ino, sizeBytes, mode, modifiedMs } = entry;
+    const uid = changes === undefined || options.forcesUid ? options.uid : (entry.uid ?? options.uid);
+    const gid = changes === undefined || options.forcesGid ? options.gid : (entry.gid ?? options.gid);
+    const attributes = { kind, ino, sizeBytes, mode, modifiedMs, uid, gid, isRemoved: node.detached === "removed" };
+    const isCached = node.opened === undefined && written === undefined;
+    return { node: id, attributes, validMs: entry.isImmutable ? foreverMs : isCached ? options.cacheMs - ageMs : 0 };
+  }
+
+  async #lookup({ node: parent, name }: Request<"lookup">, call: CallContext): Promise<Answer> {
+    const { tree } = this.#parts;
+    const find = async (path: Path): Promise<Node | number> => {
+      const written = this.#changes.nodeAt(path);
+      if (written !== undefined) return written;
+      const entry = await tree.lookup(path, call.signal);
+      if (entry.kind !== "file" || !this.#isChanging(path)) return { path, entry };
+      const opened = await tree.open(path, call.signal);
+      return { path, entry: { ...entry, ...contentOf(opened) }, opened };
+    };
+    const pathOf = (): Path => this.childPath(parent, name);
+    const found = await this.#changes.read(pathOf, (path) => call.retrying(() => find(path)));
+    const node = this.#changes.nodeAt(pathOf()) ?? found;
+    const id = typeof node === "number" ? this.nodes.retain(node) : this.nodes.remember(node);
+    return { reply: entryReply(this.entryOf(id)), after: this.#undoing([id]) };
+  }
+
+  #list(id: number, after: string | undefined, limit: number, call: CallContext): Promise<readonly NamedEntry[]> {
+    const list = async (path: Path): Promise<readonly NamedEntry[]> => {
+      // Taken first: a file that is published during the request may be in neither afterwards.
+      const written = this.#changes.entriesIn(path).filter(({ name }) => compareCodePoints(name, after ?? "") > 0);
+      const page = await call.retrying(() => this.#parts.tree.list(path, after, limit, call.signal));
+      if (written.length === 0) return page;
+      const byName = new Map([...written, ...page].map((each) => [each.name, each]));
+      return [...byName.values()].sort((a, b) => compareCodePoints(a.name, b.name)).slice(0, limit);
+    };
+    return this.#changes.read(() => this.nodes.get(id).path, list);
   }
 
   #isChanging(path: Path): boolean {
@@ -173,39 +245,27 @@ export class FileSystem implements Operations {
     let next = request.position;
     for (const name of dotNames.slice(next)) {
       const parent = name === ".." ? this.nodes.idOf(parentPath(directory.path) ?? directory.path) : undefined;
-      reply.add(name, ++next, this.#entryOf(0, this.nodes.find(parent ?? 0) ?? directory));
+      reply.add(name, ++next, this.entryOf(0, this.nodes.find(parent ?? 0) ?? directory));
     }
     const ids: number[] = [];
+    const { clock, options } = this.#parts;
     await this.directories.read(
       { handle, position: next - dotNames.length, isReplay: call.isReplay },
-      (after, limit) => call.retrying(() => this.#parts.tree.list(directory.path, after, limit, call.signal)),
+      (after, limit) => this.#list(request.node, after, limit, call),
       ({ name, entry }, ageMs) => {
         if (!reply.fits(name)) return false;
-        const node = { path: joinPath(directory.path, name), entry };
-        const isFresh = entry.isImmutable === true || ageMs < this.#parts.options.cacheMs;
-        const isCached = isFresh && this.nodes.size < fileSystemLimits.listedNodesMax && !this.#isChanging(node.path);
+        const node = { path: joinPath(this.nodes.get(request.node).path, name), entry };
+        const ageMsMax = Math.min(options.cacheMs, clock.monotonicMs() - this.#changes.changedMs);
+        const isFresh = entry.isImmutable === true || ageMs < ageMsMax;
+        const isSettled = !this.#isChanging(node.path) && this.#changes.nodeAt(node.path) === undefined;
+        const isCached = isFresh && isSettled && this.nodes.size < fileSystemLimits.listedNodesMax;
         const id = isCached ? this.nodes.remember(node) : 0;
         ids.push(id);
-        reply.add(name, ++next, this.#entryOf(id, node, ageMs));
+        reply.add(name, ++next, this.entryOf(id, this.nodes.find(id) ?? node, ageMs));
         return true;
       },
     );
     return { reply: reply.finish(), after: this.#undoing(ids) };
-  }
-
-  #childPath(parent: number, name: string): Path {
-    const path = joinPath(this.nodes.get(parent).path, name);
-    if (Buffer.byteLength(name) > nameBytesMax || Buffer.byteLength(path) > pathBytesMax) {
-      throw new FuseError("ENAMETOOLONG");
-    }
-    return path;
-  }
-
-  #entryOf(node: number, { entry, opened }: Node, ageMs = 0): NodeEntry {
-    const { cacheMs, uid, gid } = this.#parts.options;
-    const { kind, ino, sizeBytes, mode, modifiedMs } = entry;
-    const attributes = { kind, ino, sizeBytes, mode, modifiedMs, uid, gid };
-    return { node, attributes, validMs: entry.isImmutable ? foreverMs : opened === undefined ? cacheMs - ageMs : 0 };
   }
 
   #undoing(lookups: readonly number[]): NonNullable<Answer["after"]> {

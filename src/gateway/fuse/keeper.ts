@@ -12,7 +12,7 @@ import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { describeThread } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { ChannelToServer, MountCredentials, MountStatus } from "./messages.ts";
-import { decodeHeader, headerBytes, type MountRecord, RequestSlots } from "./mount-state.ts";
+import { decodeHeader, headerBytes, type MountRecord } from "./mount-state.ts";
 import { expireEntryNotice, storeNotice } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
 import { failRequests } from "./unserved.ts";
@@ -180,7 +180,7 @@ export class Keeper {
       logger.error("no server within the mount's timeout: calls now fail", { reason: this.#reason });
     this.#state = "failing";
     try {
-      failRequests(device, new RequestSlots(memory));
+      failRequests(device, memory);
     } finally {
       memory.unlock();
     }

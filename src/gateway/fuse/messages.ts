@@ -13,12 +13,17 @@ export type MountCredentials = {
   readonly pod?: string | undefined;
 };
 
+/** Files with changes that only this mount has. `closedFiles` of them are being published in the background. */
+export type Unpublished = { readonly files: number; readonly closedFiles: number; readonly bytes: number };
+
 export type ServerStatus = {
   /** Absent if the server runs in the keeper's process. */
   readonly worker?: WorkerId;
   readonly pid: number;
   readonly version: string;
   readonly openFiles: { readonly passthrough: number; readonly cached: number };
+  /** Writable mounts only. */
+  readonly unpublished?: Unpublished;
   readonly waitingRequests: number;
   /** The request that has waited longest, if it is slow. */
   readonly slowest?: Problem;
@@ -47,7 +52,12 @@ type Call<Takes, Gives = null> = { readonly takes: Takes; readonly gives: Gives 
 export type ServerMethods = {
   /** Checks a mount before it is made, and fixes what it shows. */
   readonly prepare: Call<
-    MountCredentials & { readonly directory: string; readonly source: string; readonly live: boolean },
+    MountCredentials & {
+      readonly directory: string;
+      readonly source: string;
+      readonly live: boolean;
+      readonly writable?: boolean;
+    },
     MountView
   >;
   /** Takes the mount's descriptors, and serves it until its connection ends, even if this channel closes. */

@@ -3,7 +3,13 @@
 import type { Metrics } from "../../io/metrics.ts";
 import type { Errno, Operation } from "./protocol.ts";
 
-export type FuseGauges = { readonly mounts: number; readonly waitingRequests: number; readonly openFiles: number };
+export type FuseGauges = {
+  readonly mounts: number;
+  readonly waitingRequests: number;
+  readonly openFiles: number;
+  readonly unpublishedFiles: number;
+  readonly unpublishedBytes: number;
+};
 
 const latencyBuckets = [0.0001, 0.001, 0.01, 0.1, 1, 10, 60, 600];
 
@@ -12,7 +18,11 @@ export class FuseMetrics {
   readonly #errors;
   readonly #seconds;
   readonly #opens;
+  readonly #publishSeconds;
+  readonly #publishedBytes;
+  readonly #publishFailures;
   readonly readBytes: (bytes: number) => void;
+  readonly writtenBytes: (bytes: number) => void;
 
   constructor(metrics: Metrics, read: () => FuseGauges) {
     this.#requests = metrics.counter("headpond_fuse_requests_total", "Answered FUSE requests.", ["operation"]);
@@ -36,6 +46,30 @@ export class FuseMetrics {
       "headpond_fuse_read_bytes_total",
       "Bytes read through mounts without passthrough.",
     );
+    this.writtenBytes = metrics.counter("headpond_fuse_written_bytes_total", "Bytes that programs wrote to mounts.");
+    this.#publishedBytes = metrics.counter(
+      "headpond_fuse_published_bytes_total",
+      "Bytes of the files that mounts have published. A file counts in full each time.",
+    );
+    this.#publishSeconds = metrics.histogram(
+      "headpond_fuse_publish_seconds",
+      "Time to upload and commit a file that was written to a mount.",
+      latencyBuckets.slice(2),
+    );
+    this.#publishFailures = metrics.counter(
+      "headpond_fuse_publish_failures_total",
+      "Files written to a mount that could not be published. `headpond fuse status` shows the causes.",
+    );
+    metrics.gauge(
+      "headpond_fuse_unpublished_files",
+      "Files whose changes only a mount's spool has.",
+      () => read().unpublishedFiles,
+    );
+    metrics.gauge(
+      "headpond_fuse_unpublished_bytes",
+      "Size of the files whose changes only a mount's spool has.",
+      () => read().unpublishedBytes,
+    );
     metrics.gauge("headpond_fuse_mounts", "FUSE mounts that this worker serves.", () => read().mounts);
     metrics.gauge(
       "headpond_fuse_waiting_requests",
@@ -52,7 +86,16 @@ export class FuseMetrics {
     if (errno !== undefined) this.#errors(1, { operation, errno });
   }
 
-  opened(mode: "passthrough" | "cached"): void {
+  published(sizeBytes: number, durationMs: number): void {
+    this.#publishedBytes(sizeBytes);
+    this.#publishSeconds(durationMs / 1000);
+  }
+
+  publishFailed(): void {
+    this.#publishFailures(1);
+  }
+
+  opened(mode: "passthrough" | "cached" | "write"): void {
     this.#opens(1, { mode });
   }
 }

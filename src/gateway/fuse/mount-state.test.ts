@@ -3,8 +3,9 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { memoryOf, smallLayout } from "../../testing/fuse/mount-simulator.ts";
 import { opcodes, SimKernel, words } from "../../testing/fuse/sim-kernel.ts";
-import { decodeHeader, encodeHeader, type MountRecord, RequestSlots, StateTables, stateBytes } from "./mount-state.ts";
+import { decodeHeader, encodeHeader, type MountRecord, StateTables, stateBytes } from "./mount-state.ts";
 import { errno, parseRequest } from "./protocol.ts";
+import { RequestSlots } from "./request-slots.ts";
 import { failRequests } from "./unserved.ts";
 
 const newMemory = (layout = smallLayout) => memoryOf(Buffer.alloc(stateBytes(layout)));
@@ -35,21 +36,21 @@ test("a full state refuses new rows, and takes them again after a deletion", () 
 });
 
 test("the state of another format is refused with a remedy", () => {
-  const header = encodeHeader({ id: "é" } as MountRecord);
-  assert.deepEqual(decodeHeader(header), { id: "é" });
-  header.writeUInt32LE(2, 8);
-  assert.throws(() => decodeHeader(header), { code: "unsupported", message: /format 2.*mount it again/ });
+  const header = encodeHeader({ id: "é", options: {} } as MountRecord);
+  assert.deepEqual(decodeHeader(header), { id: "é", options: {} });
+  assert.equal(header.readUInt32LE(8), 1, "release 0.3.0 can serve a read-only mount");
+  header.writeUInt32LE(3, 8);
+  assert.throws(() => decodeHeader(header), { code: "unsupported", message: /format 3.*mount it again/ });
 });
 
 test("without a server, waiting calls fail and bookkeeping is left to the next server", async () => {
   const layout = { ...smallLayout, requestsMax: 128 };
   const [memory, kernel] = [newMemory(layout), new SimKernel()];
   const calls = [opcodes.read, opcodes.getattr].map((opcode) => kernel.call(opcode, 1, words(1, 0, 1)));
-  const dead = new RequestSlots(memory, layout);
-  kernel.device().read(dead.buffer(dead.take() ?? -1));
+  new RequestSlots(memory, layout).receive(kernel.device());
   kernel.send(opcodes.release, 1, words(1));
   kernel.send(opcodes.forget, 2, words(1));
-  failRequests(kernel.device(), new RequestSlots(memory, layout));
+  failRequests(kernel.device(), memory, layout);
   assert.deepEqual(await Promise.all(calls), [errno.EIO, errno.EIO]);
   const next = new RequestSlots(memory, layout);
   assert.deepEqual(

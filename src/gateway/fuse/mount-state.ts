@@ -1,6 +1,6 @@
 /**
- * The state of a mount that must survive its server: the requests that were read but not answered, and the tables of
- * nodes and handles. It lies in shared memory (docs/formats/fuse.md), and is consistent after every single store, so a
+ * The state of a mount that must survive its server: the requests that were read but not answered (request-slots.ts),
+ * and the tables of nodes and handles. It lies in shared memory (docs/formats/fuse.md), and is consistent after every single store, so a
  * server may be killed at any instruction. Pure.
  */
 
@@ -12,7 +12,7 @@ import type { Path } from "../../base/path.ts";
 import { GiB, KiB, MiB } from "../../base/units.ts";
 import type { SharedMemory } from "../../io/fuse/memory-file.ts";
 import type { MountOptions } from "./options.ts";
-import { FuseError } from "./protocol.ts";
+import { FuseError, transferBytesMax } from "./protocol.ts";
 import type { Negotiated } from "./replies.ts";
 
 /** One commit of a model. */
@@ -52,32 +52,55 @@ export type MountRecord = {
 export type StateLayout = {
   /** Requests that a mount works on at once. Further ones wait in the kernel. */
   readonly requestsMax: number;
+  /** WRITE requests above 8 KiB that a mount works on at once. 0 in a read-only mount. */
+  readonly largeWritesMax: number;
   /** Size of the log of nodes and handles. Only its used part takes memory. */
   readonly logBytesMax: number;
   /** The log is compacted when it has doubled, and grown by at least this much. */
   readonly growthBytesMin: number;
 };
 
-export const stateLimits: StateLayout = { requestsMax: 16_384, logBytesMax: 1 * GiB, growthBytesMin: 4 * MiB };
+export const stateLimits: StateLayout = {
+  requestsMax: 16_384,
+  largeWritesMax: 128,
+  logBytesMax: 1 * GiB,
+  growthBytesMin: 4 * MiB,
+};
 
 /** Also the alignment of all parts: a multiple of every page size. */
 export const headerBytes = 64 * KiB;
 
 const magic = "HPFUSE\0\0";
-const formatVersion = 1;
+/** A read-only mount keeps the first format, so that release 0.3.0 can serve it. */
+const formats = { readOnly: 1, writable: 2 };
 /** The kernel refuses smaller buffers, and fits BATCH_FORGET to the size. */
-const slotBytes = 8 * KiB;
+export const slotBytes = 8 * KiB;
+/** In a writable mount, the kernel refuses a buffer without room for the largest WRITE. */
+export const largeSlotBytes = transferBytesMax + 64 * KiB;
 /** Offsets in the header. */
-const at = { version: 8, recordBytes: 12, slotsUsed: 16, activeLog: 20, logEnds: 24, lastId: 32, record: 64 } as const;
+export const at = {
+  version: 8,
+  recordBytes: 12,
+  slotsUsed: 16,
+  activeLog: 20,
+  logEnds: 24,
+  lastId: 32,
+  largeSlotsUsed: 40,
+  record: 64,
+} as const;
 
-export function stateBytes({ requestsMax, logBytesMax }: StateLayout = stateLimits): number {
-  return headerBytes + 2 * logBytesMax + requestsMax * slotBytes;
+export function layoutOf(header: Buffer): StateLayout {
+  return header.readUInt32LE(at.version) === formats.writable ? stateLimits : { ...stateLimits, largeWritesMax: 0 };
+}
+
+export function stateBytes({ requestsMax, largeWritesMax, logBytesMax }: StateLayout): number {
+  return headerBytes + 2 * logBytesMax + requestsMax * slotBytes + largeWritesMax * largeSlotBytes;
 }
 
 export function encodeHeader(record: MountRecord): Buffer {
   const header = Buffer.alloc(headerBytes);
   header.write(magic);
-  header.writeUInt32LE(formatVersion, at.version);
+  header.writeUInt32LE(record.options.writable === true ? formats.writable : formats.readOnly, at.version);
   header.writeUInt32LE(header.write(JSON.stringify(record), at.record), at.recordBytes);
   return header;
 }
@@ -85,61 +108,11 @@ export function encodeHeader(record: MountRecord): Buffer {
 /** Throws `unsupported` for another format. */
 export function decodeHeader(header: Buffer): MountRecord {
   const version = header.readUInt32LE(at.version);
-  if (header.toString("latin1", 0, magic.length) !== magic || version !== formatVersion) {
-    const reason = `the mount's state has format ${version}, and this release reads format ${formatVersion}`;
+  if (header.toString("latin1", 0, magic.length) !== magic || !Object.values(formats).includes(version)) {
+    const reason = `the mount's state has format ${version}, and this release reads formats up to ${formats.writable}`;
     throw new HeadpondError("unsupported", `${reason}: use the release that mounted it, or mount it again`);
   }
   return JSON.parse(header.toString("utf8", at.record, at.record + header.readUInt32LE(at.recordBytes))) as MountRecord;
-}
-
-/** The buffers into which requests are read. A slot is in use while its first word, the request's length, is not 0. */
-export class RequestSlots {
-  readonly #memory: SharedMemory;
-  readonly #layout: StateLayout;
-  readonly #words: Uint32Array;
-  readonly #views: Buffer[] = [];
-  readonly #free: number[] = [];
-  /** Slots that held a request when this server started. */
-  readonly inherited: readonly number[];
-
-  constructor(memory: SharedMemory, layout: StateLayout = stateLimits) {
-    this.#memory = memory;
-    this.#layout = layout;
-    this.#words = headerWords(memory);
-    const inherited: number[] = [];
-    for (let slot = (this.#words[at.slotsUsed / 4] ?? 0) - 1; slot >= 0; slot--) {
-      (this.buffer(slot).readUInt32LE(0) === 0 ? this.#free : inherited).push(slot);
-    }
-    this.inherited = inherited;
-  }
-
-  get freeCount(): number {
-    return this.#free.length + this.#layout.requestsMax - (this.#words[at.slotsUsed / 4] ?? 0);
-  }
-
-  buffer(slot: number): Buffer {
-    return (this.#views[slot] ??= this.#memory.bytes(this.#offset(slot), slotBytes));
-  }
-
-  take(): number | undefined {
-    const used = this.#words[at.slotsUsed / 4] ?? 0;
-    if (this.#free.length > 0 || used === this.#layout.requestsMax) return this.#free.pop();
-    this.#words[at.slotsUsed / 4] = used + 1;
-    // The page must exist: the kernel fails a request that it cannot copy to a process that is being killed.
-    this.buffer(used).writeUInt32LE(0, 0);
-    return used;
-  }
-
-  release(slot: number): void {
-    const buffer = this.buffer(slot);
-    // One store, unlike `writeUInt32LE`.
-    new Uint32Array(buffer.buffer, buffer.byteOffset, 1)[0] = 0;
-    this.#free.push(slot);
-  }
-
-  #offset(slot: number): number {
-    return headerBytes + 2 * this.#layout.logBytesMax + slot * slotBytes;
-  }
 }
 
 /** A map whose changes the next server sees. Values are JSON, and must be replaced rather than modified. */
@@ -161,6 +134,7 @@ export class StateTables {
   #log: Buffer;
   #end: number;
   #compactAt = 0;
+  #isInTransaction = false;
   #isClosed = false;
 
   constructor(memory: SharedMemory, layout: StateLayout = stateLimits) {
@@ -203,6 +177,20 @@ export class StateTables {
     };
   }
 
+  /** The next server sees all of the changes that `change` makes, or none. */
+  atomically<T>(change: () => T): T {
+    if (this.#isInTransaction) return change();
+    assert(!this.#isClosed, "the state of the mount is closed");
+    if (this.#end >= this.#compactAt) this.#compact();
+    this.#isInTransaction = true;
+    try {
+      return change();
+    } finally {
+      this.#isInTransaction = false;
+      this.#words[at.logEnds / 4 + this.#area] = this.#end;
+    }
+  }
+
   /** Call before the memory is unmapped. Later changes throw instead of touching it. */
   close(): void {
     this.#isClosed = true;
@@ -216,10 +204,10 @@ export class StateTables {
     assert(!this.#isClosed, "the state of the mount is closed");
     // A UTF-16 unit takes at most three bytes.
     const bytesMax = 3 * line.length + 1;
-    if (this.#end + bytesMax > this.#compactAt) this.#compact();
+    if (this.#end + bytesMax > this.#compactAt && !this.#isInTransaction) this.#compact();
     if (this.#end + bytesMax > this.#layout.logBytesMax) return false;
     this.#end = writeLine(this.#log, this.#end, line);
-    this.#words[at.logEnds / 4 + this.#area] = this.#end;
+    if (!this.#isInTransaction) this.#words[at.logEnds / 4 + this.#area] = this.#end;
     return true;
   }
 
@@ -253,7 +241,7 @@ function writeLine(log: Buffer, start: number, line: string): number {
   return end + 1;
 }
 
-function headerWords(memory: SharedMemory): Uint32Array {
+export function headerWords(memory: SharedMemory): Uint32Array {
   const header = memory.bytes(0, headerBytes);
   return new Uint32Array(header.buffer, header.byteOffset, at.record / 4);
 }

@@ -53,11 +53,15 @@ export class NamespaceTree implements Tree {
   }
 }
 
-function entryOf(status: FileStatus): Entry {
-  const { kind, inodeId: ino, sizeBytes, mode, modifiedMs, linkTarget } = status;
-  if (linkTarget !== undefined)
-    return { kind: "symlink", ino, sizeBytes: Buffer.byteLength(linkTarget), mode, modifiedMs };
-  if (kind !== "file") return { kind, ino, sizeBytes, mode, modifiedMs };
+export function entryOf(status: FileStatus): Entry {
+  const { kind, inodeId: ino, sizeBytes, mode, modifiedMs, owner, group, linkTarget } = status;
+  const entry = { kind, ino, sizeBytes, mode, modifiedMs, ...idOf("uid", owner), ...idOf("gid", group) };
+  if (linkTarget !== undefined) return { ...entry, kind: "symlink", sizeBytes: Buffer.byteLength(linkTarget) };
+  if (kind !== "file") return entry;
   const { inodeId, contentVersion } = contentKeyOf(status);
-  return { kind, ino, sizeBytes, mode, modifiedMs, content: fileVersionId(inodeId, contentVersion) };
+  return { content: fileVersionId(inodeId, contentVersion), ...entry };
+}
+
+function idOf(field: "uid" | "gid", name: string): Pick<Entry, "uid" | "gid"> | undefined {
+  return /^\d{1,10}$/.test(name) && Number(name) < 2 ** 32 - 1 ? { [field]: Number(name) } : undefined;
 }

@@ -1,9 +1,9 @@
 /**
  * The nodes that the kernel knows. A file's node stands for one content, so the kernel's cached pages and size are
- * never wrong: new content gets a new node. A node lives until the kernel has forgotten all of its lookups. Pure.
+ * never wrong: content that was not written through this node gets a new one. A node lives until the kernel has forgotten all of its lookups. Pure.
  */
 
-import { type Path, rootPath } from "../../base/path.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import type { StateTables, Table } from "./mount-state.ts";
 import { FuseError, rootNodeId } from "./protocol.ts";
 import type { Entry, Opened } from "./tree.ts";
@@ -13,25 +13,29 @@ export type Node = {
   readonly entry: Entry;
   /** Set if the kernel never caches the node's name. Each open has then just looked it up, and takes this content. */
   readonly opened?: Opened;
+  readonly isRetired?: true;
+  /** Its path names another node now: after a removal or rename through this mount, or because it has new content. */
+  readonly detached?: "removed" | "replaced";
 };
 
 export class Nodes {
   readonly #state: StateTables;
   readonly #nodes: Table<number, Node>;
   readonly #lookups: Table<number, number>;
-  /** The newest node of each path. */
+  /** The node that each path names. */
   readonly #byPath = new Map<Path, number>();
 
-  /** `root` is used until the root has been looked up. */
-  constructor(state: StateTables, root: Entry) {
+  /** `nowMs` is the root's time until it has been looked up. */
+  constructor(state: StateTables, nowMs: number) {
+    const root: Entry = { kind: "directory", ino: rootNodeId, sizeBytes: 0, mode: 0o755, modifiedMs: nowMs };
     this.#state = state;
     this.#nodes = state.table("nodes");
     this.#lookups = state.table("lookups");
     if (!this.#nodes.rows.has(rootNodeId)) this.#nodes.set(rootNodeId, { path: rootPath, entry: root });
-    for (const [id, { path }] of this.#nodes.rows) {
+    for (const [id, { path, detached }] of this.#nodes.rows) {
       // An earlier server was killed between the two tables.
       if (id !== rootNodeId && !this.#lookups.rows.has(id)) this.#nodes.delete(id);
-      else this.#byPath.set(path, id);
+      else if (detached === undefined) this.#byPath.set(path, id);
     }
   }
 
@@ -59,16 +63,62 @@ export class Nodes {
     const old = known === undefined ? undefined : this.#nodes.rows.get(known);
     const isSame = known !== undefined && old !== undefined && isSameNode(old, node);
     const id = isSame ? known : this.#state.nextId();
-    if (!isSame || !hasSameAttributes(old.entry, node.entry)) this.#nodes.set(id, node);
-    this.#lookups.set(id, (this.#lookups.rows.get(id) ?? 0) + 1);
+    if (!isSame) {
+      this.detach(node.path, "replaced");
+      this.#nodes.set(id, node);
+    } else if (!hasSameAttributes(old.entry, node.entry)) {
+      // A file that was created here keeps its provisional inode number, which programs may have stored.
+      this.#nodes.set(
+        id,
+        node.entry.kind === "file" ? { ...node, entry: { ...node.entry, ino: old.entry.ino } } : node,
+      );
+    }
     this.#byPath.set(node.path, id);
+    return this.retain(id);
+  }
+
+  /** Counts one more lookup of a known node. */
+  retain(id: number): number {
+    this.#lookups.set(id, (this.#lookups.rows.get(id) ?? 0) + 1);
     return id;
   }
 
   /** The next lookup of the node's path gets a new node. */
   retire(id: number): void {
-    const path = this.#nodes.rows.get(id)?.path;
-    if (path !== undefined && this.#byPath.get(path) === id) this.#byPath.delete(path);
+    const node = this.#nodes.rows.get(id);
+    if (node !== undefined) this.#nodes.set(id, { ...node, isRetired: true });
+  }
+
+  /** Does nothing if the kernel has forgotten the node. */
+  update(id: number, changes: Partial<Entry>): void {
+    const node = this.#nodes.rows.get(id);
+    if (node === undefined) return;
+    const { opened: _, ...withoutOpened } = node;
+    const entry = { ...node.entry, ...changes };
+    this.#nodes.set(id, entry.content === node.entry.content ? { ...node, entry } : { ...withoutOpened, entry });
+  }
+
+  detach(path: Path, why: NonNullable<Node["detached"]>): void {
+    const id = this.#byPath.get(path);
+    if (id === undefined) return;
+    this.#nodes.set(id, { ...this.get(id), detached: why });
+    this.#byPath.delete(path);
+  }
+
+  /** Follows a rename, with all nodes below a directory. */
+  move(from: Path, to: Path): void {
+    const isDirectory = this.find(this.#byPath.get(from) ?? 0)?.entry.kind === "directory";
+    const paths = isDirectory ? [...this.#byPath.keys()].filter((path) => isWithin(path, from)) : [from];
+    this.#state.atomically(() => {
+      for (const path of paths) {
+        const [id, moved] = [this.#byPath.get(path), `${to}${path.slice(from.length)}` as Path];
+        this.detach(moved, "removed");
+        if (id === undefined) continue;
+        this.#nodes.set(id, { ...this.get(id), path: moved });
+        this.#byPath.delete(path);
+        this.#byPath.set(moved, id);
+      }
+    });
   }
 
   forget(id: number, count: number): void {
@@ -85,9 +135,10 @@ export class Nodes {
 /** A directory keeps its node when it is removed and made again, so working directories and bind mounts survive. */
 function isSameNode(a: Node, b: Node): boolean {
   const isSameWay = (a.opened === undefined) === (b.opened === undefined);
-  return a.entry.kind === b.entry.kind && a.entry.content === b.entry.content && isSameWay;
+  return a.isRetired !== true && a.entry.kind === b.entry.kind && a.entry.content === b.entry.content && isSameWay;
 }
 
 function hasSameAttributes(a: Entry, b: Entry): boolean {
-  return a.mode === b.mode && a.ino === b.ino && a.sizeBytes === b.sizeBytes && a.modifiedMs === b.modifiedMs;
+  const isSameOwner = a.uid === b.uid && a.gid === b.gid && a.mode === b.mode;
+  return isSameOwner && a.ino === b.ino && a.sizeBytes === b.sizeBytes && a.modifiedMs === b.modifiedMs;
 }

@@ -66,6 +66,10 @@ export class OpenFiles {
     return { passthrough, cached: this.#handles.rows.size - passthrough };
   }
 
+  isOpen(node: number): boolean {
+    return this.#nodes.has(node);
+  }
+
   /** The handle that an earlier server made for this request, if any. */
   madeBy(request: bigint): OpenMode | undefined {
     const found = [...this.#handles.rows].find(([, handle]) => handle.request === String(request));

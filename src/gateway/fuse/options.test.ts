@@ -8,13 +8,18 @@ test("case, spaces and empty parts do not matter, and later options win", () => 
   assert.deepEqual(parseMountOptions(["", "ro,"]), defaultOptions);
   assert.deepEqual(parseMountOptions([" Passthrough = OFF ,,uid=1", "allow-other,live,uid=2,cache=0,ready=/a=b/"]), {
     ...defaultOptions,
-    ...{ passthrough: false, allowOther: true, live: true, uid: 2, cacheMs: 0, ready: "/a=b" },
+    ...{ passthrough: false, allowOther: true, live: true, uid: 2, forcesUid: true, cacheMs: 0, ready: "/a=b" },
   });
+});
+
+test("a mount is read-only unless rw is its last word on that, and a writable one is live", () => {
+  for (const texts of [[], ["live"], ["rw", "ro"]]) assert.equal(parseMountOptions(texts).writable, false);
+  assert.deepEqual(parseMountOptions(["ro,RW,live=off"]), { ...defaultOptions, writable: true, live: true });
 });
 
 test("a wrong option is refused with what to write instead", () => {
   const cases = {
-    rw: /read-only/,
+    "rw=yes": /takes no value/,
     prefetch: /prefetch=model\|file\|off/,
     "timeout=soon": /such as timeout=30s/,
     "timeout=0": /above 0/,

@@ -4,6 +4,8 @@ import { HeadpondError } from "../../base/errors.ts";
 import { parseDurationMs } from "../../base/units.ts";
 
 export type MountOptions = {
+  /** Absent in the state of a mount that 0.3.0 made. */
+  readonly writable?: boolean;
   /** Show the directory as it is now, instead of each model at one commit. */
   readonly live: boolean;
   readonly passthrough: boolean;
@@ -14,12 +16,16 @@ export type MountOptions = {
   readonly cacheMs: number;
   readonly uid?: number;
   readonly gid?: number;
+  /** `uid` or `gid` was given, and so overrides the owner or group that a file has recorded. */
+  readonly forcesUid?: true;
+  readonly forcesGid?: true;
   readonly allowOther?: boolean;
   /** The worker's `files/` directory, as the mount's users see it. */
   readonly ready?: string;
 };
 
 export const defaultOptions: MountOptions = {
+  writable: false,
   live: false,
   passthrough: true,
   prefetch: "model",
@@ -27,12 +33,14 @@ export const defaultOptions: MountOptions = {
   cacheMs: 1000,
 };
 
-const known = "ro, live, passthrough, prefetch, timeout, cache, uid, gid, allow_other, ready";
+const known = "ro, rw, live, passthrough, prefetch, timeout, cache, uid, gid, allow_other, ready";
 
 /** Each text is a comma-separated list. A later option overrides an earlier one. Throws `invalid`. */
 export function parseMountOptions(texts: readonly string[]): MountOptions {
   const words = texts.flatMap((text) => text.split(",")).filter((word) => word.trim() !== "");
-  return Object.assign({ ...defaultOptions }, ...words.map(parseOption)) as MountOptions;
+  const options = Object.assign({ ...defaultOptions }, ...words.map(parseOption)) as MountOptions;
+  // A commit cannot be changed.
+  return options.writable === true ? { ...options, live: true } : options;
 }
 
 function parseOption(word: string): Partial<MountOptions> {
@@ -53,9 +61,8 @@ function parseOption(word: string): Partial<MountOptions> {
   };
   switch (name) {
     case "ro":
-      return value === undefined ? {} : refuse("ro takes no value");
     case "rw":
-      return refuse("FUSE mounts are read-only: write with headpond fs cp, the S3 gateway or the SDK");
+      return value === undefined ? { writable: name === "rw" } : refuse(`${name} takes no value`);
     case "live":
       return { live: oneOf("on", "off") === "on" };
     case "passthrough":
@@ -71,7 +78,7 @@ function parseOption(word: string): Partial<MountOptions> {
     case "uid":
     case "gid":
       return /^\d+$/.test(value ?? "") && Number(value) < 2 ** 32 - 1
-        ? { [name]: Number(value) }
+        ? { [name]: Number(value), [name === "uid" ? "forcesUid" : "forcesGid"]: true }
         : refuse(`write a number, such as ${name}=1000`);
     case "ready":
       return value?.startsWith("/") === true

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { encodeRequest, opcodes, words } from "../../testing/fuse/sim-kernel.ts";
+import { encodeRequest, opcodes, pair, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
 import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { initReply } from "./replies.ts";
 
@@ -46,6 +46,58 @@ test("reads, lookups and batches of forgets keep their values", () => {
   fc.assert(fc.property(fc.array(fc.tuple(safe, safe)), checkBatch), runs);
 });
 
+test("writes, creations and renames keep their values", () => {
+  const header = { unique: 2n, node: 1, pid: 1 };
+  const checkWrite = (handle: number, position: number, data: Uint8Array, owner: bigint | undefined): void => {
+    const expected = { ...header, op: "write", handle, position, owner, bytes: Buffer.from(data) };
+    assert.deepEqual(parse(opcodes.write, writeBody(handle, position, data, owner)), expected);
+  };
+  fc.assert(fc.property(safe, safe, fc.uint8Array(), fc.option(unique, { nil: undefined }), checkWrite), runs);
+  const text = fc.string({ unit: "binary" }).map((each) => each.replaceAll("\0", ""));
+  const checkNames = (name: string, other: string, toParent: number, mode: number, flag: boolean): void => {
+    const creation = { ...header, name, mode, uid: 0, gid: 0 };
+    const create = Buffer.concat([words(pair(flag ? 0o301 : 0o101, 0o100000 | mode), 0), texts(name)]);
+    assert.deepEqual(parse(opcodes.create, create), { ...creation, op: "create", isExclusive: flag });
+    assert.deepEqual(parse(opcodes.mkdir, Buffer.concat([words(mode), texts(name)])), { ...creation, op: "mkdir" });
+    assert.deepEqual(parse(opcodes.symlink, texts(name, other)), {
+      ...creation,
+      op: "symlink",
+      mode: 0o777,
+      target: other,
+    });
+    const rename = flag
+      ? parse(opcodes.rename, Buffer.concat([words(toParent), texts(name, other)]))
+      : parse(opcodes.rename2, Buffer.concat([words(toParent, 1), texts(name, other)]));
+    assert.deepEqual(rename, { ...header, op: "rename", name, toParent, toName: other, replaces: flag });
+  };
+  fc.assert(fc.property(text, text, safe, fc.nat(0o7777), fc.boolean(), checkNames), runs);
+});
+
+test("SETATTR changes exactly the fields that it flags, and a time always fits a date", () => {
+  const id = fc.nat(2 ** 32 - 1);
+  const check = (flags: number, size: number, seconds: bigint, mode: number, uid: number, gid: number): void => {
+    const times = [0, BigInt.asUintN(64, seconds), 0, pair(0, 5_999_999)];
+    const request = parse(opcodes.setattr, words(flags, 7, size, 9, ...times, pair(0, mode), pair(0, uid), gid));
+    const { changes, sizeBytes, handle, owner } = request as Request<"setattr">;
+    const modifiedMs = Math.max(0, Math.min(Number(seconds) * 1000 + 5, 8.64e15));
+    const flagged = [
+      [1, mode],
+      [2, uid],
+      [4, gid],
+      [8, size],
+      [32, modifiedMs],
+      [64, 7],
+      [512, 9n],
+    ] as const;
+    assert.deepEqual(
+      [changes.mode, changes.uid, changes.gid, sizeBytes, changes.modifiedMs, handle, owner],
+      flagged.map(([flag, value]) => ((flags & flag) === 0 ? undefined : value)),
+    );
+  };
+  const seconds = fc.oneof(fc.bigInt(0n, 2n ** 32n), fc.bigInt(-(2n ** 63n), 2n ** 63n - 1n));
+  fc.assert(fc.property(fc.nat(4095), safe, seconds, fc.nat(0o7777), id, id, check), runs);
+});
+
 test("unusable requests are refused with the error that a program expects", () => {
   const cases = [
     [opcodes.lookup, Buffer.from([0xff, 0]), "ENOENT"],
@@ -53,7 +105,13 @@ test("unusable requests are refused with the error that a program expects", () =
     [opcodes.read, words(1, 0), "EINVAL"],
     [opcodes.read, words(1, 0, transferBytesMax + 1), "EINVAL"],
     [opcodes.batchForget, words(2 ** 32 - 1), "EINVAL"],
-    [9, Buffer.from("\0\0\0\0\0\0\0\0directory\0"), "EROFS"],
+    [opcodes.mkdir, Buffer.concat([words(0), Buffer.from([0xff, 0])]), "EILSEQ"],
+    [opcodes.symlink, texts("no target"), "EINVAL"],
+    [opcodes.link, Buffer.concat([words(2), texts("name")]), "EPERM"],
+    [opcodes.write, writeBody(1, 0, Buffer.alloc(9)).subarray(0, -1), "EINVAL"],
+    // RENAME_EXCHANGE, and FALLOC_FL_COLLAPSE_RANGE.
+    [opcodes.rename2, Buffer.concat([words(1, 2), texts("a", "b")]), "EINVAL"],
+    [opcodes.fallocate, words(1, 0, 1, 8), "EOPNOTSUPP"],
     [4096, words(), "ENOSYS"],
   ] as const;
   for (const [opcode, body, errno] of cases) assert.equal((parse(opcode, body) as Request<"refused">).errno, errno);

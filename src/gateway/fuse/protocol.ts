@@ -7,18 +7,25 @@
 import { MiB } from "../../base/units.ts";
 
 export const errno = {
+  EPERM: 1,
   ENOENT: 2,
   EINTR: 4,
   EIO: 5,
   EBADF: 9,
   EACCES: 13,
+  EEXIST: 17,
+  EXDEV: 18,
   ENOTDIR: 20,
   EISDIR: 21,
   EINVAL: 22,
   ENFILE: 23,
+  ENOSPC: 28,
   EROFS: 30,
   ENAMETOOLONG: 36,
   ENOSYS: 38,
+  ENOTEMPTY: 39,
+  EILSEQ: 84,
+  EOPNOTSUPP: 95,
   ESTALE: 116,
 } as const;
 export type Errno = keyof typeof errno;
@@ -35,7 +42,7 @@ export class FuseError extends Error {
 
 export const rootNodeId = 1;
 export const requestHeaderBytes = 40;
-/** The most data in one READ. */
+/** The most data in one READ or WRITE. */
 export const transferBytesMax = 1 * MiB;
 
 export type RequestHeader = {
@@ -48,6 +55,19 @@ export type RequestHeader = {
 
 type Range = { readonly handle: number; readonly position: number; readonly lengthBytes: number };
 
+/** A new entry. `mode` has permission bits only, and the caller's umask is already applied. */
+type Creation = { readonly name: string; readonly mode: number; readonly uid: number; readonly gid: number };
+
+/** Identifies a table of file descriptors: the threads of a process share it, and a forked child has its own. */
+type LockOwner = { readonly owner: bigint | undefined };
+
+export type AttributeChanges = {
+  readonly mode?: number;
+  readonly uid?: number;
+  readonly gid?: number;
+  readonly modifiedMs?: number;
+};
+
 /** The arguments of each operation. `name` is an entry of the request's node. */
 export type Arguments = {
   init: { readonly major: number; readonly minor: number; readonly flags: bigint };
@@ -59,14 +79,31 @@ export type Arguments = {
   getattr: object;
   readlink: object;
   statfs: object;
-  open: { readonly isForWriting: boolean };
+  open: { readonly isForWriting: boolean; readonly truncates: boolean };
   read: Range;
-  flush: object;
+  flush: { readonly handle: number } & LockOwner;
+  fsync: object;
   release: { readonly handle: number };
   opendir: object;
   /** `position` counts entries. */
   readdirplus: Range;
   releasedir: { readonly handle: number };
+  create: Creation & { readonly isExclusive: boolean };
+  mkdir: Creation;
+  symlink: Creation & { readonly target: string };
+  unlink: { readonly name: string };
+  rmdir: { readonly name: string };
+  /** RENAME and RENAME2. */
+  rename: { readonly name: string; readonly toParent: number; readonly toName: string; readonly replaces: boolean };
+  /** `handle` is set for ftruncate(2). Access times are ignored. */
+  setattr: {
+    readonly changes: AttributeChanges;
+    readonly sizeBytes: number | undefined;
+    readonly handle: number | undefined;
+  } & LockOwner;
+  /** `bytes` is a view of the request's buffer. Writes from the page cache have no owner. */
+  write: { readonly handle: number; readonly position: number; readonly bytes: Uint8Array } & LockOwner;
+  fallocate: Range & { readonly keepsSize: boolean; readonly zeroes: boolean };
   /** An opcode that this server does not implement, or arguments that cannot be used. */
   refused: { readonly errno: Errno };
 };
@@ -78,64 +115,86 @@ export type Request<Name extends Operation = Operation> = {
 
 type Parsed = { [Op in Operation]: { readonly op: Op } & Arguments[Op] }[Operation];
 
-/** O_WRONLY | O_RDWR | O_TRUNC. */
-const writingFlags = 0o1003;
-/** SETATTR, SYMLINK, MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, WRITE, SETXATTR, REMOVEXATTR, CREATE, FALLOCATE, RENAME2. */
-const changingOpcodes: ReadonlySet<number> = new Set([4, 6, 8, 9, 10, 11, 12, 13, 16, 21, 24, 35, 43, 45]);
+const openFlags = { accessMode: 0o3, exclusive: 0o200, truncate: 0o1000 };
+const setFlags = { mode: 1, uid: 2, gid: 4, size: 8, modified: 32, handle: 64, owner: 512 };
+const allocateFlags = { keepSize: 1, punchHole: 2, zeroRange: 16 };
+const writeHasOwner = 2;
+const renameNoReplace = 1;
+/** The last time that a `Date` can hold. */
+const timeMsMax = 8.64e15;
+const changingOperations: ReadonlySet<Operation> = new Set([
+  ...(["create", "mkdir", "symlink", "unlink", "rmdir", "rename"] as const),
+  ...(["setattr", "write", "fallocate", "flush", "fsync"] as const),
+]);
 const initExtended = 1n << 30n;
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** By opcode. Reading beyond the body throws a RangeError. */
-const parsers: Readonly<Record<number, (body: Buffer, node: number) => Parsed>> = {
+const parsers: Readonly<Record<number, (body: Buffer, header: Buffer) => Parsed>> = {
   1: (body) => ({ op: "lookup", name: nameOf(body) }),
-  2: (body, node) => ({ op: "forget", nodes: [{ node, count: u64(body, 0) }] }),
+  2: (body, header) => ({ op: "forget", nodes: [{ node: u64(header, 16), count: u64(body, 0) }] }),
   3: () => ({ op: "getattr" }),
+  4: parseSetAttributes,
   5: () => ({ op: "readlink" }),
-  14: (body) => ({ op: "open", isForWriting: (body.readUInt32LE(0) & writingFlags) !== 0 }),
+  6: (body, header) => ({ op: "symlink", ...parseCreation(body, 0o777, header), target: secondTextOf(body) }),
+  // MKNOD and LINK: the namespace has no special files and no hard links.
+  8: () => ({ op: "refused", errno: "EPERM" }),
+  9: (body, header) => ({ op: "mkdir", ...parseCreation(body.subarray(8), body.readUInt32LE(0), header) }),
+  10: (body) => ({ op: "unlink", name: nameOf(body) }),
+  11: (body) => ({ op: "rmdir", name: nameOf(body) }),
+  12: (body) => parseRename(u64(body, 0), 0, body.subarray(8)),
+  13: () => ({ op: "refused", errno: "EPERM" }),
+  14: parseOpen,
   15: (body) => ({ op: "read", ...parseRange(body) }),
+  16: parseWrite,
   17: () => ({ op: "statfs" }),
   18: (body) => ({ op: "release", handle: u64(body, 0) }),
-  25: () => ({ op: "flush" }),
+  20: () => ({ op: "fsync" }),
+  25: (body) => ({ op: "flush", handle: u64(body, 0), owner: body.readBigUInt64LE(16) }),
   26: parseInit,
   27: () => ({ op: "opendir" }),
   29: (body) => ({ op: "releasedir", handle: u64(body, 0) }),
+  35: parseCreate,
   36: (body) => ({ op: "interrupt", target: body.readBigUInt64LE(0) }),
   38: () => ({ op: "destroy" }),
   42: parseBatchForget,
+  43: parseAllocate,
   44: (body) => ({ op: "readdirplus", ...parseRange(body) }),
+  45: (body) => parseRename(u64(body, 0), body.readUInt32LE(8), body.subarray(16)),
 };
 
 /** Parses the request at the start of `buffer`. Undefined if it has no complete header. Never throws. */
 export function parseRequest(buffer: Buffer): Request | undefined {
   if (buffer.length < requestHeaderBytes) return undefined;
   const length = buffer.readUInt32LE(0);
-  const node = u64(buffer, 16);
   let parsed: Parsed;
   try {
     if (length < requestHeaderBytes || length > buffer.length) throw new FuseError("EINVAL");
-    const opcode = buffer.readUInt32LE(4);
-    parsed = parsers[opcode]?.(buffer.subarray(requestHeaderBytes, length), node) ?? {
-      op: "refused",
-      errno: changingOpcodes.has(opcode) ? "EROFS" : "ENOSYS",
-    };
+    const parse = parsers[buffer.readUInt32LE(4)];
+    parsed = parse?.(buffer.subarray(requestHeaderBytes, length), buffer) ?? { op: "refused", errno: "ENOSYS" };
   } catch (error) {
     parsed = { op: "refused", errno: error instanceof FuseError ? error.errno : "EINVAL" };
   }
-  return { unique: buffer.readBigUInt64LE(8), node, pid: buffer.readUInt32LE(32), ...parsed };
+  return { unique: buffer.readBigUInt64LE(8), node: u64(buffer, 16), pid: buffer.readUInt32LE(32), ...parsed };
+}
+
+/** Whether the request may change a file or a directory, and so must not run again once it has been answered. */
+export function isChange(request: Request): boolean {
+  return request.op === "open" ? request.isForWriting : changingOperations.has(request.op);
 }
 
 function u64(body: Buffer, at: number): number {
   return body.readUInt32LE(at) + body.readUInt32LE(at + 4) * 2 ** 32;
 }
 
-/** Names in the namespace are UTF-8, so other bytes name nothing. */
-function nameOf(body: Buffer): string {
+/** Names in the namespace are UTF-8, so other bytes name nothing, and cannot be stored (`EILSEQ`). */
+function nameOf(body: Buffer, ifNotUtf8: Errno = "ENOENT"): string {
   const end = body.indexOf(0);
   if (end < 0) throw new FuseError("EINVAL");
   try {
     return utf8.decode(body.subarray(0, end));
   } catch {
-    throw new FuseError("ENOENT");
+    throw new FuseError(ifNotUtf8);
   }
 }
 
@@ -143,6 +202,65 @@ function parseRange(body: Buffer): Range {
   const lengthBytes = body.readUInt32LE(16);
   if (lengthBytes > transferBytesMax) throw new FuseError("EINVAL");
   return { handle: u64(body, 0), position: u64(body, 8), lengthBytes };
+}
+
+function secondTextOf(texts: Buffer): string {
+  return nameOf(texts.subarray(texts.indexOf(0) + 1), "EILSEQ");
+}
+
+function parseOpen(body: Buffer): Parsed {
+  const flags = body.readUInt32LE(0);
+  const truncates = (flags & openFlags.truncate) !== 0;
+  return { op: "open", isForWriting: truncates || (flags & openFlags.accessMode) !== 0, truncates };
+}
+
+function parseCreation(name: Buffer, mode: number, header: Buffer): Creation {
+  const [uid, gid] = [header.readUInt32LE(24), header.readUInt32LE(28)];
+  return { name: nameOf(name, "EILSEQ"), mode: mode & 0o7777, uid, gid };
+}
+
+function parseCreate(body: Buffer, header: Buffer): Parsed {
+  const isExclusive = (body.readUInt32LE(0) & openFlags.exclusive) !== 0;
+  return { op: "create", isExclusive, ...parseCreation(body.subarray(16), body.readUInt32LE(4), header) };
+}
+
+function parseRename(toParent: number, flags: number, names: Buffer): Parsed {
+  // RENAME_EXCHANGE and RENAME_WHITEOUT.
+  if ((flags & ~renameNoReplace) !== 0) throw new FuseError("EINVAL");
+  return { op: "rename", name: nameOf(names), toParent, toName: secondTextOf(names), replaces: flags === 0 };
+}
+
+function parseSetAttributes(body: Buffer): Parsed {
+  const has = (flag: number): boolean => (body.readUInt32LE(0) & flag) !== 0;
+  const modifiedMs = Number(body.readBigInt64LE(40)) * 1000 + Math.floor(body.readUInt32LE(60) / 1e6);
+  const changes = {
+    ...(has(setFlags.mode) && { mode: body.readUInt32LE(68) & 0o7777 }),
+    ...(has(setFlags.uid) && { uid: body.readUInt32LE(76) }),
+    ...(has(setFlags.gid) && { gid: body.readUInt32LE(80) }),
+    ...(has(setFlags.modified) && { modifiedMs: Math.min(Math.max(0, modifiedMs), timeMsMax) }),
+  };
+  return {
+    op: "setattr",
+    changes,
+    sizeBytes: has(setFlags.size) ? u64(body, 16) : undefined,
+    handle: has(setFlags.handle) ? u64(body, 8) : undefined,
+    owner: has(setFlags.owner) ? body.readBigUInt64LE(24) : undefined,
+  };
+}
+
+function parseWrite(body: Buffer): Parsed {
+  const { handle, position, lengthBytes } = parseRange(body);
+  if (body.length < 40 + lengthBytes) throw new FuseError("EINVAL");
+  const owner = (body.readUInt32LE(20) & writeHasOwner) === 0 ? undefined : body.readBigUInt64LE(24);
+  return { op: "write", handle, position, bytes: body.subarray(40, 40 + lengthBytes), owner };
+}
+
+function parseAllocate(body: Buffer): Parsed {
+  const { keepSize, punchHole, zeroRange } = allocateFlags;
+  const mode = body.readUInt32LE(24);
+  if ((mode & ~(keepSize | punchHole | zeroRange)) !== 0) throw new FuseError("EOPNOTSUPP");
+  const range = { handle: u64(body, 0), position: u64(body, 8), lengthBytes: u64(body, 16) };
+  return { op: "fallocate", ...range, keepsSize: (mode & keepSize) !== 0, zeroes: (mode & ~keepSize) !== 0 };
 }
 
 function parseInit(body: Buffer): Parsed {

@@ -13,6 +13,8 @@ export type Attributes = {
   readonly modifiedMs: number;
   readonly uid: number;
   readonly gid: number;
+  /** It has no name any more. */
+  readonly isRemoved?: boolean;
 };
 
 /** A name's node. The kernel may use name and attributes for `validMs` without asking again. */
@@ -22,10 +24,17 @@ export type NodeEntry = { readonly node: number; readonly attributes: Attributes
 export type OpenMode = {
   readonly handle: number;
   readonly backingId: number | undefined;
+  /** Set for a handle that can write. `direct` bypasses the page cache. */
+  readonly writes?: "direct" | "cached";
 };
 
 /** The outcome of INIT, which holds for the life of a mount. */
-export type Negotiated = { readonly minor: number; readonly passthrough: boolean };
+export type Negotiated = {
+  readonly minor: number;
+  readonly passthrough: boolean;
+  /** Since Linux 6.6, a handle that bypasses the page cache can be mapped, and keeps that cache coherent. */
+  readonly directWrites?: true;
+};
 
 export const replyHeaderBytes = 16;
 export const protocolMinorMin = 31;
@@ -41,9 +50,10 @@ const initFlags = {
   maxPages: 1n << 22n,
   extended: 1n << 30n,
 };
+const writeFlags = { atomicTruncate: 1n << 3n, bigWrites: 1n << 5n, mapDirectHandles: 1n << 36n };
 const passthroughFlag = 1n << 37n;
 /** With `noFlush`, closing a file does not wait for the server. */
-const openFlags = { keepCache: 1 << 1, noFlush: 1 << 5, passthrough: 1 << 7 };
+const openFlags = { directIo: 1, keepCache: 1 << 1, noFlush: 1 << 5, passthrough: 1 << 7 };
 
 export function emptyReply(bodyBytes = 0): Buffer {
   return Buffer.allocUnsafe(replyHeaderBytes + bodyBytes).fill(0);
@@ -64,10 +74,11 @@ export function bytesReply(bytes: Uint8Array): Buffer {
 
 export function initReply(
   request: Request<"init">,
-  { wantsPassthrough, pageBytes }: { readonly wantsPassthrough: boolean; readonly pageBytes: number },
+  mount: { readonly wantsPassthrough: boolean; readonly isWritable?: boolean; readonly pageBytes: number },
 ): Negotiated & { readonly reply: Buffer } {
-  const wanted = Object.values(initFlags).reduce((all, flag) => all | flag, wantsPassthrough ? passthroughFlag : 0n);
-  const flags = request.flags & wanted;
+  const { wantsPassthrough, isWritable = false, pageBytes } = mount;
+  const wanted = Object.values({ ...initFlags, ...(isWritable && writeFlags) });
+  const flags = request.flags & wanted.reduce((all, flag) => all | flag, wantsPassthrough ? passthroughFlag : 0n);
   const passthrough = (flags & passthroughFlag) !== 0n;
   const minor = Math.min(request.minor, protocolMinor);
   const reply = emptyReply(64);
@@ -81,14 +92,14 @@ export function initReply(
   body.writeUInt16LE(0xffff, 16);
   body.writeUInt16LE(0xffff, 18);
   // The largest write, which the buffer of every request must have room for.
-  body.writeUInt32LE(4096, 20);
+  body.writeUInt32LE(isWritable ? transferBytesMax : 4096, 20);
   // Times have a granularity of milliseconds.
   body.writeUInt32LE(1_000_000, 24);
   body.writeUInt16LE(transferBytesMax / pageBytes, 28);
   body.writeUInt32LE(Number(flags >> 32n), 32);
   // With a stacking depth of 2, the mount could not be the lower directory of an overlay.
   if (passthrough) body.writeUInt32LE(1, 36);
-  return { reply, minor, passthrough };
+  return { reply, minor, passthrough, ...((flags & writeFlags.mapDirectHandles) !== 0n && { directWrites: true }) };
 }
 
 export function entryReply(entry: NodeEntry): Buffer {
@@ -104,13 +115,23 @@ export function attributesReply({ attributes, validMs }: Omit<NodeEntry, "node">
   return reply;
 }
 
-export function openReply({ handle, backingId }: OpenMode): Buffer {
+export function openReply({ handle, backingId, writes }: OpenMode): Buffer {
   const reply = emptyReply(16);
   put64(reply, replyHeaderBytes, handle);
-  // Never FOPEN_DIRECT_IO, with which shared mappings fail.
   const way = backingId === undefined ? openFlags.keepCache : openFlags.passthrough;
-  reply.writeUInt32LE(way | openFlags.noFlush, replyHeaderBytes + 8);
+  const use = writes === undefined ? openFlags.noFlush : writes === "direct" ? openFlags.directIo : 0;
+  reply.writeUInt32LE(way | use, replyHeaderBytes + 8);
   reply.writeInt32LE(backingId ?? 0, replyHeaderBytes + 12);
+  return reply;
+}
+
+export function createReply(entry: NodeEntry, mode: OpenMode): Buffer {
+  return Buffer.concat([entryReply(entry), openReply(mode).subarray(replyHeaderBytes)]);
+}
+
+export function writeReply(writtenBytes: number): Buffer {
+  const reply = emptyReply(8);
+  reply.writeUInt32LE(writtenBytes, replyHeaderBytes);
   return reply;
 }
 
@@ -206,7 +227,7 @@ function putAttributes(reply: Buffer, at: number, attributes: Attributes): void 
   for (let i = 0; i < 3; i++) putTime(reply, at + 24 + 8 * i, at + 48 + 4 * i, attributes.modifiedMs);
   reply.writeUInt32LE(typeBits[kind] | (attributes.mode & 0o7777), at + 60);
   // One link, also for a directory: tools such as find then do not infer the number of its subdirectories.
-  reply.writeUInt32LE(1, at + 64);
+  reply.writeUInt32LE(attributes.isRemoved === true ? 0 : 1, at + 64);
   reply.writeUInt32LE(attributes.uid, at + 68);
   reply.writeUInt32LE(attributes.gid, at + 72);
   // Programs size their buffers by this.

@@ -3,6 +3,7 @@
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
@@ -12,17 +13,21 @@ import type { PendingRead, ReadWaits } from "../../io/read-waits.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
 import { Contents } from "./contents.ts";
 import { retrying } from "./failures.ts";
-import { FileSystem } from "./file-system.ts";
+import { FileSystem, type FileSystemParts } from "./file-system.ts";
 import { Holds } from "./holds.ts";
 import type { LocalCache } from "./local-cache.ts";
 import type { ChannelToKeeper, MountCredentials, ServerStatus } from "./messages.ts";
 import type { FuseMetrics } from "./metrics.ts";
-import { type MountRecord, RequestSlots, StateTables } from "./mount-state.ts";
+import { type MountRecord, StateTables } from "./mount-state.ts";
 import { NamespaceTree } from "./namespace-tree.ts";
+import { Nodes } from "./nodes.ts";
 import { Prefetcher } from "./prefetcher.ts";
+import { RequestSlots } from "./request-slots.ts";
 import { Session } from "./session.ts";
 import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
 import { VersionedTree } from "./versioned-tree.ts";
+import type { ClaimedSpools, SpoolRoot } from "./write/spool-root.ts";
+import { WritableFileSystem } from "./write/writable-file-system.ts";
 
 /** What all mounts of a server share. */
 export type ServerParts = {
@@ -47,6 +52,7 @@ type MountParts = ServerParts &
     readonly memory: LockedMemory;
     readonly metrics: FuseMetrics;
     readonly credentials: MountCredentials;
+    readonly spoolRoot: SpoolRoot;
     readonly onEnded: () => void;
   };
 
@@ -70,6 +76,8 @@ export class ServedMount {
   #serving:
     | { readonly fileSystem: FileSystem; readonly session: Session; readonly prefetcher?: Prefetcher }
     | undefined;
+  #writing: { readonly fileSystem: WritableFileSystem; readonly spools: ClaimedSpools } | undefined;
+  #starting: Promise<void> | undefined;
   #keeper: ChannelToKeeper | undefined;
   #expiries = 0;
 
@@ -87,7 +95,11 @@ export class ServedMount {
   }
 
   /** Needs the masters only the first time that a commit is served. */
-  async start(): Promise<void> {
+  start(): Promise<void> {
+    return (this.#starting = this.#start());
+  }
+
+  async #start(): Promise<void> {
     const { record, clock, logger, metrics, linux, cache, worker, device, memory, onEnded } = this.#parts;
     const { view, options } = record;
     const [access, holds, state] = [this.#access, this.#holds, this.#state];
@@ -113,11 +125,14 @@ export class ServedMount {
     });
     const space = () => cache?.space() ?? unknownSpace;
     const expire = (parent: number, name: string): void => this.#expire(parent, name);
-    const fileSystem = new FileSystem({ state, tree, contents, clock, metrics, options, space, expire });
+    const nodes = new Nodes(state, clock.wallMs());
+    const reading = { state, nodes, tree, contents, clock, metrics, options, space, expire };
+    const writable = options.writable === true ? await this.#resumeWriting(reading) : undefined;
+    const fileSystem = writable?.reads ?? new FileSystem(reading);
     const session = new Session({
       device,
       slots: new RequestSlots(memory),
-      operations: fileSystem,
+      operations: writable ?? fileSystem,
       clock,
       logger,
       metrics,
@@ -128,7 +143,9 @@ export class ServedMount {
     });
     this.#serving = { fileSystem, session, ...(prefetcher && { prefetcher }) };
     fileSystem.files.closeUnusedBackings();
+    if (this.#closing.signal.aborted) return;
     session.start();
+    writable?.drafts.publishClosed();
     if (view.kind === "tree") void this.#followChanges(fileSystem);
   }
 
@@ -143,30 +160,37 @@ export class ServedMount {
     const { worker, cache, version } = this.#parts;
     const { fileSystem, session } = this.#serving ?? {};
     const slowest = session?.slowest();
+    const { passthrough = 0, cached = 0 } = fileSystem?.files.counts ?? {};
+    const { handles = 0, unpublished } = this.#writing?.fileSystem.drafts.counts ?? {};
     return {
       ...(cache === undefined || worker === undefined ? {} : { worker }),
       pid: process.pid,
       version,
-      openFiles: fileSystem?.files.counts ?? { passthrough: 0, cached: 0 },
+      openFiles: { passthrough, cached: cached + handles },
+      ...(unpublished && { unpublished }),
       waitingRequests: session?.waitingCount ?? 0,
       ...(slowest === undefined ? {} : { slowest }),
       problems: session?.problems ?? [],
     };
   }
 
-  /** Leaves the mount to the next server, if a keeper still holds it. */
-  async close(): Promise<void> {
+  /** Leaves the mount to the next server. If it has ended, its closed files are published first, until `signal` fires. */
+  async close({ isAborted, signal }: { readonly isAborted: boolean; readonly signal: AbortSignal }): Promise<void> {
     const { memory, device, file } = this.#parts;
     this.#closing.abort();
     // Ends the calls that wait for the keeper.
     this.#keeper?.close();
+    if (this.record.options.writable === true) await this.#starting?.catch(() => {});
     await this.#serving?.session.stop();
+    const hasEnded = isAborted || device.hasEnded;
+    // An abort takes effect only when the device is closed.
+    device.close();
+    await this.#stopWriting(hasEnded, signal);
     await this.#serving?.prefetcher?.close();
     this.#holds?.close();
     this.#serving?.fileSystem.files.stop();
     this.#state.close();
     memory.unlock();
-    device.close();
     file.close();
   }
 
@@ -175,6 +199,32 @@ export class ServedMount {
     const read = this.#parts.waits?.begin("fuse", { remote, pod: this.credentials.pod });
     if (read !== undefined) read.path = view.path;
     return read;
+  }
+
+  async #resumeWriting(reading: FileSystemParts): Promise<WritableFileSystem> {
+    const { record, spoolRoot, metrics } = this.#parts;
+    const { id: mountId, view, options, kernel } = record;
+    const spools = await spoolRoot.claim(mountId);
+    const fileSystem = new WritableFileSystem({
+      ...reading,
+      ...{ mountId, options, metrics, spools, root: view.path, access: this.#access },
+      directWrites: kernel.directWrites === true,
+      report: (problem) => this.#serving?.session.report(problem),
+    });
+    this.#writing = { fileSystem, spools };
+    await fileSystem.drafts.resume();
+    return fileSystem;
+  }
+
+  async #stopWriting(hasEnded: boolean, signal: AbortSignal): Promise<void> {
+    if (this.#writing === undefined) return;
+    const { fileSystem, spools } = this.#writing;
+    const { logger } = this.#parts;
+    if (hasEnded) await untilAborted(fileSystem.drafts.settled(), signal).catch(() => {});
+    const { files, bytes } = fileSystem.drafts.counts.unpublished;
+    if (hasEnded && files > 0) logger.error("a FUSE mount has ended with unpublished files", { files, bytes });
+    await fileSystem.stop();
+    await spools.release(hasEnded).catch((error: unknown) => logger.warn("failed to remove a spool", { error }));
   }
 
   async #makeTree(): Promise<Tree> {

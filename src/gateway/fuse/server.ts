@@ -12,19 +12,27 @@ import { type FuseGauges, FuseMetrics } from "./metrics.ts";
 import { decodeHeader, headerBytes, type MountView } from "./mount-state.ts";
 import { ServedMount, type ServerParts } from "./served-mount.ts";
 import { versionedTreeLimits } from "./versioned-tree.ts";
+import type { SpoolDirectory } from "./write/spool.ts";
+import { SpoolRoot } from "./write/spool-root.ts";
 
 export type FuseServerParts = ServerParts & {
   readonly metrics: Metrics;
   /** The worker's cache directories, with links resolved. */
   readonly directories: readonly string[];
+  /** Where writable mounts keep files until they are published. */
+  readonly spools: SpoolDirectory;
 };
 
 /** FUSE mounts that one worker serves. */
 const mountsMax = 1024;
+/** How long a server that stops goes on publishing the closed files of a mount that has ended. */
+const lastPublishesMs = 20_000;
 
 export class FuseServer {
   readonly #parts: FuseServerParts;
   readonly #metrics: FuseMetrics;
+  readonly #spoolRoot: SpoolRoot;
+  readonly #stopped = new AbortController();
   /** By the id of their record. */
   readonly #mounts = new Map<string, ServedMount>();
   readonly #channels = new Set<ChannelToKeeper>();
@@ -33,6 +41,7 @@ export class FuseServer {
   constructor(parts: FuseServerParts) {
     this.#parts = parts;
     this.#metrics = new FuseMetrics(parts.metrics, () => this.#gauges());
+    this.#spoolRoot = new SpoolRoot(parts.spools, parts);
   }
 
   /** Takes ownership of a socket to a keeper. */
@@ -62,7 +71,7 @@ export class FuseServer {
       },
       status: () => ({ value: mount().status() }),
       detach: () => {
-        this.#detach(mount());
+        this.#detach(mount(), true);
         return { value: null };
       },
     });
@@ -71,7 +80,10 @@ export class FuseServer {
   async close(): Promise<void> {
     for (const channel of this.#channels) channel.close();
     for (const mount of this.#mounts.values()) this.#detach(mount);
+    this.#spoolRoot.close();
+    const timer = this.#parts.clock.timer(lastPublishesMs, () => this.#stopped.abort());
     await Promise.all(this.#closing);
+    timer.clear();
   }
 
   async #prepare(request: ServerMethods["prepare"]["takes"]): Promise<MountView> {
@@ -85,7 +97,12 @@ export class FuseServer {
     const { kind, path: named, target } = await caller.client.stat(model.path);
     if (kind !== "directory") throw new HeadpondError("not-a-directory", `${named} is a file: mount its directory`);
     await this.#refuseLoops(request.directory);
-    let isModel = !live && (model.source === "hub" || model.revision !== undefined || target !== undefined);
+    const isRevision = model.source === "hub" || model.revision !== undefined || target !== undefined;
+    if (isRevision && request.writable === true) {
+      const remedy = "mount it without -o rw, or mount a directory of the namespace";
+      throw new HeadpondError("read-only", `${source} names a revision of a model, which cannot be changed: ${remedy}`);
+    }
+    let isModel = !live && isRevision;
     if (!isModel && !live) {
       for await (const row of caller.client.list(named, { limit: versionedTreeLimits.markerEntriesMax })) {
         isModel ||= row.kind === "file" && marksModel(baseName(row.path));
@@ -142,7 +159,7 @@ export class FuseServer {
       if (memory === undefined) throw new HeadpondError("unavailable", "the mount's previous server is still running");
       const device = new LinuxFuseDevice(linux, descriptors[0] ?? -1);
       const parts = { ...this.#parts, metrics: this.#metrics, record, credentials, device, file, memory };
-      mount = new ServedMount({ ...parts, onEnded: () => this.#detach(mount) });
+      mount = new ServedMount({ ...parts, spoolRoot: this.#spoolRoot, onEnded: () => this.#detach(mount) });
     } catch (error) {
       memory?.unlock();
       closeAll(descriptors);
@@ -161,23 +178,26 @@ export class FuseServer {
     return mount;
   }
 
-  #detach(mount: ServedMount): void {
+  /** `isAborted`: the keeper is about to end the connection. */
+  #detach(mount: ServedMount, isAborted = false): void {
     if (this.#mounts.get(mount.record.id) !== mount) return;
     this.#mounts.delete(mount.record.id);
     const closing = mount
-      .close()
+      .close({ isAborted, signal: this.#stopped.signal })
       .catch((error: unknown) => this.#parts.logger.error("failed to close a FUSE mount", { error }))
       .finally(() => this.#closing.delete(closing));
     this.#closing.add(closing);
   }
 
   #gauges(): FuseGauges {
-    let [waitingRequests, openFiles] = [0, 0];
+    let [waitingRequests, openFiles, unpublishedFiles, unpublishedBytes] = [0, 0, 0, 0];
     for (const mount of this.#mounts.values()) {
       const status = mount.status();
       waitingRequests += status.waitingRequests;
       openFiles += status.openFiles.passthrough + status.openFiles.cached;
+      unpublishedFiles += status.unpublished?.files ?? 0;
+      unpublishedBytes += status.unpublished?.bytes ?? 0;
     }
-    return { mounts: this.#mounts.size, waitingRequests, openFiles };
+    return { mounts: this.#mounts.size, waitingRequests, openFiles, unpublishedFiles, unpublishedBytes };
   }
 }

@@ -1,7 +1,8 @@
 /**
  * Serves one FUSE connection: reads requests into shared memory, runs their handlers, and replies. A request stays in
  * its slot until its reply is written, so the next server runs whatever this one leaves unanswered. A request may
- * therefore run twice; the kernel takes the first reply, and the second run is undone.
+ * therefore run twice; the kernel takes the first reply, and the second run is undone. A change cannot be undone, so its
+ * reply is stored before it is written: a change runs again only while its caller is still waiting.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -14,9 +15,9 @@ import type { Logger } from "../../io/logger.ts";
 import type { PendingRead } from "../../io/read-waits.ts";
 import { errnoFor, retrying } from "./failures.ts";
 import type { FuseMetrics } from "./metrics.ts";
-import type { RequestSlots } from "./mount-state.ts";
-import { type Errno, FuseError, type Operation, parseRequest, type Request } from "./protocol.ts";
+import { type Errno, FuseError, isChange, type Operation, parseRequest, type Request } from "./protocol.ts";
 import { emptyReply, seal } from "./replies.ts";
+import type { RequestSlots } from "./request-slots.ts";
 
 /** A reply, with what to do once it is written. */
 export type Answer = {
@@ -30,6 +31,8 @@ export type CallContext = {
   readonly signal: AbortSignal;
   /** An earlier server has read this request, and may have executed it in part or in full. */
   readonly isReplay: boolean;
+  /** The server is stopping, and the next one will run the request again. */
+  readonly isStopping: boolean;
   /** Repeats an idempotent step through outages, for the mount's timeout. `needs`: the byte that it reads. */
   retrying<T>(step: () => Promise<T>, needs?: { readonly file: FileDescriptor; readonly position: number }): Promise<T>;
 };
@@ -43,7 +46,8 @@ export type Handlers = {
 };
 
 export type Operations = {
-  readonly handlers: Handlers;
+  /** A request without a handler fails with `EROFS`. */
+  readonly handlers: Partial<Handlers>;
   forget(node: number, count: number): void;
   /** For messages. */
   pathOf(node: number): string | undefined;
@@ -90,7 +94,10 @@ export const sessionLimits = {
 } as const;
 
 /** Outcomes that are part of normal use. */
-const ordinary: ReadonlySet<Errno> = new Set(["ENOENT", "ENOTDIR", "EISDIR", "ESTALE", "EINTR", "ENOSYS", "EROFS"]);
+const ordinary: ReadonlySet<Errno> = new Set([
+  ...(["ENOENT", "ENOTDIR", "EISDIR", "EEXIST", "ENOTEMPTY", "EXDEV", "ESTALE", "EINTR"] as const),
+  ...(["ENOSYS", "EOPNOTSUPP"] as const),
+]);
 const stopping = new HeadpondError("cancelled", "the server of the mount is stopping");
 
 class Call implements CallContext {
@@ -116,6 +123,10 @@ class Call implements CallContext {
   /** Created on demand: it costs more than the rest of a cached read. */
   get signal(): AbortSignal {
     return (this.#aborter ??= new AbortController()).signal;
+  }
+
+  get isStopping(): boolean {
+    return this.#aborter?.signal.reason === stopping;
   }
 
   abort(reason: unknown): void {
@@ -163,9 +174,15 @@ export class Session {
 
   /** Runs the requests that earlier servers left, in the kernel's order, and then new ones. */
   start(): void {
-    const { slots } = this.#parts;
-    const uniqueOf = (slot: number): bigint => slots.buffer(slot).readBigUInt64LE(8);
-    for (const slot of slots.inherited.toSorted((a, b) => Number(uniqueOf(a) - uniqueOf(b)))) this.#begin(slot, true);
+    const { slots, device } = this.#parts;
+    for (const slot of slots.inherited) {
+      const kept = slots.keptReply(slot);
+      if (kept === undefined) this.#begin(slot, true);
+      else {
+        device.write(kept);
+        slots.release(slot);
+      }
+    }
     this.#listen();
   }
 
@@ -191,7 +208,8 @@ export class Session {
     if (this.#running > 0) await new Promise<void>((resolve) => (this.#onIdle = resolve));
   }
 
-  #report(problem: Omit<Problem, "timeMs">): void {
+  /** Logs an error, and shows it in `fuse status`. */
+  report(problem: Omit<Problem, "timeMs">): void {
     const last = this.problems.at(-1);
     if (last?.path === problem.path && last.message === problem.message) this.problems.pop();
     else this.#parts.logger.warn("a call to a FUSE mount failed", problem);
@@ -211,12 +229,10 @@ export class Session {
   #readRequests(): void {
     const { device, slots } = this.#parts;
     for (let count = 0; count < sessionLimits.batchMax && !this.#isStopped; count++) {
-      const slot = slots.take();
-      if (slot === undefined) return this.#pause();
-      const length = device.read(slots.buffer(slot));
-      if (length === "ended" || length === 0) {
-        slots.release(slot);
-        if (length === 0) return;
+      const slot = slots.receive(device);
+      if (slot === "none") return;
+      if (slot === "full") return this.#pause();
+      if (slot === "ended") {
         this.#pause();
         return this.#parts.onEnded();
       }
@@ -256,7 +272,9 @@ export class Session {
   #handle(request: Request, call: Call): Result | Promise<Result> {
     if (request.op === "destroy") return emptyReply();
     if (request.op === "refused") throw new FuseError(request.errno);
-    return this.#parts.operations.handlers[request.op as Handled](request as never, call);
+    const handler = this.#parts.operations.handlers[request.op as Handled];
+    if (handler === undefined) throw new FuseError("EROFS");
+    return handler(request as never, call);
   }
 
   #answer(call: Call, result: Result, error?: Errno): void {
@@ -272,6 +290,7 @@ export class Session {
       this.#listen();
     };
     seal(reply, unique, error);
+    if (isChange(call.request)) slots.keepReply(call.slot, reply);
     if (reply.length <= sessionLimits.inlineBytesMax) finish(device.write(reply));
     else this.#track(device.writeAsync(reply).then(finish));
   }
@@ -281,7 +300,7 @@ export class Session {
     if (this.#isStopped || !this.#calls.has(call.request.unique)) return;
     const errno = errnoFor(error);
     const isOrdinary = ordinary.has(errno) && (call.request.op !== "read" || errno === "EINTR");
-    if (!isOrdinary) this.#report(this.#describe(call, error));
+    if (!isOrdinary) this.report(this.#describe(call, error));
     this.#answer(call, emptyReply(), isOrdinary || call.request.op !== "read" ? errno : "EIO");
   }
 
@@ -299,7 +318,8 @@ export class Session {
     const nowMs = clock.monotonicMs();
     for (const call of this.#calls.values()) {
       if (nowMs - call.startMs >= sessionLimits.slowMs) this.#logSlow(call, nowMs);
-      if (nowMs - call.startMs >= timeoutMs) {
+      // A change may be an upload that takes longer. Each of its steps has the timeout.
+      if (nowMs - call.startMs >= timeoutMs && !isChange(call.request)) {
         const cause = call.cause === undefined ? "" : `: ${toHeadpondError(call.cause).message}`;
         this.#abandon(
           call,
@@ -311,19 +331,21 @@ export class Session {
   }
 
   /**
-   * The kernel sends INTERRUPT for every signal, and only once. EINTR would turn a page fault into SIGBUS, so a read is
-   * abandoned only for a dying thread. Other calls are abandoned if they stay slow.
+   * The kernel sends INTERRUPT for every signal, and only once. EINTR would turn a page fault into SIGBUS, and programs do
+   * not repeat a close, so reads and changes are abandoned only for a dying thread. Other calls are abandoned if they stay slow.
    */
   async #considerInterrupt(call: Call, nowMs: number): Promise<void> {
     const { op, pid } = call.request;
     const isOverdue = nowMs - (call.interruptedMs ?? nowMs) >= sessionLimits.slowMs;
     const thread = await this.#parts.describeThread(pid).catch(() => ({ isDying: false }));
-    const isGivenUp = thread?.isDying === true || (isOverdue && (op !== "read" || thread === undefined));
+    const mayFail = !isChange(call.request) && (op !== "read" || thread === undefined);
+    const isGivenUp = thread?.isDying === true || (isOverdue && mayFail);
     if (isGivenUp) this.#abandon(call, new FuseError("EINTR"));
   }
 
   #abandon(call: Call, error: FuseError): void {
-    this.#fail(call, error);
+    // The handler of a change may be using the slot, so it ends the call itself.
+    if (!isChange(call.request)) this.#fail(call, error);
     call.abort(error);
   }
 

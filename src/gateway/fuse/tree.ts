@@ -9,8 +9,11 @@ import { xxh64 } from "../../io/hash/hash.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { Attributes } from "./replies.ts";
 
-/** A file, directory or link. All belong to the mount's owner. */
-export type Entry = Omit<Attributes, "uid" | "gid"> & {
+/** A file, directory or link. */
+export type Entry = Omit<Attributes, "uid" | "gid" | "isRemoved"> & {
+  /** Set if the namespace has recorded a numeric owner or group. Only writable mounts show them. */
+  readonly uid?: number;
+  readonly gid?: number;
   /** Files only: equal for equal bytes. It is the id of the descriptor, or the text, that `open` returns. */
   readonly content?: string;
   /** The path will never name anything else, so the kernel may cache it for good. */

@@ -1,4 +1,4 @@
-/** Attaches and detaches read-only FUSE file systems: with mount(2) where that is permitted, else through `fusermount3`. */
+/** Attaches and detaches FUSE file systems: with mount(2) where that is permitted, else through `fusermount3`. */
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,6 +12,7 @@ import { errnoName, type Linux } from "./linux.ts";
 export type MountRequest = {
   readonly directory: string;
   readonly source: string;
+  readonly isWritable: boolean;
   /** Default: only with mount(2). */
   readonly allowsOthers: boolean | undefined;
 };
@@ -19,8 +20,9 @@ export type MountRequest = {
 export const fileSystemType = "fuse.headpond";
 
 const { EPERM, EBUSY } = constants.errno;
-/** MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOATIME. */
-const mountFlags = 1 | 2 | 4 | 1024;
+const readOnlyFlag = 1;
+/** MS_NOSUID | MS_NODEV | MS_NOATIME. */
+const mountFlags = 2 | 4 | 1024;
 /** MNT_FORCE, which aborts the connection, and MNT_DETACH. */
 const forceFlags = 1 | 2;
 const noFollow = 8;
@@ -30,11 +32,11 @@ export async function attachFileSystem(
   linux: Linux,
   request: MountRequest,
 ): Promise<{ readonly descriptor: number; readonly method: "mount" | "fusermount3" }> {
-  const { directory, source, allowsOthers } = request;
+  const { directory, source, isWritable, allowsOthers } = request;
   const descriptor = openDevice();
   const owner = `user_id=${process.getuid?.()},group_id=${process.getgid?.()}`;
   const data = `fd=${descriptor},rootmode=40000,${owner},default_permissions${allowsOthers === false ? "" : ",allow_other"}`;
-  const result = linux.mount(source, directory, fileSystemType, mountFlags, data);
+  const result = linux.mount(source, directory, fileSystemType, mountFlags | (isWritable ? 0 : readOnlyFlag), data);
   if (result === 0) return { descriptor, method: "mount" };
   fs.closeSync(descriptor);
   if (result === -EPERM) return { descriptor: await attachByHelper(linux, request), method: "fusermount3" };
@@ -104,7 +106,8 @@ function openDevice(): number {
 /** `fusermount3` mounts, and sends the descriptor through the socket that `_FUSE_COMMFD` names. */
 async function attachByHelper(linux: Linux, request: MountRequest): Promise<number> {
   const options = [
-    "ro,noatime,default_permissions,subtype=headpond",
+    request.isWritable ? "rw" : "ro",
+    "noatime,default_permissions,subtype=headpond",
     `fsname=${request.source.replaceAll(/[\\,]/g, "\\$&")}`,
     ...(request.allowsOthers === true ? ["allow_other"] : []),
   ];

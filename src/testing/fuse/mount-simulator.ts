@@ -11,10 +11,12 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { FileSystem } from "../../gateway/fuse/file-system.ts";
-import { RequestSlots, type StateLayout, StateTables, stateBytes } from "../../gateway/fuse/mount-state.ts";
+import { type StateLayout, StateTables, stateBytes } from "../../gateway/fuse/mount-state.ts";
+import { Nodes } from "../../gateway/fuse/nodes.ts";
 import type { ContentSource } from "../../gateway/fuse/open-files.ts";
 import { errno } from "../../gateway/fuse/protocol.ts";
 import { bytesReply } from "../../gateway/fuse/replies.ts";
+import { RequestSlots } from "../../gateway/fuse/request-slots.ts";
 import { Session } from "../../gateway/fuse/session.ts";
 import type { Entry, Tree } from "../../gateway/fuse/tree.ts";
 import type { SharedMemory } from "../../io/fuse/memory-file.ts";
@@ -30,7 +32,12 @@ export type MountFaults = {
 };
 
 /** Small, so that slots run out and the log is compacted. */
-export const smallLayout: StateLayout = { requestsMax: 4, logBytesMax: 128 * KiB, growthBytesMin: 2 * KiB };
+export const smallLayout: StateLayout = {
+  requestsMax: 4,
+  largeWritesMax: 0,
+  logBytesMax: 128 * KiB,
+  growthBytesMin: 2 * KiB,
+};
 
 const [processCount, callsPerProcess, stepsMax] = [6, 12, 20_000];
 const lastingNames = Array.from({ length: 9 }, (_, i) => `file-${i}`);
@@ -154,8 +161,9 @@ class MountSimulation {
       return !isDead;
     });
     const held = new Set<object>();
+    const state = new StateTables(memory, smallLayout);
     const fileSystem = new FileSystem({
-      ...{ clock, state: new StateTables(memory, smallLayout), pageEntries: 4 },
+      ...{ clock, state, nodes: new Nodes(state, 0), pageEntries: 4 },
       tree: this.#tree(),
       contents: this.#contents(held, () => isDead),
       metrics: { opened: () => {} },

@@ -7,15 +7,28 @@ export const opcodes = {
   lookup: 1,
   forget: 2,
   getattr: 3,
+  setattr: 4,
+  symlink: 6,
+  mkdir: 9,
+  unlink: 10,
+  rmdir: 11,
+  rename: 12,
+  link: 13,
   open: 14,
   read: 15,
+  write: 16,
   release: 18,
+  fsync: 20,
+  flush: 25,
   init: 26,
   opendir: 27,
   releasedir: 29,
+  create: 35,
   interrupt: 36,
   batchForget: 42,
+  fallocate: 43,
   readdirplus: 44,
+  rename2: 45,
 } as const;
 
 /** A positive error number, or the reply's body. */
@@ -37,6 +50,24 @@ export function encodeRequest(opcode: number, unique: bigint, node: number, body
 /** Most arguments are a sequence of 64-bit numbers. */
 export function words(...values: readonly (number | bigint)[]): Buffer {
   return Buffer.from(BigUint64Array.from(values, BigInt).buffer);
+}
+
+/** Terminated names, one after the other. */
+export function texts(...values: readonly string[]): Buffer {
+  return Buffer.from(values.map((value) => `${value}\0`).join(""));
+}
+
+/** Two 32-bit numbers as one word. */
+export function pair(low: number, high: number): bigint {
+  return BigInt(low) | (BigInt(high) << 32n);
+}
+
+/** Without an owner, it is a write from the page cache. */
+export function writeBody(handle: number, position: number, bytes: Uint8Array, owner?: bigint): Buffer {
+  return Buffer.concat([
+    words(handle, position, pair(bytes.length, owner === undefined ? 0 : 2), owner ?? 0, 0),
+    bytes,
+  ]);
 }
 
 export class SimKernel {

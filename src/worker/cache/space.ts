@@ -74,6 +74,12 @@ export class CacheSpace {
     return bytes;
   }
 
+  unevictableBytesIn(directory: CacheDirectory): number {
+    return (
+      unevictableBytes(this.#candidates((file) => file.directory === directory)) + this.#deps.stagedBytes(directory)
+    );
+  }
+
   /** Returns a directory with `needed` bytes free, evicting if necessary. Throws `no-space`. */
   async makeSpace(path: string, needed: number): Promise<CacheDirectory> {
     const healthy = this.#deps.directories.filter(

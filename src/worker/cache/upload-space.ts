@@ -1,6 +1,6 @@
 /**
- * Cache space for the parts of the S3 gateway's multipart uploads. The gateway writes its own files below the first
- * cache directory. Their bytes count against that directory's capacity, and cannot be evicted.
+ * Cache space for the parts of the S3 gateway's multipart uploads, and for the spools of FUSE mounts. These gateways
+ * write their own files below the first cache directory. Their bytes count against that directory's capacity, and cannot be evicted.
  */
 
 import { present } from "../../base/assert.ts";
@@ -35,18 +35,27 @@ export class UploadCacheSpace {
   }
 
   /** Evicts cached files if necessary. Throws `no-space`. */
-  reserve(bytes: number): Promise<void> {
+  reserve(bytes: number, purpose = "a multipart upload"): Promise<void> {
     const { admission, space } = this.#deps;
     const directory = this.#directory;
     return admission.run(async () => {
       const shortage = (): number => directory.shortageFor(bytes);
       if (directory.state === "failed" || (shortage() > 0 && !(await space.evictFor(directory, shortage)))) {
         const why = `the cache has ${formatBytes(directory.freeBytes)} free, and nothing more may be evicted`;
-        const message = `no space for ${formatBytes(bytes)} of a multipart upload: ${directory.problem ?? why}`;
+        const message = `no space for ${formatBytes(bytes)} of ${purpose}: ${directory.problem ?? why}`;
         throw new HeadpondError("no-space", message);
       }
       this.#take(bytes);
     });
+  }
+
+  /** What `reserve` can provide, with eviction. */
+  async available(): Promise<{ readonly totalBytes: number; readonly freeBytes: number }> {
+    const { capacityBytes: totalBytes, freeBytes } = this.#directory;
+    return {
+      totalBytes,
+      freeBytes: Math.max(freeBytes, totalBytes - this.#deps.space.unevictableBytesIn(this.#directory)),
+    };
   }
 
   noteWritten(bytes: number): void {

@@ -1,0 +1,219 @@
+import assert from "node:assert/strict";
+import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { test } from "node:test";
+import { KiB, MiB } from "../../base/units.ts";
+import { stateLimits } from "../../gateway/fuse/mount-state.ts";
+import { transferBytesMax } from "../../gateway/fuse/protocol.ts";
+import { writerLimits } from "../../gateway/fuse/write/namespace-writer.ts";
+import { spoolLimits } from "../../gateway/fuse/write/spool.ts";
+import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
+import { until } from "../../testing/fuse/mount-stage.ts";
+import { servedBy, WriteStage } from "../../testing/fuse/write-stage.ts";
+import { withSmallDisk } from "../../testing/processes/small-disk.ts";
+
+const options = { skip: whyNoFuse(), timeout: 1_200_000 };
+const step = { timeout: 300_000 };
+const smallSecondCache = (index: number, directory: string) =>
+  index === 1 ? { dirs: [{ path: join(directory, "worker-1"), capacity: "48MiB" }] } : {};
+
+test("writable mounts", options, (t) =>
+  WriteStage.with({ worker: smallSecondCache }, async (writing) => {
+    const { stage, root, s3 } = writing;
+    const { cluster, client, namespace } = stage;
+    const problems = async (directory: string): Promise<string> =>
+      ((await stage.status(directory))?.server?.problems ?? []).map((each) => JSON.stringify(each)).join("\n");
+    const spoolFiles = async (): Promise<string[]> =>
+      (await readdir(join(cluster.directory, "worker-0", "spool"), { recursive: true })).filter((name) =>
+        /\/\d+$/.test(name),
+      );
+
+    await t.test("must hold 9: after close, size and bytes are right at once, here and on another mount", step, () =>
+      writing.run("close_to_open"),
+    );
+
+    await t.test("a file is published at fsync and at its writer's close, and at no other close", step, () =>
+      writing.run("publish_points", ["runs"]),
+    );
+
+    await t.test(
+      "must hold 10: a file can be overwritten, and opened for writing right after its close",
+      step,
+      async () => {
+        await writing.run("overwrite", ["runs", "disk"]);
+        const { here, there } = await writing.directory("runs");
+        await writing.start("overwrite", there, here).succeeds();
+      },
+    );
+
+    await t.test("must hold 11: an open file can be renamed or removed", step, () => writing.run("rename_open"));
+
+    await t.test("files can be truncated, extended and punched", step, () => writing.run("sizes", ["disk"]));
+
+    await t.test("of two machines that create a file exclusively, the second to close fails", step, async () => {
+      await writing.run("exclusive");
+      assert.match(await problems(root.there), /"operation":"publish".*exists/);
+    });
+
+    await t.test("what cannot be stored is refused at once", step, async () => {
+      await mkdir(join(cluster.directory, "frozen"));
+      await client.mount("/data/frozen", `file://${join(cluster.directory, "frozen")}`, { readOnly: true });
+      await writing.start("refusals", root.here).succeeds();
+      assert.match(await problems(root.here), /under no mount: mount an under store/);
+    });
+
+    await t.test("must hold 13: a full spool is ENOSPC and leaves the old content", step, async () => {
+      const { here, there } = await writing.directory("disk");
+      await writing.start("fill", there, here).succeeds();
+      assert.match(await problems(root.there), /no space for .* FUSE mount/);
+    });
+
+    await t.test("must hold 14: a directory is renamed whole, and no mount sees half of it", step, () =>
+      writing.run("rename_directory", writing.stores, 40),
+    );
+
+    await t.test("must hold 15: memory stays bounded for 2,000 files, also when the store refuses", step, () =>
+      withSmallDisk(1, async (full) => {
+        await writeFile(join(full, "filling"), Buffer.alloc(MiB));
+        await client.mount("/data/full", `file://${full}`);
+        const residentBytes = async (): Promise<number> => {
+          const status = await readFile(`/proc/${(await stage.status(root.here))?.server?.pid}/status`, "utf8");
+          return [...status.matchAll(/^Rss(?:Anon|Shmem):\s*(\d+)/gm)].reduce(
+            (sum, [, kib]) => sum + Number(kib) * KiB,
+            0,
+          );
+        };
+        const limitBytes =
+          stateLimits.largeWritesMax * transferBytesMax + writerLimits.uploadsMax * 2 * spoolLimits.pieceBytes;
+        const [before, failures] = [await residentBytes(), await stage.metric("publish_failures_total")];
+        await writing.start("many_files", (await writing.directory("runs")).here, 1000, 256 * KiB, "stored").succeeds();
+        await writing.start("many_files", `${root.here}/full`, 1000, 256 * KiB, "refused").succeeds();
+        const grownBytes = (await residentBytes()) - before;
+        assert.ok(grownBytes < limitBytes, `the worker has grown by ${grownBytes / MiB} MiB`);
+        assert.equal((await stage.metric("publish_failures_total")) - failures, 1000);
+        await until("the spool is empty", async () => (await spoolFiles()).length === 0);
+      }),
+    );
+
+    await t.test(
+      "must hold 17: worker and keeper are upgraded with writes pending and the store away",
+      step,
+      async (t) => {
+        if (s3 === undefined) return t.skip("no S3 server can be installed");
+        for (const signal of ["SIGTERM", "SIGKILL"] as const) {
+          const { here, there } = await writing.directory("bucket");
+          const writer = writing.start("pending", here, there);
+          await writer.nextLine();
+          s3.freeze();
+          try {
+            writer.child.stdin?.write("\n");
+            await until("the close waits", async () => (await stage.metric("waiting_requests")) > 0);
+            assert.deepEqual((await stage.status(root.here))?.server?.unpublished, {
+              files: 3,
+              closedFiles: 0,
+              bytes: 9 * MiB + 1,
+            });
+            await cluster.restartWorker(0, signal);
+            await stage.mountOn(root.here, "/data", "--takeover");
+          } finally {
+            s3.thaw();
+          }
+          await writer.succeeds();
+        }
+      },
+    );
+
+    await t.test("kill -9 of the worker or the master fails no write and loses nothing", step, async () => {
+      const { here, there } = await writing.directory("disk");
+      const writer = writing.start("busy", here, there);
+      await writer.nextLine();
+      const hasProgressed = async () =>
+        writer.child.exitCode !== null || (await stage.metric("publish_seconds_count")) >= 4;
+      for (const role of ["worker", "master", "worker", "worker"]) {
+        await until("files are being published", hasProgressed);
+        await (role === "worker" ? cluster.restartWorker(0, "SIGKILL") : cluster.restartMaster("SIGKILL"));
+      }
+      await writer.succeeds();
+      await until("the spool is empty", async () => (await spoolFiles()).length === 0);
+    });
+
+    await t.test("a file is not published after the keeper has failed one of its writes", step, async () => {
+      const { directory } = await stage.mount(
+        (await writing.directory("disk")).path,
+        "-o",
+        "rw,timeout=3s",
+        ...servedBy(stage, 1),
+      );
+      const writer = writing.start("unserved", directory);
+      await writer.nextLine();
+      await cluster.workers[1]?.process.stop("SIGKILL");
+      await writer.ask();
+      await cluster.restartWorker(1);
+      await until("the mount is served", async () => (await stage.status(directory))?.state === "serving");
+      await writer.succeeds();
+    });
+
+    await t.test("must hold 19: a user that is not root can list, create, chmod and copystat", step, async () => {
+      await writing.run("as_user");
+      const { path } = await writing.directory("runs");
+      const { directory } = await stage.mount(path, "-o", "rw,uid=1234", ...servedBy(stage, 0));
+      await namespace.run(["setpriv", "--reuid=1234", "--regid=1234", "--clear-groups", "touch", `${directory}/file`]);
+      assert.equal((await client.stat(`${path}/file`)).group, "1234");
+    });
+
+    await t.test("must hold 20: flock excludes other processes", step, async () => {
+      await writing.start("locks", (await writing.directory("disk")).here).succeeds();
+    });
+
+    await t.test(
+      "cp -a, tar and rsync keep bytes, links, modes, owners and times, and a second rsync skips all",
+      step,
+      async () => {
+        const source = join(cluster.directory, "source");
+        await namespace.shell(`mkdir -p ${source}/sub/empty && cd ${source} && head -c 3000000 /dev/urandom > sub/weights
+        ln -s sub/weights link && echo run > script && : > empty && chmod 755 script && chmod 600 sub/weights && chmod 750 sub && chown 12:34 script
+        find . -exec touch -h -d '2020-02-02 02:02:02' {} +`);
+        const describe = (directory: string) =>
+          namespace.shell(
+            `cd '${directory}' && find . -printf '%p %y %m %U:%G %T@ %l\\n' | sort; find . -type f | sort | xargs md5sum`,
+          );
+        for (const store of writing.stores) {
+          const { path, here, there } = await writing.directory(store);
+          await namespace.shell(`cp -a ${source} '${here}/cp'; mkdir '${here}/tar'; tar -cC ${source} . | tar -xC '${here}/tar'
+          rsync -a ${source}/ '${here}/rsync'`);
+          for await (const _ of client.sync(path, { recursive: true }));
+          for (const tool of ["cp", "tar", "rsync"])
+            assert.equal(await describe(`${there}/${tool}`), await describe(source), `${store} ${tool}`);
+          assert.equal(await namespace.shell(`rsync -ai ${source}/ '${there}/rsync'`), "");
+        }
+      },
+    );
+
+    await t.test("a mount is read-only without -o rw, and a revision always", step, async () => {
+      const { path } = await writing.directory("runs");
+      await client.write(`${path}/model.safetensors`, Buffer.from("weights"));
+      const { directory } = await stage.mount(path, "-o", "live", ...servedBy(stage, 0));
+      assert.equal(await stage.reader().call("create", `${directory}/new`), "EROFS");
+      await client.aliases.set(`${path}@prod`, path);
+      const refused = await stage.fuse([
+        "mount",
+        await stage.directory(),
+        `${path}@prod`,
+        "-o",
+        "rw",
+        ...servedBy(stage, 0),
+      ]);
+      assert.match(refused.stderr, /names a revision of a model.*without -o rw/);
+    });
+
+    await t.test("an unmount publishes the files that were just closed, and removes the spool", step, async () => {
+      const { path, here } = await writing.directory("disk");
+      await namespace.shell(`for i in $(seq 20); do : > '${here}'/$i; done`);
+      const spools = () => readdir(join(cluster.directory, "worker-0", "spool"));
+      const before = (await spools()).length;
+      assert.equal((await stage.fuse(["unmount", root.here])).code, 0);
+      assert.equal((await client.stat(path)).childCount, 20);
+      await until("the spool is removed", async () => (await spools()).length === before - 1);
+    });
+  }),
+);

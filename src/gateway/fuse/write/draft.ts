@@ -1,0 +1,286 @@
+/**
+ * A file that is open for writing, or closed and not yet published. It reads as its published content until the first
+ * change copies that into a spool. All handles of its node share it, as they would share a file on a disk.
+ *
+ * Its row in the mount's state is updated before the spool is, and every change can be applied twice, so the next
+ * server continues wherever this one is killed.
+ */
+
+import { toHeadpondError } from "../../../base/errors.ts";
+import { Mutex } from "../../../base/mutex.ts";
+import type { Clock } from "../../../io/clock.ts";
+import { errnoFor } from "../failures.ts";
+import type { StateTables, Table } from "../mount-state.ts";
+import type { Nodes } from "../nodes.ts";
+import type { Content, ContentSource } from "../open-files.ts";
+import { type Errno, FuseError, transferBytesMax } from "../protocol.ts";
+import { replyHeaderBytes } from "../replies.ts";
+import type { Answer, CallContext } from "../session.ts";
+import { contentOf, type Entry, type Opened } from "../tree.ts";
+import type { Upload } from "./namespace-writer.ts";
+import { Spool, type SpoolDirectory } from "./spool.ts";
+
+export type DraftRow = {
+  /** Where its bytes are. `empty` needs no file. */
+  readonly bytes: Opened | "spool" | "empty";
+  /** It differs from what was published. */
+  readonly isDirty: boolean;
+  /** It was created here, and no attempt has been made to publish it. */
+  readonly isNew: boolean;
+  /** It was created with O_EXCL, and is not published yet. */
+  readonly isExclusive: boolean;
+  /** A program has set its time since the last change. */
+  readonly isTimeSet: boolean;
+  /** Those who have changed it since it was published. Their close publishes it. */
+  readonly authors: readonly string[];
+  /** A change or a publish has failed. It is never published, unless it is truncated to nothing first. */
+  readonly failure?: { readonly errno: Errno; readonly message: string } | undefined;
+};
+
+export type DraftParts = {
+  readonly state: StateTables;
+  readonly nodes: Nodes;
+  readonly rows: Table<number, DraftRow>;
+  readonly contents: ContentSource;
+  readonly spools: SpoolDirectory;
+  readonly clock: Clock;
+};
+
+/** Authors that one draft remembers. A file that others have changed is published after its last close. */
+const authorsMax = 64;
+
+export class Draft {
+  readonly node: number;
+  /** Open handles, and those of them that can write. */
+  handleCount = 0;
+  writerCount = 0;
+  readonly #parts: DraftParts;
+  /** Orders changes and publishes. Reads do not wait for it. */
+  readonly #mutex = new Mutex();
+  #row: DraftRow;
+  #spool: Spool | undefined;
+  #published: Content | undefined;
+  #changedMs: number | undefined;
+
+  constructor(parts: DraftParts, node: number, row: DraftRow) {
+    this.#parts = parts;
+    this.node = node;
+    this.#row = row;
+  }
+
+  get row(): DraftRow {
+    return this.#row;
+  }
+
+  get sizeBytes(): number {
+    const { bytes } = this.#row;
+    return typeof bytes === "object"
+      ? contentOf(bytes).sizeBytes
+      : bytes === "empty"
+        ? 0
+        : (this.#spool?.sizeBytes ?? 0);
+  }
+
+  get entry(): Entry {
+    const { entry } = this.#parts.nodes.get(this.node);
+    const modifiedMs = this.#row.isDirty && !this.#row.isTimeSet ? this.#changedMs : undefined;
+    return { ...entry, sizeBytes: this.sizeBytes, modifiedMs: modifiedMs ?? entry.modifiedMs };
+  }
+
+  /** Whether it has changes that can still be published. */
+  get isPending(): boolean {
+    const { isDirty, failure } = this.#row;
+    return isDirty && failure === undefined && this.#parts.nodes.get(this.node).detached !== "removed";
+  }
+
+  /** Opens the spool that an earlier server has left. */
+  async resume(): Promise<void> {
+    if (this.#row.bytes !== "spool") return;
+    try {
+      ({ spool: this.#spool, modifiedMs: this.#changedMs } = await Spool.resume(this.#parts.spools, `${this.node}`));
+    } catch (error) {
+      this.fail(error);
+    }
+  }
+
+  update(changes: Partial<DraftRow>): void {
+    const row = { ...this.#row, ...changes };
+    this.#parts.rows.set(this.node, row);
+    this.#row = row;
+  }
+
+  fail(error: unknown): void {
+    if (this.#row.failure !== undefined) return;
+    this.update({ failure: { errno: errnoFor(error), message: toHeadpondError(error).message } });
+  }
+
+  throwIfFailed(): void {
+    const { failure } = this.#row;
+    if (failure !== undefined) throw new FuseError(failure.errno, failure.message);
+  }
+
+  /** Runs `task` after all earlier ones. If the call is given up before that, it rejects at once, and `task` never runs. */
+  exclusively<T>(task: () => Promise<T>, call?: Pick<CallContext, "signal">): Promise<T> {
+    if (call === undefined || this.#mutex.isIdle) return this.#mutex.run(task);
+    const { signal } = call;
+    return new Promise((resolve, reject) => {
+      const giveUp = (): void => reject(signal.reason as Error);
+      if (signal.aborted) return giveUp();
+      signal.addEventListener("abort", giveUp, { once: true });
+      void this.#mutex.run(async () => {
+        signal.removeEventListener("abort", giveUp);
+        if (!signal.aborted) await task().then(resolve, reject);
+      });
+    });
+  }
+
+  async read(position: number, lengthBytes: number, call: CallContext): Promise<Answer> {
+    const { bytes } = this.#row;
+    if (typeof bytes === "object") return this.#content(bytes).read(position, lengthBytes, call);
+    if (bytes === "spool" && this.#spool === undefined) this.throwIfFailed();
+    const reply = Buffer.allocUnsafe(replyHeaderBytes + Math.max(0, Math.min(lengthBytes, this.sizeBytes - position)));
+    const count = (await this.#spool?.read(reply.subarray(replyHeaderBytes), position)) ?? 0;
+    return { reply: reply.subarray(0, replyHeaderBytes + count) };
+  }
+
+  write(bytes: Uint8Array, position: number, authors: readonly string[], call: CallContext): Promise<void> {
+    return this.#change(call, async () => (await this.#edit(this.sizeBytes, authors, call)).write(bytes, position));
+  }
+
+  resize(sizeBytes: number, authors: readonly string[], call: CallContext): Promise<void> {
+    if (sizeBytes === 0) return this.exclusively(() => this.#clear(authors), call);
+    return this.#change(call, async () => {
+      await (await this.#edit(Math.min(sizeBytes, this.sizeBytes), authors, call)).resize(sizeBytes);
+    });
+  }
+
+  allocate(
+    range: { position: number; lengthBytes: number; keepsSize: boolean; zeroes: boolean },
+    authors: readonly string[],
+    call: CallContext,
+  ): Promise<void> {
+    return this.#change(call, async () => {
+      const spool = await this.#edit(this.sizeBytes, authors, call);
+      const end = range.position + range.lengthBytes;
+      const zeroedEnd = range.zeroes ? Math.min(end, spool.sizeBytes) : 0;
+      if (!range.keepsSize && end > spool.sizeBytes) await spool.resize(end);
+      else if (!range.zeroes) await spool.reserve(end);
+      const zeros = Buffer.alloc(Math.max(0, Math.min(transferBytesMax, zeroedEnd - range.position)));
+      for (let at = range.position; at < zeroedEnd; at += zeros.length)
+        await spool.write(zeros.subarray(0, zeroedEnd - at), at);
+    });
+  }
+
+  /** The close of one of these will publish it. */
+  addAuthors(authors: readonly string[]): void {
+    const known = this.#row.authors;
+    if (known.length < authorsMax && !authors.every((author) => known.includes(author)))
+      this.update({ authors: [...new Set([...known, ...authors])] });
+  }
+
+  /** What to publish. Valid within `exclusively`. */
+  upload(): Upload {
+    const { sizeBytes, mode, uid, gid, modifiedMs } = this.entry;
+    const attributes = {
+      mode,
+      ...(uid !== undefined && { uid }),
+      ...(gid !== undefined && { gid }),
+      ...(this.#row.isTimeSet && { modifiedMs }),
+    };
+    const body = () => (sizeBytes === 0 ? undefined : this.#spool?.pieces()) ?? new Uint8Array();
+    return { key: this.node, sizeBytes, body, attributes, isExclusive: this.#row.isExclusive };
+  }
+
+  /** `published` is undefined if another writer has replaced the file already. */
+  markPublished(published: Entry | undefined): void {
+    const { state, nodes } = this.#parts;
+    const { ino } = this.entry;
+    state.atomically(() => {
+      nodes.update(this.node, { ...(published ?? this.entry), ino });
+      this.update({ isDirty: false, isNew: false, isExclusive: false, authors: [] });
+    });
+  }
+
+  /** Waits for the running task, and releases what this process holds. The spool stays for the next server. */
+  async stop(): Promise<void> {
+    await this.#mutex.drained();
+    await this.#release()?.close();
+  }
+
+  /** Call within `exclusively`, after its row has been deleted. */
+  async discard(): Promise<void> {
+    await this.#release()?.remove();
+  }
+
+  #release(): Spool | undefined {
+    const spool = this.#spool;
+    this.#published?.close();
+    this.#published = this.#spool = undefined;
+    return spool;
+  }
+
+  #change(call: CallContext, change: () => Promise<void>): Promise<void> {
+    return this.exclusively(async () => {
+      this.throwIfFailed();
+      try {
+        await change();
+      } catch (error) {
+        // A writer that is killed, or a server that stops, has made no change.
+        if (!call.signal.aborted) this.fail(error);
+        throw error;
+      }
+    }, call);
+  }
+
+  async #clear(authors: readonly string[]): Promise<void> {
+    this.#markChanged(authors, { bytes: "empty", failure: undefined });
+    await this.#release()?.remove();
+  }
+
+  /** Returns the spool, after copying the first `keptBytes` of the published content into it if it is new. */
+  async #edit(keptBytes: number, authors: readonly string[], call: CallContext): Promise<Spool> {
+    const { bytes } = this.#row;
+    if (this.#spool !== undefined) {
+      this.#markChanged(authors);
+      return this.#spool;
+    }
+    const spool = await Spool.create(this.#parts.spools, `${this.node}`);
+    try {
+      await spool.reserve(keptBytes);
+      for (let at = 0; at < keptBytes && typeof bytes === "object"; at += transferBytesMax) {
+        call.signal.throwIfAborted();
+        const { reply, after } = await this.#content(bytes).read(at, Math.min(transferBytesMax, keptBytes - at), call);
+        await spool.write(reply.subarray(replyHeaderBytes), at).finally(() => after?.(true));
+      }
+      this.#markChanged(authors, { bytes: "spool" });
+    } catch (error) {
+      await spool.remove();
+      throw error;
+    }
+    this.#release();
+    return (this.#spool = spool);
+  }
+
+  #markChanged(authors: readonly string[], changes?: Partial<DraftRow>): void {
+    const { state, nodes, clock } = this.#parts;
+    const modifiedMs = (this.#changedMs = clock.wallMs());
+    if (changes !== undefined || !this.#row.isDirty || this.#row.isTimeSet) {
+      state.atomically(() => {
+        // The kernel's pages of this node no longer match any published content.
+        nodes.update(this.node, { content: unpublishedContent(this.node), modifiedMs });
+        this.update({ ...changes, isDirty: true, isTimeSet: false });
+      });
+    }
+    this.addAuthors(authors);
+  }
+
+  #content(opened: Opened): Content {
+    // No node: the read side must not renew this one, or fill its pages.
+    return (this.#published ??= this.#parts.contents.open(opened, this.#parts.nodes.get(this.node).path, 0));
+  }
+}
+
+/** A content id that no other node and no published file has. */
+export function unpublishedContent(id: number): string {
+  return `draft ${id}`;
+}

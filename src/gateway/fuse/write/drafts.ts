@@ -1,0 +1,262 @@
+/**
+ * The drafts of a mount and their handles. A draft lives from the first open for writing until its last handle is
+ * closed and its changes are published or given up. Meanwhile lookups and listings of its path show it. Pure.
+ */
+
+import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { baseName, isWithin, type Path, parentPath } from "../../../base/path.ts";
+import type { LocalChanges } from "../file-system.ts";
+import type { Unpublished } from "../messages.ts";
+import type { FuseMetrics } from "../metrics.ts";
+import type { Table } from "../mount-state.ts";
+import { FuseError } from "../protocol.ts";
+import type { Problem } from "../session.ts";
+import type { Entry, NamedEntry } from "../tree.ts";
+import { failedWrites } from "../unserved.ts";
+import { Draft, type DraftParts, type DraftRow } from "./draft.ts";
+import type { NamespaceWriter } from "./namespace-writer.ts";
+import { PathLocks } from "./path-locks.ts";
+
+export type DraftHandle = {
+  readonly node: number;
+  readonly isWriter: boolean;
+  /** The thread that opened it. */
+  readonly pid: number;
+  /** The request that made it. */
+  readonly request: string;
+};
+
+export type DraftsParts = Omit<DraftParts, "rows"> & {
+  readonly writer: NamespaceWriter;
+  readonly metrics: Pick<FuseMetrics, "published" | "publishFailed">;
+  /** Fires when the server stops. */
+  readonly signal: AbortSignal;
+  readonly report: (problem: Omit<Problem, "timeMs">) => void;
+  /** Makes the kernel look the path up again. */
+  readonly expire: (path: Path) => void;
+};
+
+export const draftLimits = {
+  /** Files of one mount that are open for writing, or wait to be published. */
+  draftsMax: 16_384,
+  /** Closed files that wait to be published. With more, opening a file for writing waits. */
+  closedMax: 256,
+} as const;
+
+export class Drafts implements LocalChanges {
+  readonly locks: PathLocks;
+  readonly #parts: DraftsParts & DraftParts;
+  readonly #handles: Table<number, DraftHandle>;
+  /** By node. */
+  readonly #drafts = new Map<number, Draft>();
+  /** One for each close whose publish or cleanup has not ended. */
+  readonly #settling = new Set<Promise<void>>();
+
+  constructor(parts: DraftsParts) {
+    this.#parts = { ...parts, rows: parts.state.table("drafts") };
+    this.#handles = parts.state.table("draft-handles");
+    this.locks = new PathLocks(parts.clock);
+  }
+
+  /** Takes over the drafts of earlier servers. Call it before the first request, and `publishClosed` after the replays. */
+  async resume(): Promise<void> {
+    const { state, rows, spools } = this.#parts;
+    for (const [node, row] of rows.rows) this.#drafts.set(node, new Draft(this.#parts, node, row));
+    const failed = failedWrites(state);
+    const unserved = new FuseError("EIO", "a write has failed while the mount had no server");
+    state.atomically(() => {
+      for (const [id, handle] of this.#handles.rows) {
+        if (failed.rows.has(handle.node) || failed.rows.has(handle.request)) this.get(handle.node).fail(unserved);
+        if (failed.rows.has(handle.request)) this.#handles.delete(id);
+        else this.#count(handle, 1);
+      }
+      for (const key of failed.rows.keys()) failed.delete(key);
+    });
+    for (const name of await spools.disk.list(spools.path)) {
+      const isLeftOver = /^\d+$/.test(name) && rows.rows.get(Number(name))?.bytes !== "spool";
+      if (isLeftOver) await spools.disk.unlink(`${spools.path}/${name}`);
+    }
+    for (const draft of this.#drafts.values()) await draft.resume();
+  }
+
+  publishClosed(): void {
+    for (const draft of this.#drafts.values()) if (draft.writerCount === 0) this.#settle(draft);
+  }
+
+  get changedMs(): number {
+    return this.locks.changedMs;
+  }
+
+  get counts(): { readonly handles: number; readonly unpublished: Unpublished } {
+    const pending = [...this.#drafts.values()].filter(({ isPending }) => isPending);
+    const bytes = pending.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+    const closedFiles = pending.filter(({ writerCount }) => writerCount === 0).length;
+    return { handles: this.#handles.rows.size, unpublished: { files: pending.length, closedFiles, bytes } };
+  }
+
+  find(node: number): Draft | undefined {
+    return this.#drafts.get(node);
+  }
+
+  get(node: number): Draft {
+    const draft = this.#drafts.get(node);
+    if (draft === undefined) throw new FuseError("EBADF", `node ${node} is not open for writing`);
+    return draft;
+  }
+
+  handle(id: number): DraftHandle | undefined {
+    return this.#handles.rows.get(id);
+  }
+
+  /** The handle that an earlier server made for this request, if any. */
+  madeBy(request: bigint): number | undefined {
+    return [...this.#handles.rows].find(([, handle]) => handle.request === String(request))?.[0];
+  }
+
+  /** A draft that has only readers, and nothing to publish, does not hide what others write to its path. */
+  at(path: Path): Draft | undefined {
+    const draft = this.#drafts.get(this.#parts.nodes.idOf(path) ?? 0);
+    return draft !== undefined && (draft.writerCount > 0 || draft.isPending) ? draft : undefined;
+  }
+
+  hasAnyBelow(directory: Path): boolean {
+    return this.#visible().some(({ path }) => isWithin(path, directory));
+  }
+
+  nodeAt(path: Path): number | undefined {
+    return this.at(path)?.node;
+  }
+
+  entryOf(node: number): Entry | undefined {
+    return this.#drafts.get(node)?.entry;
+  }
+
+  entriesIn(directory: Path): NamedEntry[] {
+    const children = this.#visible().filter(({ path }) => parentPath(path) === directory);
+    return children.map(({ path, draft }) => ({ name: baseName(path), entry: draft.entry }));
+  }
+
+  read<T>(pathOf: () => Path, read: (path: Path) => Promise<T>): Promise<T> {
+    return this.locks.read(pathOf, read);
+  }
+
+  /** Throws `overloaded`, which is temporary, while programs close files faster than they can be published. */
+  requireRoom(): void {
+    if (this.#settling.size < draftLimits.closedMax) return;
+    throw new HeadpondError("overloaded", `${this.#settling.size} closed files are waiting to be published`);
+  }
+
+  /** Returns the id of a new handle. `first` is used if the node has no draft yet. */
+  open(handle: DraftHandle, first: DraftRow): number {
+    const { state, nodes, rows } = this.#parts;
+    return state.atomically(() => {
+      if (!this.#drafts.has(handle.node)) {
+        if (this.#drafts.size >= draftLimits.draftsMax)
+          throw new FuseError("ENFILE", `${draftLimits.draftsMax} files of the mount are open for writing`);
+        rows.set(handle.node, first);
+        // The kernel may forget the node before the draft is published.
+        this.#drafts.set(nodes.retain(handle.node), new Draft(this.#parts, handle.node, first));
+      }
+      const id = state.nextId();
+      this.#handles.set(id, handle);
+      this.#count(handle, 1);
+      return id;
+    });
+  }
+
+  /** The close of the last writer publishes what is left, in the background. */
+  close(id: number): void {
+    const handle = this.#handles.rows.get(id);
+    if (handle === undefined) return;
+    this.#handles.delete(id);
+    const draft = this.#count(handle, -1);
+    if (draft.writerCount === 0) this.#settle(draft);
+  }
+
+  /** Publishes the draft's changes, if it has any. After a failure they are never published. */
+  publish(draft: Draft): Promise<void> {
+    return draft.exclusively(() => this.#publish(draft));
+  }
+
+  /** Uploads the draft to a path that the caller has locked. Call it within `Draft.exclusively`. */
+  async upload(draft: Draft, path: Path, isExclusive: boolean): Promise<Entry | undefined> {
+    const { writer, metrics, clock, signal } = this.#parts;
+    const [upload, startMs] = [{ ...draft.upload(), isExclusive }, clock.monotonicMs()];
+    try {
+      const published = await writer.publish(path, upload);
+      metrics.published(upload.sizeBytes, clock.monotonicMs() - startMs);
+      return published;
+    } catch (error) {
+      if (!signal.aborted) metrics.publishFailed();
+      throw error;
+    }
+  }
+
+  /** Resolves when no closed file waits to be published. */
+  async settled(): Promise<void> {
+    for (const settling of this.#settling) await settling;
+  }
+
+  /** Call after the signal has fired. Resolves when the state is no longer used. */
+  async stop(): Promise<void> {
+    await this.settled();
+    await this.locks.drained();
+    for (const draft of this.#drafts.values()) await draft.stop();
+  }
+
+  async #publish(draft: Draft): Promise<void> {
+    const { nodes, signal, report } = this.#parts;
+    if (this.#drafts.get(draft.node) !== draft) return;
+    draft.throwIfFailed();
+    if (!draft.isPending) return;
+    const publish = async (path: Path): Promise<void> => {
+      if (!draft.isPending) return;
+      if (draft.row.isNew) draft.update({ isNew: false });
+      try {
+        draft.markPublished(await this.upload(draft, path, draft.row.isExclusive));
+      } catch (error) {
+        if (signal.aborted) throw error;
+        draft.fail(error);
+        report({ operation: "publish", path, message: toHeadpondError(error).message });
+        throw error;
+      }
+    };
+    await this.locks.change("entry", () => [nodes.get(draft.node).path], publish);
+  }
+
+  #settle(draft: Draft): void {
+    const settling = draft
+      .exclusively(async () => {
+        // `#publish` has reported its failure.
+        if (draft.writerCount === 0) await this.#publish(draft).catch(() => {});
+        if (this.#drafts.get(draft.node) !== draft || draft.writerCount > 0 || draft.isPending) return;
+        if (draft.row.failure !== undefined) this.#parts.expire(this.#parts.nodes.get(draft.node).path);
+        if (draft.handleCount === 0) await this.#drop(draft);
+      })
+      .finally(() => this.#settling.delete(settling));
+    this.#settling.add(settling);
+  }
+
+  async #drop(draft: Draft): Promise<void> {
+    const { state, nodes, rows } = this.#parts;
+    this.locks.noteChange({ paths: [nodes.get(draft.node).path], scope: "entry" });
+    state.atomically(() => {
+      rows.delete(draft.node);
+      nodes.forget(draft.node, 1);
+    });
+    this.#drafts.delete(draft.node);
+    await draft.discard();
+  }
+
+  #count({ node, isWriter }: DraftHandle, change: 1 | -1): Draft {
+    const draft = this.get(node);
+    draft.handleCount += change;
+    if (isWriter) draft.writerCount += change;
+    return draft;
+  }
+
+  #visible(): { readonly path: Path; readonly draft: Draft }[] {
+    const all = [...this.#drafts.values()].map((draft) => ({ path: this.#parts.nodes.get(draft.node).path, draft }));
+    return all.filter(({ path, draft }) => this.at(path) === draft);
+  }
+}

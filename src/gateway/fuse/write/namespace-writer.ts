@@ -1,0 +1,207 @@
+/**
+ * Applies a mount's changes to the namespace, with the mount's permissions. Every method waits through outages for the
+ * mount's timeout, and may be repeated by the next server with the same `key`.
+ */
+
+import { metadataOf } from "../../../base/content-metadata.ts";
+import { HeadpondError, isHeadpondError } from "../../../base/errors.ts";
+import type { FileStatus, MountInfo } from "../../../base/file.ts";
+import { isWithin, type Path } from "../../../base/path.ts";
+import type { Clock } from "../../../io/clock.ts";
+import type { GatewayClient } from "../../gateway-client.ts";
+import { retrying } from "../failures.ts";
+import type { MountRecord } from "../mount-state.ts";
+import { entryOf } from "../namespace-tree.ts";
+import { type AttributeChanges, FuseError } from "../protocol.ts";
+import { below, type Entry, type MountAccess } from "../tree.ts";
+
+export type NamespaceWriterParts = {
+  /** Unique among all mounts. */
+  readonly mountId: string;
+  readonly root: Path;
+  readonly access: Pick<MountAccess, "caller"> & { readonly client: Pick<MountAccess["client"], "mounts"> };
+  readonly clock: Clock;
+  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "timeoutMs">;
+  /** Fires when the server stops. */
+  readonly signal: AbortSignal;
+};
+
+export type Upload = {
+  /** Identifies the draft within its mount. */
+  readonly key: number;
+  readonly sizeBytes: number;
+  readonly body: () => AsyncIterable<Uint8Array> | Uint8Array;
+  /** Fail with `already-exists` if another writer has created the file. */
+  readonly isExclusive: boolean;
+  readonly attributes: AttributeChanges;
+};
+
+export const writerLimits = {
+  /** Files that one mount uploads at once. */
+  uploadsMax: 16,
+  /** How long the list of under stores is reused to refuse files that could not be stored. */
+  storesMs: 5000,
+} as const;
+
+/** The metadata record by which a repeated exclusive write recognises its own first attempt. */
+const writerRecord = "fuse.writer";
+
+export class NamespaceWriter {
+  readonly #parts: NamespaceWriterParts;
+  readonly #waitingUploads: (() => void)[] = [];
+  #uploads = 0;
+  #stores: { readonly list: readonly MountInfo[]; readonly untilMs: number } | undefined;
+
+  constructor(parts: NamespaceWriterParts) {
+    this.#parts = parts;
+  }
+
+  /** Throws what would certainly fail the publish, so that a program gets the error before it writes. Does not retry. */
+  async checkWritable(relative: Path, signal: AbortSignal): Promise<void> {
+    const { root, access, clock } = this.#parts;
+    const path = below(root, relative);
+    (await access.caller()).require("write", path);
+    const isKnown = this.#stores !== undefined && clock.monotonicMs() < this.#stores.untilMs;
+    if (isKnown && storeOf(this.#stores?.list ?? [], path)?.readOnly === false) return;
+    const list = await access.client.mounts({ signal });
+    this.#stores = { list, untilMs: clock.monotonicMs() + writerLimits.storesMs };
+    const store = storeOf(list, path);
+    if (store === undefined)
+      throw new HeadpondError("no-mount", `${path} is under no mount: mount an under store above it to store files`);
+    if (store.readOnly) throw new HeadpondError("read-only", `${path} is under the read-only mount ${store.path}`);
+  }
+
+  /** Returns the file's entry, or undefined if another writer has replaced it already. */
+  async publish(relative: Path, upload: Upload): Promise<Entry | undefined> {
+    const path = below(this.#parts.root, relative);
+    if (this.#uploads < writerLimits.uploadsMax) this.#uploads++;
+    else await new Promise<void>((resolve) => this.#waitingUploads.push(resolve));
+    const written = await this.#repeat((client) => this.#write(client, path, upload)).finally(() => {
+      const next = this.#waitingUploads.shift();
+      if (next === undefined) this.#uploads--;
+      else next();
+    });
+    try {
+      const status = await this.#stat(path);
+      if (status.inodeId !== written.inodeId || status.contentVersion !== written.contentVersion) return undefined;
+      return await this.#adjust(relative, entryOf(status), upload.attributes);
+    } catch (error) {
+      if (isHeadpondError(error, "not-found")) return undefined;
+      throw error;
+    }
+  }
+
+  async makeDirectory(relative: Path, attributes: AttributeChanges & { mode: number }, key: bigint): Promise<Entry> {
+    const path = below(this.#parts.root, relative);
+    await this.#once(key, (client, options) => client.mkdir(path, { ...options, mode: attributes.mode }));
+    return this.#adjust(relative, entryOf(await this.#stat(path)), attributes);
+  }
+
+  async makeLink(relative: Path, target: string, attributes: AttributeChanges, key: bigint): Promise<Entry> {
+    const path = below(this.#parts.root, relative);
+    try {
+      await this.#once(key, (client, options) => client.symlink(target, path, options));
+    } catch (error) {
+      // The cluster's feature level is too low. The message says how to raise it.
+      throw isHeadpondError(error, "unsupported") ? new FuseError("EPERM", error.message) : error;
+    }
+    return this.#adjust(relative, entryOf(await this.#stat(path)), attributes);
+  }
+
+  async remove(relative: Path, expect: "file" | "directory", key: bigint): Promise<void> {
+    await this.#once(key, (client, options) =>
+      client.remove(below(this.#parts.root, relative), { ...options, expect }),
+    );
+  }
+
+  async rename(from: Path, to: Path, replace: boolean, key: bigint): Promise<void> {
+    const { root } = this.#parts;
+    try {
+      await this.#once(key, (client, options) =>
+        client.rename(below(root, from), below(root, to), { ...options, replace }),
+      );
+    } catch (error) {
+      // Between two under stores. Programs such as mv then copy.
+      throw isHeadpondError(error, "unsupported") ? new FuseError("EXDEV", error.message) : error;
+    }
+  }
+
+  async setAttributes(relative: Path, { uid, gid, ...rest }: AttributeChanges): Promise<void> {
+    const { root, signal } = this.#parts;
+    const changes = {
+      ...rest,
+      ...(uid !== undefined && { owner: `${uid}` }),
+      ...(gid !== undefined && { group: `${gid}` }),
+    };
+    await this.#repeat((client) => client.setAttributes(below(root, relative), changes, { signal }));
+  }
+
+  async #write(client: GatewayClient, path: Path, { key, sizeBytes, body, isExclusive }: Upload) {
+    const { mountId, signal } = this.#parts;
+    const id = `${mountId}/${key}`;
+    const options = {
+      sizeBytes,
+      signal,
+      recursive: false,
+      ...(isExclusive && { metadata: { [writerRecord]: { id } } }),
+    };
+    try {
+      return await client.write(path, body(), { ...options, exclusive: isExclusive });
+    } catch (error) {
+      if (!isHeadpondError(error, "already-exists")) throw error;
+      if (metadataOf(await client.stat(path, { signal }), writerRecord)["id"] !== id) throw error;
+      return client.write(path, body(), options);
+    }
+  }
+
+  /** Sets the attributes that differ. An entry without a recorded owner is shown with the mount's. */
+  async #adjust(relative: Path, entry: Entry, wanted: AttributeChanges): Promise<Entry> {
+    const { uid, gid } = this.#parts.options;
+    const shown = { uid, gid, ...entry };
+    const differing = Object.entries(wanted).filter(([name, value]) => shown[name as keyof AttributeChanges] !== value);
+    const changes: AttributeChanges = Object.fromEntries(differing);
+    if (differing.length > 0) await this.setAttributes(relative, changes);
+    return { ...entry, ...changes };
+  }
+
+  #stat(path: Path): Promise<FileStatus> {
+    return this.#repeat((client) => client.stat(path, { signal: this.#parts.signal }));
+  }
+
+  /**
+   * The masters store a refusal under its request id, so a change that had to wait for another one needs a new id. The
+   * next server gets the same refusals, and so arrives at the same id.
+   */
+  #once<T>(
+    key: bigint,
+    change: (client: GatewayClient, options: { requestId: string; signal: AbortSignal }) => Promise<T>,
+  ): Promise<T> {
+    const { mountId, signal } = this.#parts;
+    let attempt = 0;
+    return this.#repeat((client) =>
+      change(client, { requestId: `fuse/${mountId}/${key}/${attempt}`, signal }).catch((error: unknown) => {
+        const isConflict = isHeadpondError(error, "unavailable") && error.details?.["intentId"] !== undefined;
+        if (isConflict || isHeadpondError(error, "overloaded")) attempt++;
+        throw error;
+      }),
+    );
+  }
+
+  #repeat<T>(step: (client: GatewayClient) => Promise<T>): Promise<T> {
+    const { access, clock, options, signal } = this.#parts;
+    const attempt = async (): Promise<T> => {
+      signal.throwIfAborted();
+      try {
+        return await step((await access.caller()).client);
+      } catch (error) {
+        // Space comes back only if somebody removes files, so a writer should not wait for it.
+        throw isHeadpondError(error, "no-space") ? new FuseError("ENOSPC", error.message) : error;
+      }
+    };
+    return retrying(attempt, { clock, signal, timeoutMs: options.timeoutMs });
+  }
+}
+
+function storeOf(stores: readonly MountInfo[], path: Path): MountInfo | undefined {
+  return stores.filter((store) => isWithin(path, store.path)).sort((a, b) => b.path.length - a.path.length)[0];
+}

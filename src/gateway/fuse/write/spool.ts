@@ -1,0 +1,191 @@
+/**
+ * The files in which a writable mount keeps bytes until they are published: one directory per mount, and one file per
+ * draft. They survive the server's process, but are not synced, since a mount does not survive its machine.
+ */
+
+import { errnoOf, HeadpondError, isHeadpondError } from "../../../base/errors.ts";
+import { KiB, MiB } from "../../../base/units.ts";
+import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../../io/disk/disk.ts";
+
+/** Accounts for spooled bytes. `worker/cache/upload-space.ts` implements it. */
+export type SpoolSpace = {
+  /** Evicts cached files if necessary. Throws `no-space`. */
+  reserve(bytes: number, purpose: string): Promise<void>;
+  noteWritten(bytes: number): void;
+  release(reservedBytes: number, writtenBytes: number): void;
+  /** Reserves and counts bytes that are on disk already. */
+  recover(bytes: number): Promise<void>;
+  /** Free space includes what eviction can make. */
+  available(): Promise<{ readonly totalBytes: number; readonly freeBytes: number }>;
+};
+
+export type SpoolDirectory = { readonly disk: Disk; readonly path: string; readonly space: SpoolSpace };
+
+export const spoolLimits = {
+  /** A growing file reserves a quarter of its size ahead, and at most this much. */
+  reserveAheadBytesMax: 64 * MiB,
+  /** Larger reads and writes go to the thread pool. */
+  inlineBytesMax: 64 * KiB,
+  /** An upload holds two buffers of this size. */
+  pieceBytes: MiB,
+} as const;
+
+/** For a spool that is not part of a cache: only its file system limits it. */
+export function unmanagedSpace(disk: Disk, path: string): SpoolSpace {
+  const nothing = async (): Promise<void> => {};
+  return {
+    reserve: nothing,
+    recover: nothing,
+    noteWritten: () => {},
+    release: () => {},
+    available: () => disk.space(path),
+  };
+}
+
+/** One file. Changes must not overlap each other. Methods throw `no-space`, or `internal` if the disk fails. */
+export class Spool {
+  readonly #directory: SpoolDirectory;
+  readonly #file: DiskFile;
+  /** Reads in flight, which `close` waits for. */
+  readonly #reads = new Set<Promise<unknown>>();
+  #sizeBytes = 0;
+  #reservedBytes = 0;
+  /** Bytes that count as being on disk. A sparse file has fewer than its size. */
+  #writtenBytes = 0;
+
+  private constructor(directory: SpoolDirectory, file: DiskFile) {
+    this.#directory = directory;
+    this.#file = file;
+  }
+
+  static async create(directory: SpoolDirectory, name: string): Promise<Spool> {
+    const { disk, path } = directory;
+    try {
+      // A server that was killed while it filled the file has left it behind.
+      await unlinkIfThere(disk, `${path}/${name}`);
+      return new Spool(directory, await disk.open(`${path}/${name}`, "create"));
+    } catch (error) {
+      throw failure(path, error);
+    }
+  }
+
+  /** Opens the file that an earlier server has left. */
+  static async resume(directory: SpoolDirectory, name: string): Promise<{ spool: Spool; modifiedMs: number }> {
+    try {
+      const spool = new Spool(directory, await directory.disk.open(`${directory.path}/${name}`, "write"));
+      const { sizeBytes, modifiedMs } = await spool.#file.stat();
+      await directory.space.recover(sizeBytes);
+      spool.#sizeBytes = spool.#reservedBytes = spool.#writtenBytes = sizeBytes;
+      return { spool, modifiedMs: Math.floor(modifiedMs) };
+    } catch (error) {
+      throw failure(directory.path, error);
+    }
+  }
+
+  get sizeBytes(): number {
+    return this.#sizeBytes;
+  }
+
+  /** Returns the number of bytes, which is smaller only at the end of the file. */
+  async read(target: Uint8Array, position: number): Promise<number> {
+    const reading = readFully(this.#file, target, position);
+    this.#reads.add(reading);
+    try {
+      return await reading;
+    } catch (error) {
+      throw failure(this.#directory.path, error);
+    } finally {
+      this.#reads.delete(reading);
+    }
+  }
+
+  /** The whole file. A piece is valid until the next one is requested, and the next is read meanwhile. */
+  async *pieces(): AsyncGenerator<Uint8Array, void, undefined> {
+    const sizeBytes = this.#sizeBytes;
+    const pieceBytes = Math.min(spoolLimits.pieceBytes, sizeBytes);
+    const buffers = Buffer.allocUnsafeSlow(Math.min(2 * pieceBytes, sizeBytes));
+    const begin = (position: number): Promise<Uint8Array> => {
+      const start = position % (2 * pieceBytes);
+      const piece = buffers.subarray(start, start + Math.min(pieceBytes, sizeBytes - position));
+      const reading = this.read(piece, position).then((count) => piece.subarray(0, count));
+      // The consumer may stop before it asks for this piece.
+      reading.catch(() => {});
+      return reading;
+    };
+    for (let position = 0, next = sizeBytes > 0 ? begin(0) : undefined; next !== undefined; ) {
+      const piece: Uint8Array = await next;
+      position += pieceBytes;
+      next = position < sizeBytes ? begin(position) : undefined;
+      yield piece;
+    }
+  }
+
+  async write(bytes: Uint8Array, position: number): Promise<void> {
+    const end = position + bytes.length;
+    if (end > this.#reservedBytes) await this.#reserveAhead(end);
+    try {
+      if (bytes.length <= spoolLimits.inlineBytesMax) this.#file.writeSync(bytes, position);
+      else await this.#file.write(bytes, position);
+    } catch (error) {
+      throw failure(this.#directory.path, error);
+    }
+    this.#sizeBytes = Math.max(this.#sizeBytes, end);
+    const addedBytes = Math.min(bytes.length, this.#sizeBytes - this.#writtenBytes);
+    this.#writtenBytes += addedBytes;
+    this.#directory.space.noteWritten(addedBytes);
+  }
+
+  async resize(sizeBytes: number): Promise<void> {
+    await this.reserve(sizeBytes);
+    try {
+      await this.#file.truncate(sizeBytes);
+    } catch (error) {
+      throw failure(this.#directory.path, error);
+    }
+    if (sizeBytes < this.#sizeBytes) this.#releaseAbove(sizeBytes);
+    this.#sizeBytes = sizeBytes;
+  }
+
+  /** Makes sure that the file may grow to this size. */
+  async reserve(sizeBytes: number): Promise<void> {
+    if (sizeBytes <= this.#reservedBytes) return;
+    await this.#directory.space.reserve(sizeBytes - this.#reservedBytes, "a file that is written through a FUSE mount");
+    this.#reservedBytes = sizeBytes;
+  }
+
+  /** Leaves the file to the next server. Never rejects. */
+  async close(): Promise<void> {
+    while (this.#reads.size > 0) await Promise.allSettled(this.#reads);
+    await this.#file.close().catch(() => {});
+    this.#releaseAbove(0);
+  }
+
+  /** Never rejects. A file that stays is removed with its directory. */
+  async remove(): Promise<void> {
+    await unlinkIfThere(this.#directory.disk, this.#file.path).catch(() => {});
+    await this.close();
+  }
+
+  async #reserveAhead(sizeBytes: number): Promise<void> {
+    try {
+      await this.reserve(sizeBytes + Math.min(Math.floor(sizeBytes / 4), spoolLimits.reserveAheadBytesMax));
+    } catch (error) {
+      if (!isHeadpondError(error, "no-space")) throw error;
+      await this.reserve(sizeBytes);
+    }
+  }
+
+  #releaseAbove(sizeBytes: number): void {
+    const writtenBytes = Math.min(this.#writtenBytes, sizeBytes);
+    this.#directory.space.release(this.#reservedBytes - sizeBytes, this.#writtenBytes - writtenBytes);
+    [this.#reservedBytes, this.#writtenBytes] = [sizeBytes, writtenBytes];
+  }
+}
+
+function failure(path: string, error: unknown): HeadpondError {
+  const options = { cause: error };
+  if (isFullDisk(error) || errnoOf(error) === "EFBIG") {
+    return new HeadpondError("no-space", `the file system of ${path} is full: free some space there`, options);
+  }
+  return new HeadpondError("internal", `the spool in ${path} has failed: ${errnoOf(error) ?? String(error)}`, options);
+}

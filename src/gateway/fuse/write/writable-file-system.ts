@@ -1,0 +1,78 @@
+/** Assembles the operations of a writable mount: those of `FileSystem`, which see its drafts, and the changes. Pure. */
+
+import { isHeadpondError } from "../../../base/errors.ts";
+import type { Path } from "../../../base/path.ts";
+import { FileSystem, type FileSystemParts } from "../file-system.ts";
+import type { FuseMetrics } from "../metrics.ts";
+import { rootNodeId } from "../protocol.ts";
+import { attributesReply, spaceReply } from "../replies.ts";
+import type { CallContext, Handlers, Operations } from "../session.ts";
+import { Drafts, type DraftsParts } from "./drafts.ts";
+import { FileChanges } from "./file-changes.ts";
+import { NameChanges } from "./name-changes.ts";
+import { NamespaceWriter, type NamespaceWriterParts } from "./namespace-writer.ts";
+
+export type WritableFileSystemParts = Omit<FileSystemParts, "changes"> &
+  Omit<NamespaceWriterParts, "signal"> &
+  Pick<DraftsParts, "spools" | "report"> & {
+    readonly metrics: Pick<FuseMetrics, "writtenBytes" | "published" | "publishFailed">;
+    readonly directWrites: boolean;
+  };
+
+export class WritableFileSystem implements Operations {
+  readonly reads: FileSystem;
+  readonly drafts: Drafts;
+  readonly handlers: Partial<Handlers>;
+  readonly #parts: WritableFileSystemParts;
+  readonly #stopping = new AbortController();
+
+  constructor(parts: WritableFileSystemParts) {
+    const { signal } = this.#stopping;
+    const writer = new NamespaceWriter({ ...parts, signal });
+    const expire = (path: Path): void => this.reads.noteChange(path, true);
+    this.#parts = parts;
+    this.drafts = new Drafts({ ...parts, writer, signal, expire });
+    this.reads = new FileSystem({ ...parts, changes: this.drafts });
+    const shared = { ...parts, writer, reads: this.reads, drafts: this.drafts };
+    this.handlers = {
+      ...this.reads.handlers,
+      ...new FileChanges(shared).handlers,
+      ...new NameChanges(shared).handlers,
+      getattr: (request, call) => {
+        const { entry, detached } = parts.nodes.get(request.node);
+        const isDirectory = entry.kind === "directory" && detached === undefined;
+        return isDirectory ? this.#statDirectory(request.node, call) : this.reads.handlers.getattr(request);
+      },
+      statfs: async () => spaceReply(await parts.spools.space.available()),
+    };
+  }
+
+  forget(node: number, count: number): void {
+    this.reads.forget(node, count);
+  }
+
+  pathOf(node: number): string | undefined {
+    return this.reads.pathOf(node);
+  }
+
+  /** Call after the session has stopped. Changes in progress are left to the next server. */
+  async stop(): Promise<void> {
+    this.#stopping.abort();
+    await this.drafts.stop();
+  }
+
+  /** A directory's time changes with its entries. The root is never looked up, but its mode decides who may write there. */
+  async #statDirectory(node: number, call: CallContext): Promise<Buffer> {
+    const { tree, nodes } = this.#parts;
+    const lookup = (path: Path) => call.retrying(() => tree.lookup(path, call.signal));
+    const entry = await this.drafts.read(() => nodes.get(node).path, lookup).catch(unlessRemoved);
+    if (entry?.kind === "directory") nodes.update(node, node === rootNodeId ? { ...entry, ino: rootNodeId } : entry);
+    return attributesReply(this.reads.entryOf(node));
+  }
+}
+
+/** A working directory that was removed elsewhere keeps its last attributes. */
+function unlessRemoved(error: unknown): undefined {
+  if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
+  throw error;
+}
