@@ -3,7 +3,7 @@
  * take turns. Usage: `fuse-local.ts PART_JSON`
  */
 
-import { mkdirSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../../src/base/units.ts";
@@ -11,7 +11,7 @@ import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { connect } from "../../src/client/connect.ts";
 import { kernelMounts } from "../../src/io/system/mount-table.ts";
 import { until } from "../../src/testing/processes/shaped-cluster.ts";
-import { bySize } from "./benchmark.ts";
+import { bySize, round } from "./benchmark.ts";
 import { emit, type FusePart, mountHeadpond, program, readWays, timed } from "./fuse-part.ts";
 import { emitTurns, inTurn } from "./in-turns.ts";
 import { startMaster, startWorker } from "./processes.ts";
@@ -33,7 +33,7 @@ await writeRandomFile(at("store/weights"), "model.safetensors", fileBytes);
 for (let i = 0; i < fileCount && metrics.includes("find_stat"); i++) {
   const folder = at(`store/tree/${Math.floor(i / filesPerDirectory)}`);
   if (i % filesPerDirectory === 0) mkdirSync(folder, { recursive: true });
-  writeFileSync(join(folder, `file-${i}`), "");
+  writeFileSync(join(folder, `file-${i % filesPerDirectory}`), "");
 }
 const master = await startMaster(directory);
 await startWorker(directory, master.address);
@@ -66,6 +66,20 @@ await compare("eight_readers", "B/s", `${sizeText} read by 8 processes at once w
   headpond: async () => 8 * (await read("sequential", 8)()),
   "one reader": read("sequential", 1),
 });
+const advised = (step: number) => async () =>
+  fileBytes / (await timed("read", at(`fallback/${name}`), "advised", true, step));
+await compare("mmap_backwards", "B/s", `${sizeText} with MADV_SEQUENTIAL, from the end, without passthrough`, {
+  headpond: advised(-1),
+  forwards: advised(1),
+});
+if (metrics.includes("reclaimed_fault")) {
+  const versions = at("cache-w1/versions");
+  const cached = readdirSync(versions, { recursive: true, encoding: "utf8" }).find((each) => each.endsWith(".data"));
+  const runs = bySize(size, { full: 500, quick: 100, smoke: 3 });
+  const value = round(await timed("slowest_fault", at(`fallback/${name}`), join(versions, cached ?? ""), runs));
+  const conditions = "the slowest page fault without passthrough, when every page has just been reclaimed; limit 1 s";
+  emit({ system: "headpond", metric: "reclaimed_fault", value, unit: "s", runs, conditions });
+}
 await compare("cold_file", "B/s", `${sizeText} from a file:// store, one thread`, {
   headpond: cold(read("sequential", 1)),
   load: cold(async () => fileBytes / (await load())),
@@ -84,17 +98,22 @@ const walk = (mount: string) => async () => {
   if (size !== "smoke") await sleep(1100);
   return fileCount / (await timed("find_stat", at(`${mount}/tree`), fileCount));
 };
-await compare("find_stat", "1/s", `${fileCount} files in directories of ${filesPerDirectory}, after a first pass`, {
-  headpond: walk("headpond"),
-  ...Object.fromEntries(peerNames.map((peer) => [peer, walk(peer)])),
-});
+const walkers = Object.fromEntries(["headpond", ...peerNames].map((mount) => [mount, walk(mount)]));
+const walked = `${fileCount} files in directories of ${filesPerDirectory}, after a first pass`;
+await compare("find_stat", "1/s", walked, walkers, Math.min(turns, 3));
 process.exit();
 
 /** The first turn fills the caches, and is not counted. */
-async function compare(metric: string, unit: string, conditions: string, systems: Systems): Promise<void> {
+async function compare(
+  metric: string,
+  unit: string,
+  conditions: string,
+  systems: Systems,
+  turnCount = turns,
+): Promise<void> {
   if (!metrics.includes(metric)) return;
   const values = new Map(Object.keys(systems).map((system) => [system, [] as number[]]));
-  for (let turn = size === "smoke" ? 1 : 0; turn <= turns; turn++) {
+  for (let turn = size === "smoke" ? 1 : 0; turn <= turnCount; turn++) {
     for (const [system, measure] of inTurn(Object.entries(systems), turn)) {
       const value = await measure();
       if (turn > 0) values.get(system)?.push(value);
@@ -149,7 +168,14 @@ async function mountPeers(): Promise<string[]> {
       "peer",
     );
     await start("juicefs", juicefs, "mount", "--no-agent", "--no-usage-report", "--backup-meta", "0", metadata);
-    await program("cp", "-r", `${at("store")}/.`, at("juicefs"));
+    await program("cp", "-r", at("store/weights"), at("juicefs"));
+    if (!metrics.includes("find_stat")) return Object.keys(peers);
+    // Much faster than creating each file.
+    mkdirSync(at("juicefs/tree"));
+    await program("cp", "-r", at("store/tree/0"), at("juicefs/tree"));
+    for (let i = 1; i < fileCount / filesPerDirectory; i++) {
+      await program(juicefs, "clone", "--no-agent", at("juicefs/tree/0"), at(`juicefs/tree/${i}`));
+    }
   }
   return Object.keys(peers);
 }

@@ -26,7 +26,7 @@ export const fuseMetrics: Readonly<Record<string, readonly string[]>> = {
   local: [
     ...readWays.map((way) => `passthrough_${way}`),
     ...readWays.map((way) => `fallback_${way}`),
-    ...["cold_file", "cold_file_jumps", "eight_readers", "find_stat"],
+    ...["mmap_backwards", "reclaimed_fault", "cold_file", "cold_file_jumps", "eight_readers", "find_stat"],
   ],
 };
 

@@ -4,13 +4,14 @@ import json
 import mmap
 import os
 import random
+import subprocess
 import sys
 import time
 
 PIECE_BYTES = 4 * 1024 * 1024
 PAGE_BYTES = 4096
-# Half a page off: where source and target have about the same offset in their pages, glibc copies backwards. With
-# MADV_SEQUENTIAL the kernel then reads one page per fault, on any file system.
+MADV_PAGEOUT = 21
+# Half a page off: where source and target have about the same offset in their pages, glibc copies backwards.
 piece = memoryview(bytearray(PIECE_BYTES + PAGE_BYTES // 2))[PAGE_BYTES // 2 :]
 
 
@@ -24,6 +25,28 @@ def mapped(file, size, _count):
     with mmap.mmap(file, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ) as mapping, memoryview(mapping) as view:
         for at in range(0, size, PIECE_BYTES):
             piece[: min(PIECE_BYTES, size - at)] = view[at : at + PIECE_BYTES]
+
+
+def advised(file, size, step):
+    """Touches every page of a mapping with MADV_SEQUENTIAL, from its start or (`step` -1) from its end."""
+    with mmap.mmap(file, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ) as mapping:
+        mapping.madvise(mmap.MADV_SEQUENTIAL)
+        mapping[:: step * PAGE_BYTES]
+
+
+def slowest_fault(path, cached_path, count):
+    """Before each fault, the kernel reclaims the mapping's pages and those of the worker's copy."""
+    file, cached = os.open(path, os.O_RDONLY), os.open(cached_path, os.O_RDONLY)
+    mapping = mmap.mmap(file, 0, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
+    slowest = 0
+    for at in random.Random(1).choices(range(len(mapping)), k=count):
+        mapping.madvise(MADV_PAGEOUT)
+        for each in (file, cached):
+            os.posix_fadvise(each, 0, 0, os.POSIX_FADV_DONTNEED)
+        began = time.perf_counter()
+        mapping[at]
+        slowest = max(slowest, time.perf_counter() - began)
+    return slowest
 
 
 def pages(file, size, count):
@@ -50,7 +73,7 @@ def read(path, way, drops_pages, count=0, ranks=1):
     def work(rank):
         if way == "jumps":
             return jumps(file, size, count, rank, ranks)
-        return {"sequential": sequential, "mmap": mapped, "random": pages}[way](file, size, count)
+        return {"sequential": sequential, "mmap": mapped, "advised": advised, "random": pages}[way](file, size, count)
 
     began = time.perf_counter()
     children = []
@@ -90,10 +113,8 @@ def load_model(directory, start_time, bytes_per_second):
 
 def find_stat(directory, expected):
     began = time.perf_counter()
-    found = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            found += os.lstat(os.path.join(parent, name)).st_size == 0
+    # To know a size, find must call stat.
+    found = len(subprocess.check_output(["find", directory, "-type", "f", "-size", "0", "-printf", "."]))
     if found != expected:
         raise RuntimeError(f"found {found} files instead of {expected}")
     return time.perf_counter() - began

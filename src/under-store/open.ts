@@ -10,6 +10,7 @@ import { copiesDefault, copiesMax, workersUri } from "../base/worker-storage.ts"
 import type { AddressGuard } from "../io/address-guard.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
+import { refuseOwnMount } from "../io/fuse/own-mounts.ts";
 import { HttpClient } from "../io/http/client.ts";
 import type { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
@@ -197,7 +198,9 @@ async function openWorkers({ options, dependencies }: Opening): Promise<UnderSto
 async function openLocal({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
   const { disk, logger } = dependencies;
   const links = options.oneOf("links", ["inside", "all"], "inside");
-  return LocalUnderStore.open({ root: parseFileUri(uri), links, disk, random, logger });
+  const root = parseFileUri(uri);
+  refuseOwnMount(root, "a file:// store");
+  return LocalUnderStore.open({ root, links, disk, random, logger });
 }
 
 async function openS3(opening: Opening): Promise<UnderStore> {

@@ -239,6 +239,7 @@ export function makeWorker(given: Given) {
     digests,
     scrub,
     files,
+    held: serving.heldFiles,
     damage,
     metrics,
     history: origin.history,
@@ -705,11 +706,12 @@ type Listeners = {
   readonly history: WorkerHistory;
   readonly metrics: WorkerMetrics;
   readonly files: ModelFiles | undefined;
+  readonly held: HeldFiles;
 };
 
 function listenToCache(
   cache: BlockCache,
-  { links, stores, fetcher, digests, scrub, files, damage, metrics, history }: Listeners,
+  { links, stores, fetcher, digests, scrub, files, held, damage, metrics, history }: Listeners,
 ): void {
   cache.listen({
     onChange: (file, change) => {
@@ -720,6 +722,7 @@ function listenToCache(
       }
       digests.noteChange(file, isGone || change.removed !== undefined);
       links.noteChange(file.id, change);
+      if (!isGone) held.noteCached(file.id);
       if (isGone || change.complete === true) files?.noteChange();
     },
     onDamaged: (file, block) => {

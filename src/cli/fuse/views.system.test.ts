@@ -94,6 +94,36 @@ test("what a mount shows, and to whom", options, async (t) => {
       await until("its load is listed", async () => (await client.jobs()).some(({ path }) => path.includes(commit)));
     });
 
+    await t.test("a tree shows the Hub's models that the cluster knows, unless the name is taken", step, async () => {
+      const tagged = hub.addCommit("other/lazy", { "config.json": "old", "model.safetensors": "" });
+      hub.addTag("other/lazy", "v1", tagged);
+      const weights = Buffer.alloc(5 * MiB, "main");
+      const commit = hub.addCommit("other/lazy", { "config.json": "new", "model.safetensors": weights });
+      for (const name of ["acme/chat", "other/unknown"]) hub.addCommit(name, { "model.safetensors": "from the Hub" });
+      for (const name of ["acme/chat", "other/lazy"]) await client.resolveModel(`hf://${name}`);
+      await client.aliases.set("/hub/models--other--lazy@prod", `/hub/models--other--lazy/snapshots/${tagged}`);
+      const { directory } = await stage.mount("/models");
+      const inMount = (script: string) => namespace.shell(`cd '${directory}'; ${script}`);
+      assert.equal(
+        await inMount("echo * other/* .hub/*other*"),
+        "acme org other other/lazy other/lazy@prod .hub/models--other--lazy",
+      );
+      assert.equal(await inMount("readlink other/lazy"), `../.versions/other/lazy/${commit}`);
+      assert.equal(await inMount("cat other/lazy{,@v1,@prod}/config.json acme/chat/config.json"), "newoldold{}");
+      const cache = ".hub/models--other--lazy";
+      assert.equal(
+        await inMount(`cat ${cache}/refs/{main,v1} ${cache}/snapshots/${tagged}/config.json`),
+        `${commit}${tagged}old`,
+      );
+      for (const missing of ["other/unknown", "other/lazy@none", "acme/chat@main", "nobody"]) {
+        assert.equal(await reader.call("list_names", join(directory, missing)), "ENOENT", missing);
+      }
+      assert.equal(await reader.call("read", join(directory, "other/lazy/model.safetensors")), sha256(weights));
+      await until("its load is listed", async () => (await client.jobs()).some(({ path }) => path.includes(commit)));
+      const whole = await stage.mount("/");
+      assert.equal(await reader.call("read", join(whole.directory, "models/other/lazy/config.json")), sha256("new"));
+    });
+
     await t.test("mistakes are refused before anything is mounted", step, async () => {
       const directory = await stage.directory();
       const refusals: [string[], RegExp][] = [
@@ -103,6 +133,13 @@ test("what a mount shows, and to whom", options, async (t) => {
       ];
       for (const [args, message] of refusals)
         assert.match((await stage.fuse(["mount", ...args, "-f"])).stderr, message);
+    });
+
+    await t.test("a cache directory in a mount is refused", step, async () => {
+      const inside = join((await stage.mount("/models")).directory, "acme");
+      const run = (...flags: string[]) => namespace.start([process.execPath, headpondBin, ...flags]).ended;
+      const worker = await run("worker", "--masters", cluster.masterAddress, "--set", `worker.dirs=${inside}=64MiB`);
+      assert.match(worker.stderr, /cannot be a cache directory: it lies in Headpond's FUSE mount/);
     });
 
     const withHelper = {

@@ -18,6 +18,7 @@ import { HuggingFaceGateway } from "../../gateway/hub/hugging-face.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
+import { refuseOwnMount } from "../../io/fuse/own-mounts.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -161,6 +162,7 @@ async function startWorker(
     clusterId === undefined ? undefined : running.worker?.cache.refusal(clusterId);
   const connectMaster = (text: string): RpcMaster =>
     new RpcMaster({ address: parseAddressSetting(text), network, clock, logger, self, refuses });
+  for (const { path } of config["worker.dirs"]) refuseOwnMount(path, "a cache directory");
   await closeCacheToOthers(
     config["worker.dirs"].map(({ path }) => path),
     runtime,

@@ -50,7 +50,7 @@ export class CommitTree implements Tree {
     const file = this.#files.get(path);
     if (file === undefined) throw new FuseError("ENOENT");
     await (await this.#access.caller()).requireBytes(below(this.#commit.path, path), file);
-    return { file, isInCommit: true };
+    return { file };
   }
 
   readLink(): Promise<string> {

@@ -9,11 +9,13 @@ import { KiB } from "../../base/units.ts";
 import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
+import type { Commit } from "./commit-tree.ts";
 import type { Holds } from "./holds.ts";
 import type { HeldFile } from "./local-cache.ts";
 import type { Content, ContentSource } from "./open-files.ts";
 import type { Prefetcher } from "./prefetcher.ts";
 import { transferBytesMax } from "./protocol.ts";
+import { ReadBehind } from "./read-behind.ts";
 import { type ReadRange, ReadWindow } from "./read-window.ts";
 import { bytesReply, replyHeaderBytes } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
@@ -25,11 +27,15 @@ export type ContentsParts = {
   readonly holds: Holds | undefined;
   /** Absent with `-o prefetch=off`. */
   readonly prefetcher: Pick<Prefetcher, "start"> | undefined;
+  /** The commit that a path lies in, if any. */
+  readonly commitAt: (path: Path) => Commit | undefined;
   readonly clock: Clock;
   readonly readCached: Linux["readCached"];
   /** Resolves with undefined if passthrough is not possible now. */
   readonly openBacking: ((descriptor: number) => Promise<number | undefined>) | undefined;
   readonly closeBacking: (id: number) => Promise<void>;
+  /** Puts bytes into a node's page cache, at some later time. Undefined if a node's bytes can change. */
+  readonly store: ((node: number, position: number, bytes: Uint8Array) => Promise<void>) | undefined;
   readonly onRead: (bytes: number) => void;
 };
 
@@ -40,17 +46,19 @@ export const contentLimits = {
   spareBuffersMax: 16,
   /** How often a file that did not fit into the cache is tried again. */
   holdRetryMs: 10_000,
+  /** Stores for backward readers that run at once. */
+  storesMax: 16,
 } as const;
 
 export class Contents implements ContentSource {
   readonly #shared: Shared;
 
   constructor(parts: ContentsParts) {
-    this.#shared = { ...parts, window: new ReadWindow(), spare: [] };
+    this.#shared = { ...parts, window: new ReadWindow(), spare: [], stores: 0 };
   }
 
-  open(opened: Opened, path: Path): Content {
-    if ("file" in opened) return new FileContent(this.#shared, opened, path);
+  open(opened: Opened, path: Path, node: number): Content {
+    if ("file" in opened) return new FileContent(this.#shared, opened.file, path, node);
     const bytes = Buffer.from(opened.text);
     return {
       read: async (position, lengthBytes) => ({ reply: bytesReply(bytes.subarray(position, position + lengthBytes)) }),
@@ -64,27 +72,32 @@ export class Contents implements ContentSource {
   }
 }
 
-type Shared = ContentsParts & { readonly window: ReadWindow; readonly spare: Buffer[] };
+type Shared = ContentsParts & { readonly window: ReadWindow; readonly spare: Buffer[]; stores: number };
 
 class FileContent implements Content {
   readonly #shared: Shared;
   readonly #file: FileDescriptor;
-  readonly #isInCommit: boolean;
   readonly #path: Path;
+  readonly #node: number;
+  readonly #leaveCommit: (() => void) | undefined;
+  #behind: ReadBehind | undefined;
   #held: HeldFile | undefined;
   #holding: Promise<void> | undefined;
   #holdAgainMs = Number.NEGATIVE_INFINITY;
   #remote: HeadpondFile | undefined;
-  /** Set once the prefetch has begun. */
+  /** Created on demand, since most opens never need it. */
   #closing: AbortController | undefined;
+  #isPrefetched = false;
   #isClosed = false;
 
-  constructor(shared: Shared, { file, isInCommit }: Extract<Opened, { file: unknown }>, path: Path) {
+  constructor(shared: Shared, file: FileDescriptor, path: Path, node: number) {
     this.#shared = shared;
     this.#file = file;
-    this.#isInCommit = isInCommit === true;
     this.#path = path;
+    this.#node = node;
     this.#held = shared.holds?.find(file);
+    const commit = shared.commitAt(path);
+    this.#leaveCommit = commit && shared.holds?.useCommit(commit);
   }
 
   async openBacking(): Promise<number | undefined> {
@@ -95,8 +108,9 @@ class FileContent implements Content {
     return id;
   }
 
-  async read(position: number, lengthBytes: number, call: CallContext): Promise<Answer> {
-    const { spare, onRead } = this.#shared;
+  /** Answers at once if it can: for a small read, promises and the thread pool cost more than the read. */
+  read(position: number, lengthBytes: number, call: CallContext): Answer | Promise<Answer> {
+    const { spare, onRead, prefetcher, readCached } = this.#shared;
     const length = Math.max(0, Math.min(lengthBytes, this.#file.sizeBytes - position));
     const isSmall = length <= contentLimits.inlineBytesMax / 8;
     // A buffer that is never touched takes no memory, so waiting reads cost little.
@@ -108,36 +122,56 @@ class FileContent implements Content {
     // A read in the first block may be for the header alone.
     if (position >= this.#file.blockSizeBytes) this.#prefetch();
     // The kernel sends large reads only to a reader that moves on, or that maps the file.
-    if (this.#closing !== undefined && !isSmall && this.#shared.prefetcher !== undefined)
-      this.#held?.readAhead(position);
-    if (length > 0 && !(await this.#readHeld(target, position))) {
-      await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
-    }
-    onRead(length);
-    return { reply, after: () => isSmall || spare.length >= contentLimits.spareBuffersMax || spare.push(buffer) };
+    if (this.#isPrefetched && !isSmall && prefetcher !== undefined) this.#held?.readAhead(position);
+    const after = (): void => {
+      onRead(length);
+      if (!isSmall && spare.length < contentLimits.spareBuffersMax) spare.push(buffer);
+      (this.#behind ??= new ReadBehind((start, bytes) => this.#store(start, bytes))).noteRead(position, length);
+    };
+    const inline = (descriptor: number): number => readCached(descriptor, target, position);
+    const isInline = length <= contentLimits.inlineBytesMax;
+    if (length === 0 || (isInline && this.#held?.readNow(position, length, inline) === true)) return { reply, after };
+    return this.#fill(target, position, call).then(() => ({ reply, after }));
   }
 
   close(): void {
     const { holds, window } = this.#shared;
     this.#isClosed = true;
     this.#closing?.abort();
-    if (this.#isInCommit) holds?.retain(this.#file);
+    this.#leaveCommit?.();
+    if (this.#isPrefetched) holds?.noteRead(this.#file.id);
     this.#held?.release();
     this.#held = undefined;
     if (this.#remote !== undefined) window.drop(this.#file);
   }
 
   #prefetch(): void {
-    if (this.#closing !== undefined) return;
-    this.#closing = new AbortController();
-    this.#shared.prefetcher?.start(this.#path, this.#file, this.#closing.signal);
+    if (this.#isPrefetched) return;
+    this.#isPrefetched = true;
+    this.#shared.prefetcher?.start(this.#path, this.#file, this.#closedSignal());
   }
 
-  async #readHeld(target: Uint8Array, position: number): Promise<boolean> {
-    const { readCached } = this.#shared;
-    const isInline = target.length <= contentLimits.inlineBytesMax;
-    const inline = isInline ? (descriptor: number) => readCached(descriptor, target, position) : undefined;
-    return (await this.#held?.read(target, position, inline)) ?? false;
+  #closedSignal(): AbortSignal {
+    return (this.#closing ??= new AbortController()).signal;
+  }
+
+  async #store(position: number, lengthBytes: number): Promise<void> {
+    const shared = this.#shared;
+    if (shared.store === undefined || this.#isClosed || shared.stores >= contentLimits.storesMax)
+      throw new Error("no store is possible now");
+    shared.stores++;
+    try {
+      const bytes = Buffer.allocUnsafe(lengthBytes);
+      await this.#fill(bytes, position, { signal: this.#closedSignal(), retrying: (step) => step() });
+      await shared.store(this.#node, position, bytes);
+    } finally {
+      shared.stores--;
+    }
+  }
+
+  async #fill(target: Uint8Array, position: number, call: Pick<CallContext, "signal" | "retrying">): Promise<void> {
+    if ((await this.#held?.read(target, position)) === true) return;
+    await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
   }
 
   async #readMissing(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
@@ -150,14 +184,16 @@ class FileContent implements Content {
   }
 
   async #hold(): Promise<void> {
-    const { holds, clock } = this.#shared;
+    const { holds, clock, prefetcher } = this.#shared;
     if (holds === undefined || this.#held?.isGone === false || clock.monotonicMs() < this.#holdAgainMs) return;
     this.#held?.release();
     this.#held = undefined;
-    const held = await holds.hold(this.#file);
+    const held = await holds.hold(this.#file, "read");
     if (this.#isClosed) return held?.release();
     this.#held = held;
     if (held === undefined) this.#holdAgainMs = clock.monotonicMs() + contentLimits.holdRetryMs;
+    // The first prefetch may have found no space.
+    else if (this.#isPrefetched) prefetcher?.start(this.#path, this.#file, this.#closedSignal());
   }
 
   readonly #readRange: ReadRange = (target, position, signal) => {

@@ -141,14 +141,6 @@ export class FileSystem implements Operations {
     this.#parts.expire(parentId, baseName(path));
   }
 
-  /** Gives a file a new node with the same inode number, so that later opens can be read in another way. */
-  renew(node: number): void {
-    const path = this.nodes.find(node)?.path;
-    if (path === undefined || this.nodes.idOf(path) !== node) return;
-    this.noteChange(path, false);
-    this.nodes.retire(node);
-  }
-
   /** The reply of an earlier server that has opened the file for this request. */
   reopen({ unique }: Request<"open">, call: CallContext): Answer | undefined {
     const earlier = call.isReplay ? this.files.madeBy(unique) : undefined;

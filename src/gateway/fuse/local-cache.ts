@@ -1,26 +1,35 @@
 /** The interface to the cache of the worker that serves a mount. `worker/serve/held-files.ts` implements it. */
 
 import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId } from "../../base/ids.ts";
 
 /** A file in the cache, which is not evicted until it is released. */
 export type HeldFile = {
+  readonly descriptor: FileDescriptor;
   /** Its directory has failed, or it was dropped: hold it again. */
   readonly isGone: boolean;
   readonly isFull: boolean;
-  /** Fills `target` if those bytes are on disk and verified. `readCached` reads from the page cache without waiting. */
-  read(target: Uint8Array, position: number, readCached?: (descriptor: number) => number): Promise<boolean>;
+  /** Calls `readCached`, which must not wait, if the range is on disk and verified. True if it has read all of it. */
+  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number): boolean;
+  /** Fills `target` if those bytes are on disk and verified. */
+  read(target: Uint8Array, position: number): Promise<boolean>;
   /** Verifies the cached blocks that follow, and fetches missing ones if the file's load is far behind. */
   readAhead(position: number): void;
-  /** Lends the data file if it is complete and its digest is verified. */
+  /** Lends the data file if it is complete and verified. */
   withCompleteFile<T>(use: (descriptor: number) => Promise<T>): Promise<T | undefined>;
   /** Fetches the whole file ahead of all load jobs, together with the workers that load it. Lower orders go first. */
   fetch(order: number, signal: AbortSignal): Promise<void>;
-  release(): void;
+  /** A spare file may be evicted while the rest of its model is in use. */
+  release(options?: { readonly isSpare: boolean }): void;
 };
 
 export type LocalCache = {
   /** Holds the file if the cache has any of it. */
   find(file: FileDescriptor): HeldFile | undefined;
+  /** Like `find`, only to prevent eviction: the content is not compared. */
+  keep(id: FileVersionId): HeldFile | undefined;
+  /** Calls back whenever the cache gets bytes of a file, until the returned function is called. */
+  onCached(listener: (id: FileVersionId) => void): () => void;
   /** Reserves the file's space, evicting others. `no-space` may change when files are released. */
   hold(file: FileDescriptor): Promise<HeldFile | "no-space" | "too-large">;
   space(): { readonly totalBytes: number; readonly freeBytes: number };

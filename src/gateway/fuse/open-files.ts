@@ -1,7 +1,8 @@
 /**
  * Files that are open for reading. The kernel requires all handles of a node to be read in one way, so the first open
- * decides: passthrough if the file is complete on this machine, else the page cache. A file that becomes complete
- * while it is open therefore needs a new node for passthrough (`FileSystem.renew`).
+ * decides: passthrough if the file is complete on this machine, else the page cache. Later opens of a file that has
+ * become complete meanwhile share those cached pages, until the last handle is closed. A new node would give them
+ * passthrough, but an overlay on the mount would then fail with ESTALE for that file.
  */
 
 import type { Path } from "../../base/path.ts";
@@ -14,7 +15,7 @@ import type { Opened } from "./tree.ts";
 /** The bytes of an open file. */
 export interface Content {
   /** The reply to READ: exactly the requested bytes, or those up to the end of the file. */
-  read(position: number, lengthBytes: number, call: CallContext): Promise<Answer>;
+  read(position: number, lengthBytes: number, call: CallContext): Answer | Promise<Answer>;
   /** Registers the complete file for passthrough, if that is possible. Never rejects. */
   openBacking(): Promise<number | undefined>;
   close(): void;

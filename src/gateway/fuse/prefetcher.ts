@@ -46,14 +46,21 @@ export const prefetchLimits = {
   rememberedMs: 60_000,
 } as const;
 
-type Model = { readonly shards: readonly string[]; readonly names: readonly string[]; isLoaded?: true };
+type Model = {
+  readonly shards: readonly string[];
+  /** The content of each shard. */
+  readonly ids: readonly (FileVersionId | undefined)[];
+  /** All files of its directory. */
+  readonly names: readonly string[];
+  isLoaded?: true;
+};
 
 export class Prefetcher {
   readonly #parts: PrefetcherParts;
   readonly #closing = new AbortController();
   readonly #fetching = new Set<FileVersionId>();
   /** By the content of each shard. */
-  readonly #models: BoundedMap<string, Model>;
+  readonly #models: BoundedMap<FileVersionId, Model>;
   readonly #dataSets: BoundedMap<Path, true>;
   readonly #running = new Set<Promise<void>>();
   /** Shards of one model are often read at once, and must find the same `Model`. */
@@ -96,7 +103,7 @@ export class Prefetcher {
     const order = this.#order++;
     let held;
     try {
-      held = await this.#parts.holds?.hold(file);
+      held = await this.#parts.holds?.hold(file, "prefetch");
       await held?.fetch(order, signal);
     } finally {
       held?.release();
@@ -115,7 +122,9 @@ export class Prefetcher {
       () => this.#searches.get(directory) === found && this.#searches.delete(directory),
     );
     if (model === undefined) return;
-    const next = model.shards[model.shards.indexOf(baseName(path)) + 1];
+    const turn = model.shards.indexOf(baseName(path));
+    for (const [i, id] of model.ids.entries()) if (i > turn && id !== undefined) this.#parts.holds?.expect(id, i);
+    const next = model.shards[turn + 1];
     if (model.isLoaded === undefined) this.#run(path, () => this.#load(path, file, model));
     model.isLoaded = true;
     const opened = next === undefined ? undefined : await this.#parts.tree.open(joinPath(directory, next), signal);
@@ -137,21 +146,21 @@ export class Prefetcher {
         filesOfIndex(Buffer.from(await index.read({ position: 0, length: index.sizeBytes, signal })).toString()),
       );
     }
-    const model = { shards: shardsOf(baseName(path), names, indexes), names };
-    if (model.shards.length === 1 && isDataSet(names)) {
+    const shards = shardsOf(baseName(path), names, indexes);
+    if (shards.length === 1 && isDataSet(names)) {
       this.#dataSets.set(directory, true);
       return undefined;
     }
-    const shards = new Set(model.shards);
-    this.#models.set(file.id, model);
-    for (const { name, entry } of entries) if (shards.has(name)) this.#models.set(entry.content ?? "", model);
+    const contents = new Map(entries.map(({ name, entry }) => [name, entry.content as FileVersionId | undefined]));
+    const model = { shards, ids: shards.map((shard) => contents.get(shard)), names };
+    for (const id of [file.id, ...model.ids]) if (id !== undefined) this.#models.set(id, model);
     return model;
   }
 
-  async #load(path: Path, file: FileDescriptor, { shards, names }: Model): Promise<void> {
+  async #load(path: Path, file: FileDescriptor, { shards, ids, names }: Model): Promise<void> {
     const { access, worker, namespacePath } = this.#parts;
     const { signal } = this.#closing;
-    if (worker === undefined || (await this.#isCached(parentPath(path) ?? rootPath, shards))) return;
+    if (worker === undefined || this.#isCached(ids)) return;
     const caller = await access.caller();
     const status = await caller.client.stat(namespacePath(path), { signal });
     const { inodeId, contentVersion } = contentKeyOf(status);
@@ -164,15 +173,8 @@ export class Prefetcher {
     await access.client.load(target, { to: `worker=${worker}`, priority: 8, signal, ...(selection && { selection }) });
   }
 
-  async #isCached(directory: Path, shards: readonly string[]): Promise<boolean> {
-    const { tree, holds } = this.#parts;
-    for (const name of shards) {
-      const opened = holds && (await tree.open(joinPath(directory, name), this.#closing.signal));
-      const held = opened !== undefined && "file" in opened ? holds?.find(opened.file) : undefined;
-      held?.release();
-      if (held?.isFull !== true) return false;
-    }
-    return true;
+  #isCached(ids: Model["ids"]): boolean {
+    return ids.every((id) => id !== undefined && this.#parts.holds?.isFull(id) === true);
   }
 }
 

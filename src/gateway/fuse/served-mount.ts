@@ -7,7 +7,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
-import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
+import { type LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PendingRead, ReadWaits } from "../../io/read-waits.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
@@ -25,7 +25,7 @@ import { Prefetcher } from "./prefetcher.ts";
 import { RequestSlots } from "./request-slots.ts";
 import { Session } from "./session.ts";
 import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
-import { VersionedTree } from "./versioned-tree.ts";
+import { commitDirectoryOf, VersionedTree } from "./versioned-tree.ts";
 import type { ClaimedSpools, SpoolRoot } from "./write/spool-root.ts";
 import { WritableFileSystem } from "./write/writable-file-system.ts";
 
@@ -56,8 +56,6 @@ type MountParts = ServerParts &
     readonly onEnded: () => void;
   };
 
-/** How long a closed file below `.versions` stays protected from eviction. */
-const retainMs = 10 * 60_000;
 /** Expiries that wait for the keeper. Further names expire by time alone. */
 const expiriesMax = 256;
 const watchRetryMs = 5000;
@@ -91,7 +89,7 @@ export class ServedMount {
     const access = parts.accessFor(() => this.credentials);
     this.#access = record.view.kind === "commit" && record.view.isAdmitted === true ? admittedAccess(access) : access;
     this.#state = new StateTables(parts.memory);
-    this.#holds = cache && new Holds(cache, clock, record.view.kind === "commit" ? undefined : retainMs);
+    this.#holds = cache && new Holds(cache, clock);
   }
 
   /** Needs the masters only the first time that a commit is served. */
@@ -105,8 +103,13 @@ export class ServedMount {
     const [access, holds, state] = [this.#access, this.#holds, this.#state];
     const tree = await this.#makeTree();
     this.#closing.signal.throwIfAborted();
-    const namespacePath = (path: Path): Path =>
-      below(view.path, path.replace(/^\/\.versions(\/.+?)\/[0-9a-f]{40}(?=\/)/, "$1") as Path);
+    const commits = state.table<Path, Commit>("commits").rows;
+    const commitAt = (path: Path) =>
+      commits.get(view.kind === "commit" ? view.path : (commitDirectoryOf(path) ?? path));
+    const namespacePath = (path: Path): Path => {
+      const [commit, directory] = [commitAt(path), view.kind === "tree" ? commitDirectoryOf(path) : undefined];
+      return commit && directory ? below(commit.path, within(directory, path)) : below(view.path, path);
+    };
     const prefetcher =
       options.prefetch === "off"
         ? undefined
@@ -115,12 +118,14 @@ export class ServedMount {
       client: access.client,
       holds,
       prefetcher,
+      commitAt,
       clock,
       readCached: (...read) => linux.readCached(...read),
       openBacking: record.kernel.passthrough
         ? async (descriptor) => (await this.#keeper?.call("openBacking", null, [descriptor]))?.value ?? undefined
         : undefined,
       closeBacking: async (id) => void (await this.#requireKeeper().call("closeBacking", id)),
+      store: options.writable === true ? undefined : (node, position, bytes) => this.#store(node, position, bytes),
       onRead: metrics.readBytes,
     });
     const space = () => cache?.space() ?? unknownSpace;
@@ -241,7 +246,7 @@ export class ServedMount {
         commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);
       }
-      for (const { file } of commit.files) this.#holds?.retain(file);
+      this.#holds?.useCommit(commit);
       return new CommitTree(commit, access);
     }
     const hasModels = isWithin(view.path, view.hubRoot) || isWithin(view.hubRoot, view.path);
@@ -286,6 +291,17 @@ export class ServedMount {
     this.#expiries++;
     const settle = (): void => void this.#expiries--;
     this.#keeper.call("expire", { parent, name }).then(settle, settle);
+  }
+
+  /** Through the keeper, for the same reason: the kernel locks each page, and a waiting read may have that lock. */
+  async #store(node: number, position: number, bytes: Uint8Array): Promise<void> {
+    const keeper = this.#requireKeeper();
+    const file = MemoryFile.create(this.#parts.linux, "headpond-fuse-store", bytes.length, bytes);
+    try {
+      await keeper.call("store", { node, position, lengthBytes: bytes.length }, [file.descriptor]);
+    } finally {
+      file.close();
+    }
   }
 
   #requireKeeper(): ChannelToKeeper {

@@ -1,6 +1,6 @@
 /** Serves the mounts that keepers hand to this process: a worker, or the keeper itself on a machine without one. */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
 import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
@@ -94,9 +94,16 @@ export class FuseServer {
     // Resolving a name may mount the Hub, which a caller without any grant must not cause.
     if (!source.startsWith("/")) await caller.client.stat(rootPath);
     const model = await client.resolveModel(source, hubToken === undefined ? {} : { hubToken });
-    const { kind, path: named, target } = await caller.client.stat(model.path);
-    if (kind !== "directory") throw new HeadpondError("not-a-directory", `${named} is a file: mount its directory`);
+    const hubRoot = parsePath((await client.serverInfo()).hub?.root ?? hubRootDefault);
+    const status = await caller.client.stat(model.path).catch(async (error: unknown) => {
+      // The Hub root need not exist to show the models from the Hub.
+      if (live || model.path !== hubRoot || !isHeadpondError(error, "not-found")) throw error;
+      return void (await caller.client.stat(rootPath));
+    });
     await this.#refuseLoops(request.directory);
+    if (status === undefined) return { kind: "tree", path: hubRoot, hubRoot };
+    const { kind, path: named, target } = status;
+    if (kind !== "directory") throw new HeadpondError("not-a-directory", `${named} is a file: mount its directory`);
     const isRevision = model.source === "hub" || model.revision !== undefined || target !== undefined;
     if (isRevision && request.writable === true) {
       const remedy = "mount it without -o rw, or mount a directory of the namespace";
@@ -108,10 +115,7 @@ export class FuseServer {
         isModel ||= row.kind === "file" && marksModel(baseName(row.path));
       }
     }
-    if (!isModel) {
-      const hubRoot = parsePath((await client.serverInfo()).hub?.root ?? hubRootDefault);
-      return { kind: "tree", path: named, hubRoot };
-    }
+    if (!isModel) return { kind: "tree", path: named, hubRoot };
     caller.require("read", target ?? named);
     const { path, commit } = await client.revision(named);
     return { kind: "commit", path, commit };

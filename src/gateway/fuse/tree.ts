@@ -23,7 +23,7 @@ export type Entry = Omit<Attributes, "uid" | "gid" | "isRemoved"> & {
 export type NamedEntry = { readonly name: string; readonly entry: Entry };
 
 /** The bytes of an open file: a file version, or a short generated text. */
-export type Opened = { readonly file: FileDescriptor; readonly isInCommit?: true } | { readonly text: string };
+export type Opened = { readonly file: FileDescriptor } | { readonly text: string };
 
 /** Paths begin at the mount's root. Methods throw `HeadpondError`, and may be repeated. */
 export interface Tree {

@@ -1,7 +1,7 @@
 /**
  * A directory of the namespace in the layout of `files/` (docs/guides/model-files.md): the names of models
  * and aliases are symbolic links to `.versions/NAME/COMMIT`, and `.hub` is a cache for offline Hub clients. A process
- * that has followed a link stays on its commit.
+ * that has followed a link stays on its commit. Models from the Hub fill the names that the namespace leaves free.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -9,9 +9,20 @@ import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { marksModel, repositoryName } from "../../base/models/model-roots.ts";
-import { baseName, isWithin, joinPath, type Path, parentPath, pathNames, rootPath } from "../../base/path.ts";
+import {
+  baseName,
+  isWithin,
+  joinPath,
+  type Path,
+  parentPath,
+  pathNames,
+  relativePath,
+  rootPath,
+} from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
+import { cached } from "./cached.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
+import { HubModels } from "./hub-models.ts";
 import type { Table } from "./mount-state.ts";
 import { NamespaceTree } from "./namespace-tree.ts";
 import { FuseError } from "./protocol.ts";
@@ -53,9 +64,19 @@ const versions = "/.versions" as Path;
 const hub = "/.hub" as Path;
 const commitPattern = /^[0-9a-f]{40}$/;
 
+/** The directory of the commit that a path below `.versions` lies in, if any. */
+export function commitDirectoryOf(path: Path): Path | undefined {
+  if (!isWithin(path, versions)) return undefined;
+  const names = pathNames(path);
+  // A Hub snapshot is itself named by a commit.
+  const at = names.findIndex((name, i) => commitPattern.test(name) && names[i - 1] !== "snapshots");
+  return at < 0 ? undefined : (`/${names.slice(0, at + 1).join("/")}` as Path);
+}
+
 export class VersionedTree implements Tree {
   readonly #parts: VersionedTreeParts;
-  readonly #live: NamespaceTree;
+  readonly #live: Tree;
+  readonly #hubModels: HubModels;
   readonly #trees = new WeakMap<Commit, CommitTree>();
   readonly #isModel: BoundedMap<Path, Promise<boolean>>;
   readonly #current: BoundedMap<Path, Promise<Path>>;
@@ -63,6 +84,7 @@ export class VersionedTree implements Tree {
   constructor(parts: VersionedTreeParts) {
     this.#parts = parts;
     this.#live = new NamespaceTree(parts.root, parts.access);
+    this.#hubModels = new HubModels(parts);
     const expiry = { afterMs: parts.cacheMs, nowMs: () => parts.clock.monotonicMs() };
     this.#isModel = new BoundedMap({ entriesMax: versionedTreeLimits.modelsMax, expiry });
     this.#current = new BoundedMap({ entriesMax: versionedTreeLimits.modelsMax, expiry });
@@ -70,22 +92,23 @@ export class VersionedTree implements Tree {
 
   async lookup(path: Path, signal: AbortSignal): Promise<Entry> {
     if (this.#isInHub(path)) return this.#hubEntry(path, signal);
-    if (!isWithin(path, versions)) return this.#shown(path, await this.#live.lookup(path, signal));
+    if (!isWithin(path, versions)) return this.#shown(path, await this.#named(path, signal));
     const found = await this.#commitAt(path);
     if (found !== undefined) return found.tree.lookup(found.path);
     const isKept = [...this.#parts.commits.rows.keys()].some((kept) => isWithin(kept, path));
-    if (isKept || (await this.#live.lookup(within(versions, path), signal)).kind === "directory") return folder(path);
+    if (isKept || (await this.#named(within(versions, path), signal)).kind !== "file") return folder(path);
     throw new FuseError("ENOENT");
   }
 
   async list(path: Path, after: string | undefined, limit: number, signal: AbortSignal): Promise<NamedEntry[]> {
-    const found = isWithin(path, versions) ? await this.#commitAt(path) : undefined;
+    const found = await this.#commitAt(path);
     if (found !== undefined) return found.tree.list(found.path, after, limit);
     const isGenerated = isWithin(path, versions) || this.#isInHub(path);
-    const live = isGenerated ? [] : await this.#live.list(path, after, limit, signal);
+    const live = isGenerated ? [] : await this.#listLive(path, after, limit, signal);
     const entries = new Map<string, Entry>();
     for (const { name, entry } of live) entries.set(name, await this.#shown(joinPath(path, name), entry));
     for (const name of await this.#generatedNames(path)) {
+      if (entries.has(name) && !name.startsWith(".")) continue;
       if (after !== undefined && compareCodePoints(name, after) <= 0) continue;
       const entry = await this.lookup(joinPath(path, name), signal).catch(ignoreMissing);
       if (entry !== undefined) entries.set(name, entry);
@@ -96,14 +119,62 @@ export class VersionedTree implements Tree {
 
   async open(path: Path, signal: AbortSignal): Promise<Opened> {
     if (this.#isInHub(path)) return { text: baseName(await this.#hubTarget(path)) };
-    const found = isWithin(path, versions) ? await this.#commitAt(path) : undefined;
+    const found = await this.#commitAt(path);
     return found === undefined ? this.#live.open(path, signal) : found.tree.open(found.path);
   }
 
-  async readLink(path: Path): Promise<string> {
+  async readLink(path: Path, signal: AbortSignal): Promise<string> {
+    const live = this.#isInHub(path) ? undefined : await this.#live.lookup(path, signal).catch(ignoreMissing);
+    if (live?.kind === "symlink") return this.#live.readLink(path, signal);
     const target = this.#isInHub(path) ? await this.#hubTarget(path) : await this.#currentCommit(path);
     const commit = this.#parts.commits.rows.get(target);
     return (commit && (await this.#parts.exported(commit))) ?? relativeLink(path, target);
+  }
+
+  /** The entry of the namespace, else a link for a model from the Hub, or a directory that leads to one. */
+  async #named(path: Path, signal: AbortSignal): Promise<Entry> {
+    try {
+      return await this.#live.lookup(path, signal);
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found")) throw error;
+      const { name, revision } = this.#hubName(path) ?? {};
+      if (name !== undefined) {
+        const hubModels = this.#hubModels;
+        // Listing the names must not query the Hub for each of them.
+        if (await (revision === undefined ? hubModels.has(name) : hubModels.snapshot(name, revision)))
+          return link(path, 0);
+      }
+      if ((await this.#hubNamesIn(path)).length > 0) return folder(path);
+      throw error;
+    }
+  }
+
+  async #listLive(path: Path, after: string | undefined, limit: number, signal: AbortSignal): ReturnType<Tree["list"]> {
+    try {
+      return await this.#live.list(path, after, limit, signal);
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found")) throw error;
+      if (path === rootPath || (await this.#hubNamesIn(path)).length > 0) return [];
+      throw error;
+    }
+  }
+
+  /** Splits `org/name@revision` below the Hub root. A slash in a revision is written `%2F`. */
+  #hubName(path: Path): { readonly name: string; readonly revision: string | undefined } | undefined {
+    const { root, hubRoot } = this.#parts;
+    const full = below(root, path);
+    const match = isWithin(full, hubRoot) && /^([^/@]+(?:\/[^/@]+)?)(?:@([^/]+))?$/.exec(relativePath(full, hubRoot));
+    return match ? { name: match[1] ?? "", revision: match[2]?.replaceAll(/%2F/gi, "/") } : undefined;
+  }
+
+  /** The entries of a directory that are models from the Hub, or lead to one. */
+  async #hubNamesIn(path: Path, withAliases = false): Promise<string[]> {
+    const { root, hubRoot } = this.#parts;
+    const full = below(root, path);
+    if (!isWithin(hubRoot, full) && parentPath(full) !== hubRoot) return [];
+    const names = [...(await this.#hubModels.names()), ...(withAliases ? await this.#hubModels.aliases() : [])];
+    const paths = names.map((name) => joinPath(hubRoot, name)).filter((each) => each !== full && isWithin(each, full));
+    return [...new Set(paths.map((each) => pathNames(within(full, each))[0] ?? ""))];
   }
 
   /** Turns the directory of a model into a link. */
@@ -116,7 +187,7 @@ export class VersionedTree implements Tree {
     if (path === rootPath || repositoryName(below(root, path), hubRoot) === undefined) return Promise.resolve(false);
     return cached(this.#isModel, path, async () => {
       const { markerEntriesMax } = versionedTreeLimits;
-      const entries = await this.#live.list(path, undefined, markerEntriesMax, new AbortController().signal);
+      const entries = await this.#listLive(path, undefined, markerEntriesMax, new AbortController().signal);
       return entries.some(({ name, entry }) => entry.kind === "file" && marksModel(name));
     });
   }
@@ -127,13 +198,8 @@ export class VersionedTree implements Tree {
   }
 
   async #keep(model: Path, revision: string): Promise<Path> {
-    const { root, access, commits, isInUse } = this.#parts;
-    const caller = await access.caller();
-    const { path: named, target = named } = await caller.client.stat(below(root, model));
-    caller.require("read", target);
-    const { path, commit, files } = await access.client.revision(named, revision);
-    const isRenamed = revision === "main" && isWithin(path, root);
-    const key = joinPath(below(versions, isRenamed ? within(root, path) : model), commit);
+    const { commits, isInUse } = this.#parts;
+    const { key, path, commit, files } = await this.#resolve(model, revision);
     if (commits.rows.has(key)) return key;
     const idle = [...commits.rows.keys()].filter((kept) => !isInUse(kept));
     for (const old of idle.slice(0, -versionedTreeLimits.idleCommitsMax)) commits.delete(old);
@@ -141,14 +207,30 @@ export class VersionedTree implements Tree {
     return key;
   }
 
+  async #resolve(model: Path, revision: string): Promise<Commit & { readonly key: Path }> {
+    const { root, hubRoot, access } = this.#parts;
+    const caller = await access.caller();
+    const status = await caller.client.stat(below(root, model)).catch(ignoreMissing);
+    if (status !== undefined) {
+      caller.require("read", status.target ?? status.path);
+      const found = await access.client.revision(status.path, revision);
+      const isRenamed = revision === "main" && isWithin(found.path, root);
+      return { ...found, key: joinPath(below(versions, isRenamed ? within(root, found.path) : model), found.commit) };
+    }
+    const named = this.#hubName(model);
+    const asked = revision === "main" ? (named?.revision ?? revision) : revision;
+    const snapshot = named && (await this.#hubModels.snapshot(named.name, asked));
+    if (named === undefined || snapshot === undefined) throw new FuseError("ENOENT");
+    caller.require("read", snapshot.directory);
+    const key = joinPath(below(versions, within(root, joinPath(hubRoot, named.name))), snapshot.commit);
+    return { ...(this.#parts.commits.rows.get(key) ?? (await access.client.revision(snapshot.directory))), key };
+  }
+
   /** Splits a path below `.versions` at its commit, if it has one. */
   async #commitAt(path: Path): Promise<{ readonly tree: CommitTree; readonly path: Path } | undefined> {
-    const names = pathNames(path);
-    // A Hub snapshot is itself named by a commit.
-    const at = names.findIndex((name, i) => commitPattern.test(name) && names[i - 1] !== "snapshots");
-    if (at < 0) return undefined;
+    const key = commitDirectoryOf(path);
+    if (key === undefined) return undefined;
     const { commits, access } = this.#parts;
-    const key = `/${names.slice(0, at + 1).join("/")}` as Path;
     if (!commits.rows.has(key)) await this.#keep(within(versions, parentPath(key) ?? versions), baseName(key));
     const commit = commits.rows.get(key);
     if (commit === undefined) throw new FuseError("ENOENT");
@@ -170,12 +252,13 @@ export class VersionedTree implements Tree {
         .map((alias) => baseName(alias.path));
     if (!this.#isInHub(path)) {
       const top = path === rootPath ? [versions, ...(this.#isInHub(hub) ? [hub] : [])].map(baseName) : [];
-      return isWithin(below(root, path), hubRoot) ? [...top, ...(await aliasesIn(below(root, path)))] : top;
+      const aliases = isWithin(below(root, path), hubRoot) ? await aliasesIn(below(root, path)) : [];
+      return [...top, ...aliases, ...(await this.#hubNamesIn(path, true))];
     }
     if (path === hub) {
       const models = await access.client.models({ path: hubRoot });
-      const names = models.flatMap((model) => repositoryName(model.path, hubRoot)?.name.split("/", 2).join("--") ?? []);
-      return names.map((name) => `models--${name}`);
+      const own = models.flatMap((model) => repositoryName(model.path, hubRoot)?.name ?? []);
+      return [...own, ...(await this.#hubModels.names())].map((name) => `models--${name.split("/", 2).join("--")}`);
     }
     const { model, part } = this.#parseHub(path);
     if (part === undefined) return ["refs", "snapshots"];
@@ -184,7 +267,8 @@ export class VersionedTree implements Tree {
       return [...commits.rows.keys()].filter((key) => isWithin(key, below(versions, model))).map(baseName);
     }
     const prefix = `${baseName(model)}@`;
-    const aliases = await aliasesIn(parentPath(below(root, model)) ?? root);
+    const parent = parentPath(model) ?? rootPath;
+    const aliases = [...(await aliasesIn(below(root, parent))), ...(await this.#hubNamesIn(parent, true))];
     return ["main", ...aliases.flatMap((name) => (name.startsWith(prefix) ? name.slice(prefix.length) : []))];
   }
 
@@ -206,7 +290,7 @@ export class VersionedTree implements Tree {
   async #hubEntry(path: Path, signal: AbortSignal): Promise<Entry> {
     if (path === hub) return folder(path);
     const { model, part, leaf } = this.#parseHub(path);
-    if (leaf === undefined) return this.#live.lookup(model, signal).then(() => folder(path));
+    if (leaf === undefined) return this.#named(model, signal).then(() => folder(path));
     const target = await this.#hubTarget(path);
     if (part === "snapshots") return { ...link(path, 0), sizeBytes: relativeLink(path, target).length };
     const commit = baseName(target);
@@ -222,7 +306,8 @@ export class VersionedTree implements Tree {
       return [...this.#parts.commits.rows.keys()].find(isIt) ?? this.#keep(model, leaf);
     }
     const named = leaf === "main" ? model : (`${model}@${leaf}` as Path);
-    if (!mayHaveAlias(named) && !(await this.#namesModel(named))) throw new FuseError("ENOENT");
+    const isModel = mayHaveAlias(named) || (await this.lookup(named, new AbortController().signal)).kind === "symlink";
+    if (!isModel) throw new FuseError("ENOENT");
     return this.#currentCommit(named);
   }
 }
@@ -239,16 +324,6 @@ function link(path: Path, modifiedMs: number): Entry {
 /** Relative, so that it also works where the mount is bound to another path. */
 function relativeLink(from: Path, to: Path): string {
   return "../".repeat(pathNames(from).length - 1) + to.slice(1);
-}
-
-/** Shares one request among callers. A failure is not cached. */
-function cached<T>(cache: BoundedMap<Path, Promise<T>>, path: Path, ask: () => Promise<T>): Promise<T> {
-  const known = cache.get(path);
-  if (known !== undefined) return known;
-  const answer = ask();
-  cache.set(path, answer);
-  answer.catch(() => cache.delete(path));
-  return answer;
 }
 
 function ignoreMissing(error: unknown): undefined {

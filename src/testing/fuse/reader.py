@@ -12,9 +12,11 @@ import random
 import resource
 import signal
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 PIECE_BYTES = 256 * 1024
+MADV_PAGEOUT = 21
 files = {}
 maps = {}
 
@@ -56,13 +58,52 @@ def map_file(path, is_shared=False, advice="MADV_NORMAL"):
     return len(maps[path])
 
 
-def read_map(path):
+def read_map(path, length=None):
     with maps.pop(path) as mapped:
-        return digest(mapped)
+        return digest(mapped if length is None else mapped[:length])
 
 
 def touch(path, position):
     return maps[path][position]
+
+
+def read_map_backwards(path):
+    with maps.pop(path) as mapped:
+        pages = [mapped[at : at + mmap.PAGESIZE] for at in reversed(range(0, len(mapped), mmap.PAGESIZE))]
+    return digest(b"".join(reversed(pages)))
+
+
+def read_map_reclaimed(path, cached_path):
+    """After each piece, the kernel reclaims the mapping's pages and those of the worker's copy, as it does when memory
+    is short."""
+    mapped, whole = maps[path], hashlib.sha256()
+    for at in range(0, len(mapped), 4 * PIECE_BYTES):
+        whole.update(mapped[at : at + 4 * PIECE_BYTES])
+        mapped.madvise(MADV_PAGEOUT)
+        drop_pages(cached_path)
+    return whole.hexdigest()
+
+
+def major_faults():
+    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+
+
+def read_until(stop_path, paths, progress_path):
+    """Reads the files in turn, in every way. Returns the distinct digests of each, and appends a byte per round."""
+    found = {path: set() for path in paths}
+    ways = [read, lambda path: map_file(path) and read_map(path), lambda path: read_direct(path, 16 * PIECE_BYTES)]
+    while not os.path.exists(stop_path):
+        for path in random.sample(paths, len(paths)):
+            drop_pages(path)
+            found[path].add(random.choice(ways)(path))
+            time.sleep(0.02)
+        with open(progress_path, "a") as progress:
+            progress.write(".")
+    return [sorted(found[path]) for path in paths]
+
+
+def inode(path):
+    return os.stat(path).st_ino
 
 
 def drop_pages(path):

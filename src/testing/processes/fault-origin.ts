@@ -30,6 +30,8 @@ export class FaultOrigin {
   bytesPerSecond = Number.POSITIVE_INFINITY;
   /** Bytes of bodies that were sent. */
   sentBytes = 0;
+  /** The requests for bytes of a file, also those that got none. */
+  readonly reads: { readonly name: string; readonly lengthBytes: number }[] = [];
   /** Bodies that are being sent, and the most that were at once. */
   active = 0;
   activeMax = 0;
@@ -87,6 +89,11 @@ export class FaultOrigin {
     const name = decodeURIComponent(new URL(request.url ?? "/", "http://x").pathname.slice(1));
     const decided = request.method === "GET" && this.#files.has(name) ? this.decide(name) : undefined;
     const fault = decided ?? this.faults.get(name) ?? "none";
+    const file = this.#files.get(name);
+    const range = /^bytes=(\d+)-(\d*)$/.exec(request.headers.range ?? "");
+    const start = Number(range?.[1] ?? 0);
+    const end = Math.min(file?.bytes.length ?? 0, range?.[2] ? Number(range[2]) + 1 : Number.POSITIVE_INFINITY);
+    if (request.method === "GET" && file !== undefined) this.reads.push({ name, lengthBytes: end - start });
     if (fault === "silent") return;
     if (fault === "throttles") {
       response.writeHead(503, { "retry-after": String(this.retryAfterSeconds) }).end();
@@ -96,9 +103,9 @@ export class FaultOrigin {
       response.writeHead(500).end("out of order");
       return;
     }
-    const file = this.#files.get(name);
     if (file === undefined) {
-      if (name !== "" && !name.endsWith("/")) {
+      const isDirectory = name.endsWith("/") && [...this.#files.keys()].some((each) => each.startsWith(name));
+      if (name !== "" && !isDirectory) {
         response.writeHead(404).end();
         return;
       }
@@ -117,9 +124,6 @@ export class FaultOrigin {
       response.writeHead(412).end();
       return;
     }
-    const range = /^bytes=(\d+)-(\d*)$/.exec(request.headers.range ?? "");
-    const start = Number(range?.[1] ?? 0);
-    const end = Math.min(bytes.length, range?.[2] ? Number(range[2]) + 1 : bytes.length);
     const length = fault === "short-range" ? Math.max(1, (end - start) >> 1) : end - start;
     response.writeHead(range === null ? 200 : 206, {
       etag,

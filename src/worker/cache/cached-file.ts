@@ -67,6 +67,8 @@ export class CachedFile {
   readonly directory: CacheDirectory;
   /** Monotonic time of the last read. */
   lastAccessMs: number;
+  /** Its last reader needs the space for the rest of its model, so it may be evicted without that model. */
+  isSpare = false;
   readonly #deps: CachedFileDependencies;
   readonly #state: IndexState;
   readonly #index: IndexFile;
@@ -88,7 +90,11 @@ export class CachedFile {
   #wasComplete: boolean;
   /** The data file's attributes at the last check; undefined if it was not checked since it became complete. */
   #seen: Attributes | undefined;
+  /** Another process has written to the data file at some time. */
+  #wasTouched = false;
   #handles: Promise<Handles> | undefined;
+  /** The outcome of the last `#handles` that has resolved. */
+  #opened: { readonly opening: Promise<Handles>; readonly handles: Handles } | undefined;
   /** Replaced read-only handles, open until their users finish. */
   #outgrown: Handles[] = [];
   #users = 0;
@@ -146,6 +152,11 @@ export class CachedFile {
   /** Every block is present and verified, but possibly not yet durable. */
   get isFull(): boolean {
     return this.#present.isFull;
+  }
+
+  /** Another process has written to the data file, and not every block has been verified since. */
+  get isSuspect(): boolean {
+    return this.#wasTouched && !this.#checked.isFull;
   }
 
   /** A single-block file that is written in a group with others. */
@@ -223,6 +234,7 @@ export class CachedFile {
   /** Readers acquire a file to prevent its eviction. */
   acquire(): void {
     this.#openCount++;
+    this.isSpare = false;
     this.lastAccessMs = this.#deps.clock.monotonicMs();
   }
 
@@ -273,6 +285,18 @@ export class CachedFile {
       await this.#detectForeignWrite(buffered);
       return this.#areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
     });
+  }
+
+  /** Like `withDescriptor`, for use within this tick. Also undefined if the file must first be opened or inspected. */
+  descriptorNow(position: number, lengthBytes: number): number | undefined {
+    const opened = this.#opened;
+    if (opened === undefined || opened.opening !== this.#handles || this.#place !== undefined) return undefined;
+    if (!this.#areChecked(position, lengthBytes)) return undefined;
+    const { buffered } = opened.handles;
+    if (!this.#complete) return buffered.descriptor;
+    const now = buffered.statSync?.();
+    const isUnchanged = now?.sizeBytes === this.descriptor.sizeBytes && now.modifiedMs === this.#seen?.modifiedMs;
+    return isUnchanged ? buffered.descriptor : undefined;
   }
 
   /** Lends the file's bytes after a check for foreign writes. The caller decides which blocks it may read. */
@@ -589,6 +613,7 @@ export class CachedFile {
     if (isRightLength && (seen === undefined || seen.modifiedMs === now.modifiedMs)) return;
     this.#checked = new BlockBitmap(this.blockCount);
     this.#unread = undefined;
+    this.#wasTouched = true;
     if (!isRightLength) {
       const { buffered } = await this.#writable();
       await buffered.truncate(this.descriptor.sizeBytes);
@@ -741,9 +766,12 @@ export class CachedFile {
 
   #openHandles(isWritable: boolean): Promise<Handles> {
     const opening = this.#openBoth(isWritable);
-    opening.catch(() => {
-      if (this.#handles === opening) this.#handles = undefined;
-    });
+    opening.then(
+      (handles) => (this.#opened = { opening, handles }),
+      () => {
+        if (this.#handles === opening) this.#handles = undefined;
+      },
+    );
     return opening;
   }
 

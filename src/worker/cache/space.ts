@@ -167,10 +167,11 @@ export class CacheSpace {
     const paths = files.map(({ descriptor }) => descriptor.path);
     const roots = modelRoots(paths, this.#deps.hubRoot);
     const exports = this.#deps.exports();
+    // A pin or a lease does not protect the other commits or weight formats at the same path.
+    const isAlone = (file: CachedFile): boolean => file.isPinned || file.isSpare || exports?.isLeased(file.id) === true;
     return files.map((file) => ({
       id: file.id,
-      // A pin or a lease does not protect the other commits or weight formats at the same path.
-      model: file.isPinned || exports?.isLeased(file.id) === true ? undefined : modelOf(file.descriptor.path, roots),
+      model: isAlone(file) ? undefined : modelOf(file.descriptor.path, roots),
       reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
       lastAccessMs: file.lastAccessMs,
       complete: file.isComplete,

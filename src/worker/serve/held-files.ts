@@ -5,7 +5,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex } from "../../base/ids.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -37,6 +37,7 @@ const priority = loadPriority(9);
 
 export class HeldFiles {
   readonly #deps: HeldFilesDependencies;
+  readonly #listeners = new Set<(id: FileVersionId) => void>();
 
   constructor(dependencies: HeldFilesDependencies) {
     this.#deps = dependencies;
@@ -47,6 +48,21 @@ export class HeldFiles {
     // After a restore of the masters, an id may name other content. `hold` reports that.
     const isSame = file?.descriptor.sizeBytes === descriptor.sizeBytes && isSameContent(file.descriptor, descriptor);
     return isSame ? new HeldFile(this.#deps, file) : undefined;
+  }
+
+  keep(id: FileVersionId): HeldFile | undefined {
+    const file = this.#deps.cache.get(id);
+    return file && new HeldFile(this.#deps, file);
+  }
+
+  onCached(listener: (id: FileVersionId) => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Call when the cache has got bytes of a file. */
+  noteCached(id: FileVersionId): void {
+    for (const listener of this.#listeners) listener(id);
   }
 
   async hold(descriptor: FileDescriptor): Promise<HeldFile | "no-space" | "too-large"> {
@@ -77,6 +93,10 @@ class HeldFile {
     file.acquire();
   }
 
+  get descriptor(): FileDescriptor {
+    return this.#file.descriptor;
+  }
+
   get isGone(): boolean {
     return this.#file.isGone;
   }
@@ -85,18 +105,24 @@ class HeldFile {
     return this.#file.isFull;
   }
 
-  async read(target: Uint8Array, position: number, readCached?: (descriptor: number) => number): Promise<boolean> {
+  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number): boolean {
     const file = this.#file;
-    const { length: lengthBytes } = target;
-    if (!file.hasDataFile || !file.has(this.#blockAt(position))) return false;
-    // Any failure is left to the reader, which repairs the file or moves to another directory.
     try {
-      const inline = readCached && (await file.withDescriptor({ position, lengthBytes }, async (fd) => readCached(fd)));
-      if (inline !== lengthBytes && (await file.readAt(target, position)) !== lengthBytes) return false;
+      const descriptor = file.isGone ? undefined : file.descriptorNow(position, lengthBytes);
+      if (descriptor === undefined || readCached(descriptor) !== lengthBytes) return false;
     } catch {
       return false;
     }
     this.#deps.onHit(lengthBytes);
+    return true;
+  }
+
+  async read(target: Uint8Array, position: number): Promise<boolean> {
+    const file = this.#file;
+    if (!file.hasDataFile || !file.has(this.#blockAt(position))) return false;
+    // Any failure is left to the reader, which repairs the file or moves to another directory.
+    if ((await file.readAt(target, position).catch(() => 0)) !== target.length) return false;
+    this.#deps.onHit(target.length);
     return true;
   }
 
@@ -123,7 +149,8 @@ class HeldFile {
 
   async withCompleteFile<T>(use: (descriptor: number) => Promise<T>): Promise<T | undefined> {
     const file = this.#file;
-    const isTrusted = (): boolean => file.isComplete && !file.isGone && !this.#deps.digests.isPending(file);
+    const { digests } = this.#deps;
+    const isTrusted = (): boolean => file.isComplete && !file.isGone && !file.isSuspect && !digests.isPending(file);
     if (!file.hasDataFile || !isTrusted()) return undefined;
     return file.withSource(async ({ descriptor }) =>
       descriptor !== undefined && isTrusted() ? use(descriptor) : undefined,
@@ -141,9 +168,11 @@ class HeldFile {
     });
   }
 
-  release(): void {
-    if (!this.#isReleased) this.#file.release();
+  release({ isSpare = false } = {}): void {
+    if (this.#isReleased) return;
     this.#isReleased = true;
+    this.#file.release();
+    this.#file.isSpare = isSpare && !this.#file.isOpen;
   }
 
   #blockAt(position: number): BlockIndex {
