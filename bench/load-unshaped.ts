@@ -154,23 +154,26 @@ function threadImbalance(context: BenchmarkContext): Promise<void> {
   const { size, emit, note } = context;
   const many = 16;
   // Enough runs of 64 MiB to give each thread several.
-  const shardBytes = bySize(size, { full: 4096, quick: 2048, smoke: 16 }) * MiB;
+  const shardBytes = bySize(size, { full: 4096, quick: 4096, smoke: 16 }) * MiB;
   const model: Model = { shards: 1, shardBytes, digest: "crc64nvme" };
   return withRig(async (rig) => {
     const { cluster } = await startModel(rig, model, { workers, threads: many });
-    const rounds = { warmUps: 1, runs: bySize(size, { full: 3, quick: 1, smoke: 1 }) };
+    // With a small file, because the pool would make up for a large uneven start during the measurement.
+    await mountModel(rig, cluster, "/small", { ...model, shardBytes: 64 * MiB });
+    await cluster.load("/small/model");
+    await cluster.startAllThreads("/small/model/shard-00");
+    await cluster.free("/small/model");
+    const rounds = { warmUps: size === "full" ? 1 : 0, runs: bySize(size, { full: 3, quick: 1, smoke: 1 }) };
     const values = await repeat(
       context,
       async (label) => {
         const { nodes } = await measureLoad(cluster, modelPath, shardBytes);
-        // Threads that never started count as idle.
         const ratios = nodes.map(({ ioThreadSeconds: each }) => Math.max(...each) / (sum(each) / many));
         note(`thread_imbalance, ${label}: ${ratios.map(round).join(", ")}`);
         return median(ratios);
       },
       rounds,
     );
-    if (!values.every(Number.isFinite)) return note("thread_imbalance: the workers have no threads named io");
     const conditions = `median of ${workers} workers with ${many} threads, ${describe(model)}`;
     const value = round(median(values));
     emit({ system: "headpond", metric: "thread_imbalance", value, unit: "1", runs: values.length, conditions });
@@ -207,19 +210,25 @@ function besideCurl(context: BenchmarkContext): Promise<void> {
 /** Starts an origin with the model, and a cluster that mounts it. */
 async function startModel(
   rig: Rig,
-  { shards, shardBytes, digest }: Model,
+  model: Model,
   options: ClusterOptions,
 ): Promise<{ cluster: Cluster; originPort: number }> {
-  const { port } = await rig.server("shard-origin.ts", [shards, shardBytes, ...(digest === undefined ? [] : [digest])]);
   const cluster = await rig.cluster(options);
+  return { cluster, originPort: await mountModel(rig, cluster, "/origin", model) };
+}
+
+/** Starts an origin with the model and mounts it. Returns its port. */
+async function mountModel(rig: Rig, { client }: Cluster, path: string, model: Model): Promise<number> {
+  const { shards, shardBytes, digest } = model;
+  const { port } = await rig.server("shard-origin.ts", [shards, shardBytes, ...(digest === undefined ? [] : [digest])]);
   const store = { endpoint: `http://127.0.0.1:${port}`, region: "us-east-1", anonymous: "true" };
-  await cluster.client.mount("/origin", "s3://bucket", { readOnly: true, options: store });
-  const known = (await cluster.client.open(`${modelPath}/shard-00`)).descriptor;
+  await client.mount(path, "s3://bucket", { readOnly: true, options: store });
+  const known = (await client.open(`${path}/model/shard-00`)).descriptor;
   // Headpond does not ask the store for the digest of a file of one block.
   if (known.digest?.algorithm !== digest && shardBytes > known.blockSizeBytes) {
     throw new Error(`the shards have the digest ${known.digest?.algorithm}, not ${digest}`);
   }
-  return { cluster, originPort: port };
+  return port;
 }
 
 /** Runs warm-up rounds and then measured ones, and returns the results of the latter. */

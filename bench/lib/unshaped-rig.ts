@@ -7,6 +7,7 @@ import { fileURLToPath } from "node:url";
 import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient, type TlsOptions } from "../../src/client/connect.ts";
 import { tlsEnvironment } from "./certificates.ts";
+import { usageOf } from "./process-usage.ts";
 import { firstLine, startMaster, startWorker, withDirectory } from "./processes.ts";
 import { takeFromRelay } from "./take-from-relay.ts";
 
@@ -25,6 +26,8 @@ export type Cluster = {
   total(metric: string): Promise<number>;
   /** Loads a path onto all workers. */
   load(path: string): Promise<void>;
+  /** Threads start on demand. This makes the demand, with readers of a large cached file that read nothing. */
+  startAllThreads(path: string): Promise<void>;
   /** Frees a path, and waits until the workers have deleted their files. */
   free(path: string): Promise<void>;
 };
@@ -101,6 +104,19 @@ export class Rig {
       load: async (path) => {
         const done = await (await client.load(path, { to: "all" })).done();
         if (done.state !== "succeeded") throw new Error(`load ${done.state}: ${JSON.stringify(done.failed)}`);
+      },
+      startAllThreads: async (path) => {
+        const { id } = (await client.open(path)).descriptor;
+        const addresses = (await client.workers()).workers.map(({ data }) => data);
+        const stop = new AbortController();
+        const responses: Response[] = [];
+        while ((await usageOf(workers, () => sleep(100))).some((usage) => usage.ioThreadSeconds.length < threads)) {
+          if (responses.length > 100 * threads) throw new Error(`the workers do not start ${threads} threads named io`);
+          for (const data of addresses) {
+            responses.push(await fetch(`http://${data}/v1/files/${id}`, { signal: stop.signal }));
+          }
+        }
+        stop.abort();
       },
       free: async (path) => {
         await client.free(path);

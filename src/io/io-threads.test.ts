@@ -33,16 +33,19 @@ test("a failed operation rejects its call and leaves the thread in service", asy
   assert.equal((await thread.run(hashBlock, new Uint8Array(3))).length, 8);
 });
 
-test("threads start when all are busy, and idle ones take turns", async (context) => {
+test("threads start when all are busy, and the idle one that has worked least is next", async (context) => {
   const threads = await open(2);
   context.after(() => threads.close());
   const seen = new Set<IoThread | undefined>([threads.pick(), threads.pick()]);
   assert.equal(seen.size, 1);
   while (seen.size < 2) {
-    seen.add(threads.pick(() => 1));
+    seen.add(threads.pick((thread) => (seen.has(thread) ? 2 : 1)));
     await sleep(5);
   }
-  assert.notEqual(threads.pick(), threads.pick());
+  const first = threads.pick();
+  const bytes = refOf(sharedBuffer(1 << 22));
+  while (threads.pick() === first) await first?.run(hashBlock, bytes);
+  assert.ok(seen.has(threads.pick()));
 });
 
 test("closing waits for a thread that is still starting, and its calls are refused", async () => {

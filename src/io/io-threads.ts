@@ -62,7 +62,6 @@ export class IoThreads {
   /** Runs every operation on the calling thread. */
   static readonly none = new IoThreads(0, silentLogger);
   readonly #logger: Logger;
-  /** Least recently picked first. */
   readonly #threads: IoThread[] = [];
   /** Lowered if a thread fails to start. */
   #countMax: number;
@@ -94,14 +93,14 @@ export class IoThreads {
     return this.#threads.reduce((sum, thread) => sum + thread.connectionCount, 0);
   }
 
-  /** The thread with the lowest `cost`; among equals, each in turn. Undefined if none is ready. */
+  /** The thread with the lowest `cost`; among equals, the one that has worked least. Undefined if none is ready. */
   pick(cost: (thread: IoThread) => number = ({ activeCalls }) => activeCalls): IoThread | undefined {
     let best: IoThread | undefined;
     for (const thread of this.#threads) {
-      if (thread.isReady && (best === undefined || cost(thread) < cost(best))) best = thread;
+      if (!thread.isReady) continue;
+      if (best === undefined || (cost(thread) - cost(best) || thread.busyMs - best.busyMs) < 0) best = thread;
     }
     if (best === undefined || cost(best) > 0) this.#grow();
-    if (best !== undefined) this.#threads.push(...this.#threads.splice(this.#threads.indexOf(best), 1));
     return best;
   }
 
@@ -191,6 +190,11 @@ export class IoThread {
 
   get activeCalls(): number {
     return this.#calls.size - this.connectionCount;
+  }
+
+  /** The time in which its event loop has not been idle. */
+  get busyMs(): number {
+    return this.#worker.performance.eventLoopUtilization().active;
   }
 
   /**

@@ -1,26 +1,27 @@
-/**
- * Estimates the bytes wasted by aborting a download: those unread in the kernel and those still in flight. Both count
- * as egress.
- */
+/** What a socket has received that this process has not read yet. */
 
 import type net from "node:net";
-import type { SystemCalls } from "./system/system-calls.ts";
+import type { Arrivals, SystemCalls } from "./system/system-calls.ts";
 
 /** A peer that has been idle this long has nothing in flight. */
 const quietMsMax = 1000;
 
 /**
- * Call before destroying the socket. The result is at most `leftBytes`, and equals it if the system gives no data.
+ * Estimates the bytes wasted by aborting a download: those unread in the kernel and those still in flight. Call it
+ * before destroying the socket. The result is at most `leftBytes`, and equals it if the system gives no data.
  * Bytes in flight are estimated as the most that arrived in one round trip.
  */
 export function unreadBytes(socket: net.Socket, calls: SystemCalls | undefined, leftBytes: number): number {
   if (socket.destroyed || leftBytes === 0) return 0;
-  // An undocumented property of Node. A TLS socket reports the descriptor of its TCP socket.
-  const inside = socket as net.Socket & { _handle?: { readonly fd?: unknown } | null };
-  const descriptor = inside._handle?.fd;
-  if (typeof descriptor !== "number" || descriptor <= 2) return leftBytes;
-  const arrivals = calls?.arrivals(descriptor);
+  const arrivals = arrivalsOf(socket, calls);
   if (arrivals === undefined) return leftBytes;
   const comingBytes = arrivals.quietMs > quietMsMax ? 0 : arrivals.roundTripBytes;
   return Math.min(leftBytes, arrivals.unreadBytes + comingBytes);
+}
+
+/** Undefined if the system gives no data. */
+export function arrivalsOf(socket: net.Socket, calls: SystemCalls | undefined): Arrivals | undefined {
+  // An undocumented property of Node. A TLS socket reports the descriptor of its TCP socket.
+  const descriptor = (socket as net.Socket & { _handle?: { readonly fd?: unknown } | null })._handle?.fd;
+  return typeof descriptor === "number" && descriptor > 2 ? calls?.arrivals(descriptor) : undefined;
 }

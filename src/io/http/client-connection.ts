@@ -14,7 +14,7 @@ import type { Origin } from "../outbound/proxy-rules.ts";
 import { openRoute, type Route, type RouteOptions } from "../outbound/route.ts";
 import type { SystemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
-import { unreadBytes } from "../unread-bytes.ts";
+import { arrivalsOf, unreadBytes } from "../unread-bytes.ts";
 
 /** The current user of the connection. */
 export type ConnectionUser = {
@@ -178,6 +178,11 @@ export class HttpClientConnection {
     const hereBytes = this.#rest.reduce((sum, { length }) => sum + length, this.#gatheredBytes);
     if (hereBytes >= leftBytes) return leftBytes;
     return hereBytes + unreadBytes(this.#socket, this.#calls, leftBytes - hereBytes);
+  }
+
+  /** Bytes that wait in the kernel; 0 if the system does not say. */
+  get queuedBytes(): number {
+    return arrivalsOf(this.#socket, this.#calls)?.unreadBytes ?? 0;
   }
 
   use(user: ConnectionUser): void {

@@ -12,6 +12,7 @@ export type BodySource = {
   /** The reader wants bytes now. */
   readonly resume: () => void;
   readonly destroy: (error: Error) => void;
+  readonly queuedBytes?: () => number;
 };
 
 export type ConsumeOptions = {
@@ -61,6 +62,11 @@ export class HttpClientResponse {
   /** Trailers of a chunked body; complete once the body has ended. */
   get trailers(): Readonly<Record<string, string>> {
     return this.#trailers;
+  }
+
+  /** Bytes that have arrived and wait to be read; 0 if unknown. It costs a system call. */
+  get queuedBytes(): number {
+    return this.#source.queuedBytes?.() ?? 0;
   }
 
   /** `Content-Length`, if it was given. */

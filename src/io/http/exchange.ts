@@ -164,6 +164,7 @@ export class HttpExchange {
         this.#connection.resume();
       },
       destroy: (error) => this.#fail(error),
+      queuedBytes: () => this.#connection.queuedBytes,
     });
     this.#head.resolve(this.#response);
   }

@@ -1,5 +1,6 @@
 /** Receives a run of blocks from a response body into a ring, on the thread that owns the connection. */
 
+import { KiB } from "../../base/units.ts";
 import type { Call } from "../io-threads.ts";
 import { Progress, type ProgressOptions } from "../ring/progress.ts";
 import { checksumBytes } from "../ring/ring.ts";
@@ -26,6 +27,9 @@ export type ReceiveOutcome =
   | "mismatch"
   | "no-checksum"
   | WriteFailure;
+
+/** With this much waiting in the socket in the middle of a block, the source is not the bottleneck. */
+const backlogBytes = 256 * KiB;
 
 /** Continues at the ring's next byte. Updates are byte counts. Settles when no write is in progress. */
 export async function receiveRun(
@@ -57,8 +61,14 @@ async function receiveBlocks(
   progress: Progress,
 ): Promise<ReceiveOutcome> {
   const { ring } = writer;
+  let sampledBlock = -1;
   const onBytes = (bytes: Uint8Array): void => {
     writer.advance(bytes);
+    const { block } = writer;
+    if (block !== sampledBlock && 2 * ring.receivedOf(block) >= ring.lengthOf(block)) {
+      sampledBlock = block;
+      ring.set("backlog", response.queuedBytes >= backlogBytes ? 1 : -1);
+    }
     progress.add(bytes.length);
   };
   const receiveBlock = async (isLast: boolean): Promise<ReceiveOutcome | undefined> => {

@@ -38,7 +38,7 @@ function receive(
   options: CallOptions<number, unknown> = {},
 ): { ring: Ring; outcome: Promise<ReceiveOutcome> } {
   const ring = Ring.create([memory], content.length, content.length);
-  const writing = { ring: ring.ref, target: undefined, crc: undefined, holdMs: 0 };
+  const writing = { ring: ring.ref, target: undefined, crc: undefined, hold: { firstMs: 0, share: 0 } };
   const order = { ...writing, checksums, endsBody: true, isUrgent: false, progressMs: 10, stepBytes: undefined };
   return { ring, outcome: receiveBody(response, () => order, options) };
 }

@@ -37,15 +37,17 @@ const counters = {
   closed: 3,
   /** 1 while the writer waits for the disk, and 2 while it waits for a follower. */
   waiting: 4,
+  /** 1 while the source sends faster than the writer reads, -1 while it does not, and 0 until that is known. */
+  backlog: 5,
 } as const;
 
 export const checksumBytes = 8;
 /** Followers that can make the writer wait; further ones cannot. */
 const followersMax = 8;
-const changesAt = 5;
-const followerChangesAt = 6;
+const changesAt = 6;
+const followerChangesAt = 7;
 /** Per follower: 1 + the block that it is sending, `dropped`, or 0 if the entry is free. */
-const followersAt = 7;
+const followersAt = 8;
 const dropped = -1;
 /** Per slot: 1 + the block in it or 0, and the number of followers that are reading it. */
 const slotsAt = followersAt + followersMax;
@@ -152,8 +154,8 @@ export class Ring {
     }
   }
 
-  /** Registers a follower that the writer may wait for. */
-  follow(first: number): Follower {
+  /** Registers a follower that the writer may wait for. Undefined if there are too many. */
+  follow(first: number): Follower | undefined {
     const state = this.#state;
     for (let at = followersAt; at < slotsAt; at++) {
       if (Atomics.compareExchange(state, at, 0, first + 1) !== 0) continue;
@@ -166,7 +168,7 @@ export class Ring {
         leave: () => set(0),
       };
     }
-    return { finish: () => {}, leave: () => {} };
+    return undefined;
   }
 
   /** Whether a follower has yet to finish this block. */

@@ -24,8 +24,8 @@ export type WriteOrder = {
   readonly target: { readonly file: FileRef<"write">; readonly position: number } | undefined;
   /** Also computes this CRC of each block. */
   readonly crc: CrcAlgorithm | undefined;
-  /** The time that the writer may wait for followers at first. It earns more while it receives. */
-  readonly holdMs: number;
+  /** The writer may wait `firstMs` for followers, and `share` more for each millisecond in which it does not wait. */
+  readonly hold: { readonly firstMs: number; readonly share: number };
 };
 
 /** A failed write, in a form that can be posted. */
@@ -38,10 +38,9 @@ type BlockHashes = {
   hashedBytes: number;
 };
 
-/** Hold time earned per millisecond of receiving: followers can slow a run by a third at most. */
-const holdShare = 0.5;
-/** The longest wait, in `holdMs`. It must stay well below the time after which other followers give up. */
+/** The longest wait, as a multiple of `firstMs`. It must stay well below the time after which other followers give up. */
 const holdFactorMax = 5;
+const wordBytes = 8;
 
 export class RingWriter {
   readonly ring: Ring;
@@ -60,7 +59,7 @@ export class RingWriter {
     this.ring = new Ring(order.ring);
     this.#order = order;
     this.#onWritten = onWritten;
-    this.#holdLeftMs = order.holdMs;
+    this.#holdLeftMs = order.hold.firstMs;
   }
 
   /** The block that is being received; `blockCount` at the end. */
@@ -122,8 +121,10 @@ export class RingWriter {
     const hashes = this.#hashes;
     const receivedBytes = ring.receivedOf(block);
     hashes.xxh64?.update(receivedBytes);
-    hashes.crc?.update(bytes.subarray(hashes.hashedBytes, receivedBytes));
-    hashes.hashedBytes = receivedBytes;
+    // A digest may copy its input, and V8 copies shared memory byte by byte unless it starts at a word boundary.
+    const end = receivedBytes === bytes.length ? receivedBytes : receivedBytes - (receivedBytes % wordBytes);
+    hashes.crc?.update(bytes.subarray(hashes.hashedBytes, end));
+    hashes.hashedBytes = end;
     return hashes;
   }
 
@@ -168,8 +169,9 @@ export class RingWriter {
   async #hold(block: number): Promise<void> {
     const { ring } = this;
     const beganMs = performance.now();
-    const earnedMs = holdShare * (beganMs - this.#heldAtMs);
-    const leftMs = Math.min(holdFactorMax * this.#order.holdMs, this.#holdLeftMs + earnedMs);
+    const { firstMs, share } = this.#order.hold;
+    const earnedMs = share * (beganMs - this.#heldAtMs);
+    const leftMs = Math.min(holdFactorMax * firstMs, this.#holdLeftMs + earnedMs);
     let isOver = false;
     const timer = setTimeout(() => {
       ring.dropFollowers(block);

@@ -258,7 +258,7 @@ test("shared memory and a filling ring arrive whole at a slow reader, with or wi
     ring.occupy(0);
     response.head(200, { "content-length": 2 * content.length - 1000 });
     const where = { ring: ring.ref, block: 0, offset: 1000, endBlock: 1 };
-    const sending = response.send(by, { kind: "ring", hasTails: false, source: undefined, ...where });
+    const sending = response.send(by, { kind: "ring", isAwaited: true, hasTails: false, source: undefined, ...where });
     for (let at = 0; at < content.length; await clock.sleep(at % 2)) {
       at += content.copy(memory, at, at, at + 700_001);
       ring.set("received", at);

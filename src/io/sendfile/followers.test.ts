@@ -31,7 +31,8 @@ class Bench {
       await this.onWrite();
       this.disk.set(bytes, position);
     };
-    const order = { ring: this.ring.ref, target: { file: { write }, position: 0 }, crc: undefined, holdMs };
+    const hold = { firstMs: holdMs, share: 0.5 };
+    const order = { ring: this.ring.ref, target: { file: { write }, position: 0 }, crc: undefined, hold };
     this.writer = new RingWriter(order, () => {});
   }
 
@@ -49,7 +50,7 @@ class Bench {
   }
 
   /** What a follower sends, if its socket takes each piece after `delay`. */
-  async follow(delay: () => Promise<void>, offset = 0): Promise<Buffer> {
+  async follow(delay: () => Promise<void>, offset = 0, isAwaited = true): Promise<Buffer> {
     const pieces: Buffer[] = [];
     const write = async (bytes: Uint8Array): Promise<void> => {
       await delay();
@@ -62,7 +63,7 @@ class Bench {
     };
     const { ref: ring, blockCount: endBlock } = this.ring;
     const source = { file: { read }, position: 0 };
-    const body = { kind: "ring", ring, block: 0, offset, endBlock, hasTails: true, source } as const;
+    const body = { kind: "ring", ring, block: 0, offset, endBlock, hasTails: true, isAwaited, source } as const;
     const order = { to: { write }, body, stallTimeoutMs: forever, progressMs: 0, stepBytes: undefined };
     const count = await runInline(sendBody, order);
     const sent = Buffer.concat(pieces);
@@ -108,6 +109,16 @@ test("a stalled follower holds the ring only for a bounded time, and then gets t
   stall.resolve();
   assert.deepEqual(await sent, bench.framed);
   assert.equal(bench.fileReadBytes, 14 * blockBytes - 300);
+});
+
+test("a ring never waits for a follower outside its load", async () => {
+  const bench = new Bench(16 * blockBytes, 2, forever);
+  const stall = Promise.withResolvers<void>();
+  const sent = bench.follow(() => stall.promise, 0, false);
+  await turns(5);
+  await bench.receive(() => 300);
+  stall.resolve();
+  assert.deepEqual(await sent, bench.framed);
 });
 
 test("followers of any speed and starting time get every byte and checksum", async () => {

@@ -37,6 +37,8 @@ export type RingBody = {
   readonly offset: number;
   readonly endBlock: number;
   readonly hasTails: boolean;
+  /** The ring's writer waits a while for this send before it reuses a slot. */
+  readonly isAwaited: boolean;
   /** Where blocks that have left the ring are read, and the position of the run there. */
   readonly source: { readonly file: FileRef<"read">; readonly position: number } | undefined;
 };
@@ -199,10 +201,10 @@ class Send {
     while ((this.#windows[0]?.from ?? to) < to) await this.#windows.shift()?.done;
   }
 
-  async #follow({ ring: ref, block: first, offset, endBlock, hasTails, source }: RingBody): Promise<void> {
+  async #follow({ ring: ref, block: first, offset, endBlock, hasTails, isAwaited, source }: RingBody): Promise<void> {
     const ring = new Ring(ref);
     this.#ring = ring;
-    const follower = ring.follow(first);
+    const follower = isAwaited ? ring.follow(first) : undefined;
     const until = async (isReady: () => boolean): Promise<boolean> => {
       if (!isReady()) await ring.until(() => isReady() || ring.get("closed") === 1 || this.#signal.aborted);
       this.#signal.throwIfAborted();
@@ -227,13 +229,13 @@ class Send {
             throw new HeadpondError("corrupt", "a block that was just written cannot be read");
           }
         }
-        follower.finish(block, at === length);
+        follower?.finish(block, at === length);
         if (!hasTails) continue;
         if (!(await until(() => ring.get("verified") > block))) return;
         await this.#sendTail(Uint8Array.from(ring.checksumOf(block)));
       }
     } finally {
-      follower.leave();
+      follower?.leave();
     }
   }
 

@@ -4,8 +4,9 @@
  * participant, its pacer, and the others copy that window so that they can take over.
  *
  * Arriving blocks go to all workers at once, so with a fast origin a few claims saturate the links. An object store has
- * a low throughput per connection, so the window also grows while that raises the worker's throughput. A run takes a
- * fixed time, which makes it one block on slow links.
+ * a low throughput per connection, so the window also grows while that raises the worker's throughput. If the worker's
+ * CPU or disk is the limit, more claims would only make the runs shorter and dearer. A run takes a fixed time, which
+ * makes it one block on slow links.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -16,6 +17,8 @@ export type WindowLimits = {
   /** Initial number of concurrent claims, and that for a long ring, whose blocks are in flight at more workers. */
   readonly claimsMax: number;
   readonly claimsInLongRingMax: number;
+  /** If the workers are slower than the origin, the window starts with a claim per worker, but at least this many. */
+  readonly claimsMin: number;
   /** The window grows to at most this many claims per worker. */
   readonly readsPerWorkerMax: number;
   /** Target duration of a run. */
@@ -34,6 +37,10 @@ const rateMs = 200;
 export class ClaimWindow {
   /** Blocks that this worker receives per millisecond; 0 until measured. */
   rate = 0;
+  /** The same over the duration of a run, so that a short pause does not shorten the next runs. */
+  #steadyRate = 0;
+  #isOriginAhead = false;
+  #wasOriginAhead = false;
   readonly #limits: WindowLimits;
   readonly #concurrency: AdaptiveConcurrency;
   readonly #received: Progress = { marks: [], progress: 0, progressMs: 0 };
@@ -46,7 +53,8 @@ export class ClaimWindow {
   get size(): WindowSize {
     const { runMs, runBlocksMax } = this.#limits;
     const claims = this.#concurrency.atOnce;
-    return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor((runMs * this.rate) / claims))) };
+    const blocks = runMs * Math.max(this.rate, this.#steadyRate);
+    return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor(blocks / claims))) };
   }
 
   /** Records the blocks, with fractions, that arrived in the last `elapsedMs`. Idle time between files is left out. */
@@ -54,16 +62,24 @@ export class ClaimWindow {
     const received = this.#received;
     noteProgress(received, received.progress + blocks, received.progressMs + elapsedMs);
     this.rate = recentRate(received, rateMs) ?? recentRate(received, 1) ?? 0;
+    this.#steadyRate = recentRate(received, this.#limits.runMs) ?? 0;
   }
 
-  /** On the pacer, after `measure`. `missing`: blocks of all queued files that have not arrived. */
-  adjust(workers: number, missing: number): void {
-    const { claimsMax, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
-    const least = workers > longRing ? claimsInLongRingMax : claimsMax;
+  /**
+   * On the pacer, after `measure`. `missing`: blocks of all queued files that have not arrived. `isOriginAhead`: its
+   * origin reads get bytes faster than it takes them; undefined if it has none.
+   */
+  adjust(workers: number, missing: number, isOriginAhead = this.#isOriginAhead): void {
+    const { claimsMax, claimsMin, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
+    this.#isOriginAhead = isOriginAhead;
+    this.#wasOriginAhead ||= isOriginAhead;
+    const initial = workers > longRing ? claimsInLongRingMax : claimsMax;
+    const least = this.#wasOriginAhead ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.rate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
-    this.#concurrency.look(this.#received.progress, missing, this.#received.progressMs);
+    const worthTrying = isOriginAhead ? 0 : missing;
+    this.#concurrency.look(this.#received.progress, worthTrying, this.#received.progressMs);
   }
 
   /** On the other workers: copies the pacer's number of claims. */

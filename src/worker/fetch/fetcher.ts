@@ -10,6 +10,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
@@ -59,6 +60,8 @@ export const fetcherLimits: FetcherLimits = {
   diskWritesMax: 12,
   ringBlocks: 2,
   holdMs: 100,
+  holdShare: 0.5,
+  originHoldShare: 8,
   sourcesMax: 12,
   listWaitMs: 500,
   firstListWaitMs: 3000,
@@ -193,6 +196,14 @@ export class Fetcher {
     return (
       this.#room.diskWrites.waiterCount > 0 || [...this.#fills.values()].some(({ ring }) => ring?.get("waiting") === 1)
     );
+  }
+
+  /** Whether most origin reads of the file get bytes faster than this worker takes them. Undefined without any. */
+  isOriginAhead(file: CachedFile): boolean | undefined {
+    const rings = new Set<Ring | undefined>();
+    for (const fill of this.#fills.values()) if (fill.file === file && fill.readsOrigin) rings.add(fill.ring);
+    const votes = [...rings].reduce((sum, ring) => sum + (ring?.get("backlog") ?? 0), 0);
+    return votes === 0 ? undefined : votes > 0;
   }
 
   get readsOrigin(): boolean {

@@ -29,6 +29,10 @@ export type FillLimits = {
   readonly ringBlocks: number;
   /** How long a run may wait for late followers at its start, before they must read from the file. */
   readonly holdMs: number;
+  /** Further waiting per millisecond of receiving from a peer. Small, so that a slow worker lags and is noticed. */
+  readonly holdShare: number;
+  /** The same for the origin, which may be much faster than any ring. Outrunning the ring only causes disk reads. */
+  readonly originHoldShare: number;
 };
 
 /** Collects the CRCs that I/O threads compute as blocks arrive. */

@@ -242,14 +242,15 @@ export class Run {
   /** Keeps the data file open while `use` writes the ring, and collects the finished blocks afterwards. */
   async #withTarget<T>(use: (order: (isPosted: boolean) => WriteOrder) => Promise<T>): Promise<T> {
     const ring = present(this.#ring, "a run that has begun");
-    const { holdMs } = this.#last.capacity.limits;
+    const { holdMs, holdShare, originHoldShare } = this.#last.capacity.limits;
+    const hold = { firstMs: holdMs, share: this.current.readsOrigin ? originHoldShare : holdShare };
     let isOpen = false;
     const withFile = (handle: DiskFile | undefined): Promise<T> => {
       isOpen = true;
       return use((isPosted) => {
         const file = (isPosted ? handle?.descriptor : undefined) ?? handle;
         const target = file === undefined ? undefined : { file, position: this.#ringPosition() };
-        return { ring: ring.ref, target, crc: this.#crc, holdMs };
+        return { ring: ring.ref, target, crc: this.#crc, hold };
       });
     };
     try {

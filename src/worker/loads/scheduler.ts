@@ -67,6 +67,7 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
       options: { readonly priority: Priority },
     ): readonly { readonly stored: Promise<void> }[];
     underWay(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
+    isOriginAhead?(file: F): boolean | undefined;
   };
 };
 
@@ -114,6 +115,8 @@ class Entry<F extends ScheduledFile> {
   idleMs = 0;
   /** Blocks missing from the files before and after this one. */
   position = { before: 0, after: 0 };
+  /** The part of the window that the files before this one left, at the last report. */
+  reportedRoom = 0;
 
   constructor(file: F) {
     this.file = file;
@@ -240,14 +243,19 @@ class MountQueue<F extends ScheduledFile> {
   #userOf(entry: Entry<F>): SessionUser {
     return {
       onUpdate: this.#advance,
-      schedule: () => ({
-        queue: entry.position,
-        window: this.#window.size,
-        ...((entry.request.isForReaders === true || entry.position.before > 0) && this.#workers !== undefined
-          ? { expects: this.#workers }
-          : {}),
-      }),
+      schedule: () => {
+        entry.reportedRoom = this.#roomOf(entry);
+        const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
+        const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
+        return { queue: entry.position, window: this.#window.size, ...expects };
+      },
     };
+  }
+
+  /** The whole runs that fit into the window behind the files before this one, in blocks. */
+  #roomOf({ position }: Entry<F>): number {
+    const { claims, run } = this.#window.size;
+    return Math.max(0, claims - Math.ceil(position.before / run)) * run;
   }
 
   #start(entry: Entry<F>, run: readonly BlockIndex[]): void {
@@ -295,13 +303,13 @@ class MountQueue<F extends ScheduledFile> {
     if (view?.pacer === undefined) return;
     if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer.claims);
     const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
-    this.#window.adjust(view.participants.length, missing);
-    const { claims, run } = this.#window.size;
-    // Regular reports would be too late for a changed window, and for a table whose turn begins.
-    for (const { session, position, planned } of open) {
-      const isDue = position.before < claims * run && (position.before > 0 || planned.count === 0);
-      if (isDue || (position.before === 0 && claims * run !== view.pacer.claims * view.pacer.run)) session?.hurry();
-    }
+    const isOriginAhead = this.#entries
+      .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead?.(file) : undefined))
+      .find((isAhead) => isAhead !== undefined);
+    this.#window.adjust(view.participants.length, missing, isOriginAhead);
+    // Regular reports would be too late when there is room for another run.
+    const { run } = this.#window.size;
+    for (const entry of open) if (this.#roomOf(entry) >= entry.reportedRoom + run) entry.session?.hurry();
   }
 }
 

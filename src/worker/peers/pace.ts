@@ -129,6 +129,7 @@ export class Pace {
   async #compare(): Promise<void> {
     const { random, members, peers } = this.#deps;
     const left = [...members.peers()];
+    if (left.length < othersMin) return;
     const asked: WorkerId[] = [];
     while (asked.length < askedAtOnce && left.length > 0)
       asked.push(...left.splice(Math.floor(random.float() * left.length), 1));

@@ -35,7 +35,7 @@ export type BlockSend = {
   /** The checksum of each whole block follows its last byte. */
   readonly hasTails: boolean;
   readonly priority: Priority;
-  /** The requester is in the same load, so blocks that were just written need not be read back and verified first. */
+  /** The requester is in the same load: rings wait for it, and blocks that were just written are not verified again. */
   readonly isInLoad: boolean;
   /** Aborted when the requester disconnects. */
   readonly signal: AbortSignal;
@@ -124,7 +124,7 @@ export class BlockSender {
   }
 
   #fromRing(response: HttpResponse, order: BlockSend, ring: Ring, at: number): Promise<number> {
-    const { file, block, from: offset, hasTails } = order;
+    const { file, block, from: offset, hasTails, isInLoad } = order;
     const endBlock = Math.min(ring.blockCount, at + order.endBlock - block);
     const position = (block - at) * file.descriptor.blockSizeBytes;
     const follow = (source?: Pick<DiskFile, "read" | "descriptor">): Promise<number> =>
@@ -135,6 +135,7 @@ export class BlockSender {
         offset,
         endBlock,
         hasTails,
+        isAwaited: isInLoad,
         source: source === undefined ? undefined : { file: source, position },
       });
     return at < ring.keptFrom ? file.withSource(follow) : follow();

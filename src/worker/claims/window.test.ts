@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { claimLimits } from "./table.ts";
+import { ClaimWindow } from "./window.ts";
+
+/** Runs a pacer of three workers for five seconds. `rate` is in blocks per second. Returns the most claims it had. */
+function pace(window: ClaimWindow, rate: (claims: number, ms: number) => number, isOriginAhead: boolean): number {
+  let most = 0;
+  for (let ms = 0; ms < 5000; ms += 50) {
+    window.measure(rate(window.size.claims, ms) / 20, 50);
+    window.adjust(3, 100_000, isOriginAhead);
+    most = Math.max(most, window.size.claims);
+  }
+  return most;
+}
+
+test("workers that are slower than the origin take few, long runs, however their throughput wanders", () => {
+  const window = new ClaimWindow(claimLimits);
+  const most = pace(window, (_, ms) => 10 + ms / 100 + (ms % 1000 < 500 ? 0 : 20), true);
+  assert.equal(most, 3);
+  assert.deepEqual(window.size, { claims: 3, run: 16 });
+});
+
+test("the window grows again when the origin becomes the limit", () => {
+  const window = new ClaimWindow(claimLimits);
+  pace(window, () => 50, true);
+  pace(window, (claims) => Math.min(480, 20 * claims), false);
+  assert.ok(window.size.claims >= 24, `${window.size.claims} claims`);
+});
+
+test("a short pause does not shorten the runs", () => {
+  const window = new ClaimWindow(claimLimits);
+  pace(window, () => 50, true);
+  for (let i = 0; i < 6; i++) window.measure(0, 50);
+  assert.equal(window.size.run, 16);
+});
