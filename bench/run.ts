@@ -34,6 +34,7 @@ import { s3Read } from "./s3-read.ts";
 import { permissionsCost } from "./secure.ts";
 import { snapshot } from "./snapshot.ts";
 import { tlsCost } from "./tls.ts";
+import { tracingCost } from "./tracing.ts";
 
 const benchmarks: readonly Benchmark[] = [
   failover,
@@ -64,6 +65,7 @@ const benchmarks: readonly Benchmark[] = [
   snapshot,
   tlsCost,
   permissionsCost,
+  tracingCost,
 ];
 
 async function main(): Promise<number> {

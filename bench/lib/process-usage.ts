@@ -7,6 +7,8 @@ import { cpuSeconds } from "./processes.ts";
 export type Usage = {
   /** All threads, including those that have ended. */
   readonly cpuSeconds: number;
+  /** The threads that still run, measured in nanoseconds instead of clock ticks. */
+  readonly liveThreadSeconds: number;
   readonly mainSeconds: number;
   /** One value for each thread whose name starts with `io`. */
   readonly ioThreadSeconds: readonly number[];
@@ -25,6 +27,7 @@ export async function usageOf(processes: readonly ServerProcess[], work: () => P
       (after.threads.get(id)?.seconds ?? 0) - (before.threads.get(id)?.seconds ?? 0);
     return {
       cpuSeconds: after.cpuSeconds - before.cpuSeconds,
+      liveThreadSeconds: [...after.threads.keys()].reduce((sum, id) => sum + spent(id), 0),
       mainSeconds: spent(each.pid),
       ioThreadSeconds: [...after.threads].filter(([, { name }]) => /^io(?![a-z])/.test(name)).map(([id]) => spent(id)),
       readBytes: after.readBytes - before.readBytes,

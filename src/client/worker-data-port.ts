@@ -12,6 +12,7 @@ import type { HttpClient } from "../io/http/client.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
+import { traceHeaders } from "../io/tracing/span.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { awaitsHeader, digestStateHeader, workerService } from "../rpc/worker-service.ts";
@@ -77,6 +78,7 @@ export class WorkerDataPort implements DataPort {
           ...(whole ? {} : { range: `bytes=${position}-${last}` }),
           ...(check === undefined ? {} : { [digestStateHeader]: "1" }),
           ...ticketHeaders(ticket),
+          ...traceHeaders(),
         },
         signal,
         connectTimeoutMs,
@@ -165,6 +167,7 @@ export class WorkerDataPort implements DataPort {
             ...(sizeBytes === 0 ? {} : { expect: "100-continue" }),
             ...(sizeBytes === undefined ? {} : { "content-length": String(sizeBytes) }),
             ...ticketHeaders(ticket),
+            ...traceHeaders(),
           },
           body: body.chunks(),
           signal,

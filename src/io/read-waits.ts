@@ -8,6 +8,7 @@ import type { FileDescriptor } from "../base/file.ts";
 import type { Path } from "../base/path.ts";
 import type { ReadCause } from "../base/status/waits.ts";
 import type { Clock } from "./clock.ts";
+import { currentSpan, type Span } from "./tracing/span.ts";
 
 export const readWaitLimits = {
   /** Interval between samples, while any read is pending. */
@@ -50,6 +51,8 @@ export class PendingRead {
   readonly gateway: string;
   readonly client: ReadClient | undefined;
   readonly startMs: number;
+  /** The span of the request, if it has one. */
+  readonly span: Span | undefined = currentSpan();
   /** What was requested, as far as it is known before the file is. */
   path: Path | undefined;
   /** Undefined while the read waits for metadata. */
@@ -110,7 +113,6 @@ export class PendingRead {
 type CurrentWait = { readonly cause: ReadCause; readonly startMs: number };
 
 export class ReadWaits {
-  onBegin: ((read: PendingRead) => void) | undefined;
   readonly #clock: Clock;
   readonly #observer: ReadObserver;
   /** Bounded by the servers' limits on connections and requests. */
@@ -130,7 +132,6 @@ export class ReadWaits {
     const read = new PendingRead(gateway, client, this.#clock.monotonicMs(), this.#end);
     this.#pending.set(read, undefined);
     if (!this.#isSampling) this.#sampleLater();
-    this.onBegin?.(read);
     return read;
   }
 

@@ -1,25 +1,22 @@
 /** Workers of earlier releases, taken from the repository's history, load together with today's, and leave usable caches. */
 
 import assert from "node:assert/strict";
-import { execFileSync, spawnSync } from "node:child_process";
-import { mkdir, mkdtemp, rm, symlink } from "node:fs/promises";
+import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { freePorts, type StartedRole, startConfiguredRole } from "../cli/roles/role-process.ts";
 import { connect } from "../client/connect.ts";
+import { unpackRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
 
-const root = fileURLToPath(new URL("../..", import.meta.url));
 const content = Buffer.from(new Random(21).bytes(160 * MiB + 777));
 
 for (const release of ["a514ed5", "3dba2e0b"]) {
-  const isKnown = spawnSync("git", ["cat-file", "-e", `${release}^{commit}`], { cwd: root }).status === 0;
-  const skip = !isKnown && `the history of this checkout lacks ${release}`;
+  const skip = whyNoRelease(release);
 
   test(`workers of ${release} load with new ones, and their caches open whole`, {
     skip,
@@ -29,14 +26,7 @@ for (const release of ["a514ed5", "3dba2e0b"]) {
     const origin = await FaultOrigin.start();
     const running: StartedRole[] = [];
     try {
-      const old = join(directory, "old");
-      await mkdir(old);
-      execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', release, old], {
-        cwd: root,
-      });
-      await symlink(join(root, "node_modules"), join(old, "node_modules"));
-      // Replaces the program in the command line: `node PROGRAM ARGS`.
-      const asOld = { prefix: ["bash", "-c", 'exec "$1" "$0" "$3" "$4" "$5" "$6"', join(old, "bin", "headpond")] };
+      const asOld = await unpackRelease(release, directory);
       const [rpc, http] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string];
       const master = { dir: join(directory, "master"), rpc, http };
       running.push(await startConfiguredRole("master", "master", directory, { master }, asOld));

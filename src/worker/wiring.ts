@@ -24,6 +24,8 @@ import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
+import { inSpan } from "../io/tracing/span.ts";
+import type { Tracer } from "../io/tracing/tracer.ts";
 import { partHeader } from "../rpc/access-updates.ts";
 import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import { WorkerAdmin, type WorkerAdminOptions } from "./admin.ts";
@@ -41,6 +43,7 @@ import { EgressReporter } from "./egress/reporter.ts";
 import { CrossRegionSources } from "./fetch/cross-region-sources.ts";
 import { Fetcher } from "./fetch/fetcher.ts";
 import { PeerClient } from "./fetch/peer-client.ts";
+import { FileSpans } from "./file-spans.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import { FillBuffers } from "./fill/buffers.ts";
 import { readsKept } from "./fill/resources.ts";
@@ -70,6 +73,7 @@ import { Admission } from "./serve/admission.ts";
 import { benchHandlers } from "./serve/bench-handlers.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
+import { DataSpans } from "./serve/data-spans.ts";
 import { diagnosticsHandlers } from "./serve/diagnostics-handlers.ts";
 import { FileRoutes } from "./serve/file-routes.ts";
 import { workerHandlers } from "./serve/handlers.ts";
@@ -111,6 +115,8 @@ export type WorkerOptions = {
   readonly random: Random;
   readonly logger: Logger;
   readonly metrics: Metrics;
+  /** Absent: reads and loads have no spans. */
+  readonly tracer?: Tracer;
   /** One for each master that is known (`RpcMaster`), named by its address. The worker closes them. */
   readonly masters: readonly MasterConnection[];
   /** Connects to a further master that those announce; absent if they are all. */
@@ -503,6 +509,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       egressReports.hurry();
     },
   });
+  const spans = given.tracer && new FileSpans(given.tracer, clock);
   const scheduler = new Scheduler<CachedFile>({
     clock,
     limits: { ...limits.claims.service.table, ...limits.scheduler },
@@ -511,7 +518,15 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       begin: (file, user) => claims.begin(file, user, fetcher),
       end: (file) => claims.end(file),
     },
-    fetcher,
+    fetcher: {
+      get bringsInAll() {
+        return fetcher.bringsInAll;
+      },
+      // The scheduler starts runs on behalf of other callers than its own.
+      startRun: (file, blocks, options) =>
+        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, options)),
+      underWay: (file) => fetcher.underWay(file),
+    },
   });
   const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler });
   const loads = new LoadRunner({
@@ -523,26 +538,42 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     domains,
     clock,
     logger,
+    spans,
     limits: limits.loads,
     onOutcome: (jobId, outcome) => {
       reports.add(jobId, outcome);
       if (outcome.ok) readAhead.add(cache.get(outcome.id));
     },
   });
-  return { buffers, claims, fetcher, digests, readAhead, scrub, reports, loads, readerLoads, scheduler, failures };
+  return {
+    buffers,
+    claims,
+    fetcher,
+    digests,
+    readAhead,
+    scrub,
+    reports,
+    loads,
+    readerLoads,
+    scheduler,
+    failures,
+    spans,
+  };
 }
 
 /** Finds the reads that wait, and why. */
 function makeWaiting(given: Given, cluster: Cluster, fetching: Fetching, bottleneck: Bottleneck | undefined) {
   const { clock, cache, hubRoot } = given;
   const { members, control: http } = cluster.peering;
-  const { fetcher, digests, failures } = fetching;
+  const { fetcher, digests, failures, spans } = fetching;
   const { origins } = cluster.origin;
   const hasLeader = (): boolean => cluster.masters.links.inCharge() !== undefined;
   const limit = () => bottleneck?.limit();
   const causes = new ReadCauses({ clock, cache, fetcher, digests, origins, failures, members, http, hasLeader, limit });
   const readers = new WaitingReaders({ clock, causes, hasLeader, hubRoot });
-  return { causes, readers, waits: new ReadWaits(clock, readers) };
+  const waits = new ReadWaits(clock, spans?.observing(readers) ?? readers);
+  if (spans !== undefined) spans.waits = waits;
+  return { causes, readers, waits };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
@@ -647,6 +678,8 @@ function makeServing(
     software,
     clock,
     logger,
+    tracer: given.tracer,
+    spans: given.tracer && fetching.spans && new DataSpans(given.tracer, fetching.spans, clock),
     files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
     peers: new PeerRoutes({
       cache,

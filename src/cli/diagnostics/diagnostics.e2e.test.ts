@@ -51,6 +51,8 @@ before(async () => {
     HTTPS_PROXY: `http://ann:${planted}-proxy@${origin}`,
     NO_PROXY: "127.0.0.1",
     HF_TOKEN: `${planted}-hub-token`,
+    OTEL_EXPORTER_OTLP_ENDPOINT: `http://ann:${planted}-collector@${origin}/${planted}`,
+    OTEL_EXPORTER_OTLP_HEADERS: `x-team=${planted}-header,${planted}-malformed`,
   };
   const start = async (id: string, role: "master" | "worker", config: object, args: string[] = []): Promise<void> => {
     const whole = { ...config, access: { tokenFile } };

@@ -110,7 +110,14 @@ async function workerAccess(
   } catch (error) {
     if (isHeadpondError(error, "denied", "unauthenticated")) throw error;
     return () => {
-      throw new HeadpondError("unavailable", `the master did not authorize the request: ${explained(error).message}`);
+      if (isHeadpondError(error, "unsupported")) {
+        const message = "the master runs a release before 0.3.0, and cannot authorize the request: upgrade it";
+        throw new HeadpondError("unsupported", message);
+      }
+      throw new HeadpondError(
+        "unavailable",
+        `the master did not authorize the request: ${toHeadpondError(error).message}`,
+      );
     };
   }
 }

@@ -19,11 +19,13 @@ import { gatewayMetrics } from "../../gateway/measured.ts";
 import type { AuditLog } from "../../io/audit-log.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { refuseOwnMount } from "../../io/fuse/own-mounts.ts";
+import { RequestSpans } from "../../io/http/request-spans.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { MachineMeter } from "../../io/system/machine-load.ts";
 import { spareMemoryBytes } from "../../io/system/spare-memory.ts";
+import type { Tracer } from "../../io/tracing/tracer.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { readsKept } from "../../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../../worker/limits.ts";
@@ -36,6 +38,7 @@ import { hubSettingsOf } from "../core/hub-path.ts";
 import { version } from "../version.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
+import { openRoleTracer } from "./role-tracer.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { serveFuse } from "./serve-fuse.ts";
 import { openS3 } from "./serve-s3.ts";
@@ -52,16 +55,19 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const addresses: Record<string, string> = {};
   const threads = await openThreads(config["worker.threads"], logger);
   // The gateways' client reads through the worker, so the worker must start first.
-  const known: { callers?: GatewayCallers } = {};
+  const known: { callers?: GatewayCallers; worker?: Worker } = {};
   const callerOf: WorkerOptions["callerOf"] = async ({ headers }) => {
     const { own } = parseAuthorization(headers);
     return known.callers?.find(own === undefined ? {} : { token: own });
   };
   const metrics = makeMetrics(runtime);
+  const identity = () => ({ "service.instance.id": known.worker?.id, "headpond.place": config["worker.place"] });
+  const tracer = await openRoleTracer(config, runtime, { role: "worker", metrics, identity });
   let fuse: Awaited<ReturnType<typeof serveFuse>>;
   const announced = () => (fuse === undefined ? addresses : { ...addresses, fuse: fuse.socket });
   const worker = await startWorker(config, runtime, {
     metrics,
+    tracer,
     threads,
     host,
     gateways: announced,
@@ -71,6 +77,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     await threads.threads.close();
     throw error;
   });
+  known.worker = worker;
   const gateways: RunningGateway[] = [];
   const { audit, rates } = makeAudit(config, runtime, config["worker.dirs"][0]?.path ?? "");
   let client: HeadpondClient | undefined;
@@ -79,6 +86,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
     await audit.close();
     await client?.close();
     await worker.close();
+    await tracer.close();
     await threads.threads.close();
   };
   try {
@@ -107,6 +115,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       ...threads,
       audit,
       metrics,
+      tracer,
     })) {
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
@@ -142,6 +151,7 @@ async function startWorker(
     readonly threads: WorkerThreads;
     readonly host: string;
     readonly metrics: Metrics;
+    readonly tracer: Tracer;
     readonly gateways: () => Readonly<Record<string, string>>;
     readonly callerOf: WorkerOptions["callerOf"];
   },
@@ -183,6 +193,7 @@ async function startWorker(
     random: new Random(randomBytes(4).readUInt32LE()),
     logger,
     metrics,
+    tracer: parts.tracer,
     masters: config["worker.masters"].map(connectMaster),
     connectMaster,
     openUnderStore: ({ uri, options }) => openUnderStore(uri, options),
@@ -218,6 +229,7 @@ async function* openGateways(
     readonly callers: GatewayCallers;
     readonly worker: Worker;
     readonly audit: AuditLog;
+    readonly tracer: Tracer;
     readonly metrics: Metrics;
   },
 ): AsyncGenerator<RunningGateway> {
@@ -229,6 +241,7 @@ async function* openGateways(
       clock,
       logger: logger.child({ gateway: name }),
       handler: measured(name, audited(name, callers.revocable(handler), audit)),
+      tracing: new RequestSpans(parts.tracer, name),
       tls: runtime.network.tls,
       threads,
       admits: "anyone",

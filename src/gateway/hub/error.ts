@@ -81,6 +81,9 @@ export function sendHubError(response: HttpResponse, error: HubError | HeadpondE
     const afterMs = Number(error.details?.["retryAfterMs"] ?? retryAfterSecondsDefault * 1000);
     headers["retry-after"] = Math.max(1, Math.ceil(afterMs / 1000));
   }
+  // Hub clients show this header in their errors.
+  if (response.span !== undefined) headers["x-request-id"] = response.span.context.traceId;
+  response.failure = error;
   const status = errorStatus(error, forBytes);
   if (status === 401) headers["www-authenticate"] = 'Bearer realm="headpond"';
   response.json(status, { error: message }, headers as HttpHeaders);

@@ -134,6 +134,7 @@ export class S3Gateway {
       await this.#serve(target, request, response);
     } catch (thrown) {
       if (response.headSent) throw thrown;
+      response.failure = thrown;
       const error = toS3Error(await this.#absence(thrown, target, request));
       if (error.code === "InternalError") {
         const { method, path } = request;

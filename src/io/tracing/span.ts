@@ -7,7 +7,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { type HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { randomId, type SpanContext } from "./context.ts";
+import { formatTraceparent, randomId, type SpanContext, traceparentHeader } from "./context.ts";
 
 /** Never a header, a query string or a URL: these may contain secrets. */
 export type Attributes = Readonly<Record<string, string | number | boolean | undefined>>;
@@ -74,6 +74,12 @@ const current = new AsyncLocalStorage<Span | undefined>();
 export function currentSpan(): Span | undefined {
   const span = current.getStore();
   return span === undefined || span.hasEnded ? undefined : span;
+}
+
+/** The HTTP header that continues the current trace on another node. Not for under stores or other third parties. */
+export function traceHeaders(): Record<string, string> {
+  const span = currentSpan();
+  return span === undefined ? {} : { [traceparentHeader]: formatTraceparent(span.context) };
 }
 
 /** Calls `work`, with `span` as the current span of everything that it starts. */

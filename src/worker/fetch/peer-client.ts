@@ -13,6 +13,7 @@ import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { ReceiveOrder } from "../../io/http/receive-run.ts";
+import { traceHeaders } from "../../io/tracing/span.ts";
 import {
   checksumHeader,
   descriptorHeader,
@@ -179,7 +180,7 @@ export class PeerClient {
       const asked: HttpClientRequest = {
         method: "GET",
         url: blockUrl(request, first, fills.length),
-        headers: { [descriptorHeader]: described(first.file.descriptor) },
+        headers: { [descriptorHeader]: described(first.file.descriptor), ...traceHeaders() },
         signal: both,
         isBulk: !first.file.isSmall,
         connectTimeoutMs:
@@ -223,7 +224,7 @@ export class PeerClient {
       const response = await this.#http.request({
         method: "POST",
         url: `http://${address}/v1/groups${query.size > 0 ? `?${query}` : ""}`,
-        headers: { "content-type": "application/json" },
+        headers: { "content-type": "application/json", ...traceHeaders() },
         body: Buffer.from(JSON.stringify(files.map(({ id }) => id))),
         signal: AbortSignal.any([signal, attempt.signal]),
         connectTimeoutMs: this.#limits.connectTimeoutMs,

@@ -12,11 +12,13 @@ import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { inSpan } from "../../io/tracing/span.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
+import type { FileSpans, LoadFileSpan } from "../file-spans.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
 import { loadPriority, type Priority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
@@ -68,6 +70,7 @@ export type LoadRunnerDependencies = {
   readonly domains: LoadingDomains;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly spans?: FileSpans | undefined;
   readonly limits: LoadRunnerLimits;
   /** Reports to the masters; must not throw. */
   readonly onOutcome: (jobId: JobId, outcome: FileOutcome) => void;
@@ -81,6 +84,7 @@ type Task = {
   readonly end: TaskEnd;
   /** All blocks have arrived; the task only verifies and flushes them. */
   isFetched: boolean;
+  trace?: LoadFileSpan | undefined;
 };
 type LoadOrder = Extract<WorkerOrder, { kind: "load" }>;
 
@@ -164,6 +168,7 @@ export class LoadRunner {
     if (this.#closed) return;
     this.#stays(order.jobId);
     const { jobId, domains = [], files } = order;
+    this.#deps.spans?.ordered(jobId, order.traceparent);
     this.#deps.domains.begin(
       jobId,
       domains,
@@ -207,6 +212,7 @@ export class LoadRunner {
       if (task.jobId !== jobId) continue;
       this.#waiting.delete(key);
       this.#ready.get(task.priority)?.delete(key);
+      task.trace?.end();
       task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
     for (const task of this.#active.values()) {
@@ -218,6 +224,7 @@ export class LoadRunner {
   async close(): Promise<void> {
     this.#closed = true;
     this.#held.close();
+    for (const task of this.#waiting.values()) task.trace?.end();
     this.#waiting.clear();
     this.#ready.clear();
     await this.#reserving;
@@ -291,7 +298,10 @@ export class LoadRunner {
       if (descriptor.pinned) file.setPinned(true);
       files.set(key, file);
     }
-    await fetcher.fetchGroup([...files.values()]);
+    const [first] = tasks.values();
+    const span = first && this.#deps.spans?.beginGroup(first.jobId, tasks.size);
+    await inSpan(span, () => fetcher.fetchGroup([...files.values()]));
+    span?.end();
     const alone: Promise<void>[] = [];
     for (const [key, task] of tasks) {
       const file = files.get(key);
@@ -312,7 +322,18 @@ export class LoadRunner {
     return undefined;
   }
 
-  async #run(task: Task): Promise<void> {
+  #run(task: Task): Promise<void> {
+    task.trace ??= this.#deps.spans?.beginFile(task.jobId, task.descriptor);
+    const { trace } = task;
+    if (trace === undefined) return this.#load(task);
+    trace.resume();
+    return inSpan(trace.span, () => this.#load(task)).finally(() => {
+      if (this.#waiting.get(keyOf(task)) === task) trace.holdForBudget();
+      else trace.end();
+    });
+  }
+
+  async #load(task: Task): Promise<void> {
     const { clock, limits, onOutcome, logger } = this.#deps;
     const { descriptor, jobId } = task;
     const { signal } = task.end;
@@ -337,6 +358,7 @@ export class LoadRunner {
           return;
         }
         if (!again || delayMs === undefined) {
+          task.trace?.span.fail(error);
           logger.warn("a file could not be loaded", {
             jobId,
             path: descriptor.path,
@@ -431,6 +453,7 @@ export class LoadRunner {
   #releaseJob(jobId: JobId): void {
     this.#stays(jobId);
     this.#deps.domains.end(jobId);
+    this.#deps.spans?.forget(jobId);
     const kept = this.#kept.get(jobId);
     this.#kept.delete(jobId);
     if (kept === undefined) return;

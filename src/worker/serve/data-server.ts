@@ -12,6 +12,7 @@ import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Listener } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
+import type { Tracer } from "../../io/tracing/tracer.ts";
 import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
@@ -23,6 +24,7 @@ import type { FileDigests } from "../verify/file-digest.ts";
 import type { ReadCauses } from "../waits/causes.ts";
 import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
+import type { DataSpans } from "./data-spans.ts";
 import type { FileRoutes } from "./file-routes.ts";
 import type { ObjectRoutes } from "./object-routes.ts";
 import type { PeerRoutes } from "./peer-routes.ts";
@@ -32,6 +34,8 @@ export type DataServerOptions = {
   readonly software: string;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly tracer?: Tracer | undefined;
+  readonly spans?: DataSpans | undefined;
   readonly files: FileRoutes;
   readonly peers: PeerRoutes;
   readonly objects: ObjectRoutes;
@@ -62,7 +66,7 @@ export class DataServer {
   constructor(options: DataServerOptions) {
     const { clock, logger } = options;
     this.#options = options;
-    const common = { clock, logger, limits: options.httpLimits ?? {} };
+    const common = { clock, logger, tracing: options.spans, limits: options.httpLimits ?? {} };
     this.#http = new HttpServer({ ...common, handler: (request, response) => this.#serve(request, response) });
     this.#plainHttp = new HttpServer({
       ...common,
@@ -74,6 +78,7 @@ export class DataServer {
       self: { software: options.software, role: "worker", name: options.workerId },
       clock,
       logger,
+      tracer: options.tracer,
     });
   }
 
@@ -106,6 +111,7 @@ export class DataServer {
   async close(graceMs: number): Promise<void> {
     await this.#listener?.close();
     await Promise.all([this.#http.close(graceMs), this.#plainHttp.close(graceMs), this.#rpc.close()]);
+    this.#options.spans?.close();
   }
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {

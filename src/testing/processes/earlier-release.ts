@@ -1,0 +1,25 @@
+/** Runs masters and workers of an earlier release, taken from the repository's history. */
+
+import { execFileSync, spawnSync } from "node:child_process";
+import { mkdir, symlink } from "node:fs/promises";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import type { StartOptions } from "../../cli/roles/role-process.ts";
+
+const root = fileURLToPath(new URL("../../..", import.meta.url));
+
+/** The reason to skip a test, or false. */
+export function whyNoRelease(commit: string): string | false {
+  const isKnown = spawnSync("git", ["cat-file", "-e", `${commit}^{commit}`], { cwd: root }).status === 0;
+  return !isKnown && `the history of this checkout lacks ${commit}`;
+}
+
+/** Unpacks the release below `directory`, and returns the options with which `startConfiguredRole` runs it. */
+export async function unpackRelease(commit: string, directory: string): Promise<StartOptions> {
+  const target = join(directory, commit);
+  await mkdir(target);
+  execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', commit, target], { cwd: root });
+  await symlink(join(root, "node_modules"), join(target, "node_modules"));
+  // Replaces the program in the command line: `node PROGRAM ARGS`.
+  return { prefix: ["bash", "-c", 'exec "$1" "$0" "${@:3}"', join(target, "bin", "headpond")] };
+}
